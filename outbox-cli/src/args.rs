@@ -384,6 +384,10 @@ pub(crate) enum MigrateAction {
         /// Kind of database
         #[arg(value_name = "DATABASE", value_parser = backend())]
         backend: DbBackend,
+        /// Print only what tables of this format lack; an upgrade of SQLite needs it
+        #[arg(long, value_name = "FORMAT")]
+        #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(outbox_seaorm::migration::TABLE_FORMAT)))]
+        from: Option<u32>,
     },
 }
 

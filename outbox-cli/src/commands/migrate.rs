@@ -9,16 +9,18 @@ use crate::{
     redact::redact,
     table::{Table, optional},
 };
-use outbox_seaorm::{MigrationState, migrate_for, migration_sql, migration_states};
-use sea_orm::DbBackend;
+use outbox_seaorm::{MigrationState, migrate_for, migration::migration_sql_from, migration_states};
+use sea_orm::{DbBackend, DbErr};
 use serde_json::json;
 
 pub(super) async fn run(context: &mut Context<'_>, action: MigrateAction) -> Result<Exit, Failure> {
-    let failed = |error: sea_orm::DbErr| {
-        Failure::database(format!(
-            "migration failed: {}; check that the schema exists and that the login may create tables",
+    let failed = |error| match error {
+        // It has its own advice.
+        DbErr::Migration(refusal) => Failure::database(format!("migration failed: {refusal}")),
+        error => Failure::database(format!(
+            "migration failed: {}; check that the schema exists and that the login may create and alter tables",
             redact(&error.to_string())
-        ))
+        )),
     };
     if matches!(action, MigrateAction::Up) {
         migrate_for(&context.target.db, context.target.tables).await.map_err(failed)?;
@@ -40,8 +42,9 @@ pub(super) fn print_sql(
     console: &mut Console,
     args: &GlobalArgs,
     backend: DbBackend,
+    from: Option<u32>,
 ) -> Result<Exit, Failure> {
-    let sql = migration_sql(backend, tables(args)?);
+    let sql = migration_sql_from(backend, tables(args)?, from.unwrap_or(0));
     console.print(&if args.json { json!({ "sql": sql }).to_string() } else { sql });
     Ok(Exit::Success)
 }

@@ -46,8 +46,8 @@ pub(crate) async fn run(cli: &Cli, console: &mut Console) -> Result<Exit, Failur
     match &cli.command {
         Command::Replay(args) => replay::check(args)?,
         Command::List(args) => drop(filter::parse(&args.filter)?),
-        Command::Migrate(Migrate { action: MigrateAction::Sql { backend } }) => {
-            return migrate::print_sql(console, &cli.global, *backend);
+        Command::Migrate(Migrate { action: MigrateAction::Sql { backend, from } }) => {
+            return migrate::print_sql(console, &cli.global, *backend, *from);
         }
         _ => {}
     }

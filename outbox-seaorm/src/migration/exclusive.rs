@@ -1,10 +1,10 @@
 //! Runs migrations in one process at a time.
 
-use crate::sql::begin_writer;
+use crate::sql::{begin_relay, begin_writer};
 use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr, Statement};
 
 /// The key of PostgreSQL's advisory lock: "outbox" and "1" in ASCII.
-const ADVISORY_LOCK: i64 = 0x006f_7574_626f_7831;
+pub(super) const ADVISORY_LOCK: i64 = 0x006f_7574_626f_7831;
 /// MySQL's named locks are server-wide, so the name contains the database.
 const NAMED_LOCK: &str = "CONCAT('outbox-migration:', LEFT(DATABASE(), 40))";
 /// How long MySQL waits for another migrating process, in seconds.
@@ -39,9 +39,22 @@ pub async fn exclusively(
     db: &DatabaseConnection,
     migrate: impl AsyncFnOnce(&DatabaseTransaction) -> Result<(), DbErr>,
 ) -> Result<(), DbErr> {
-    let tx = begin_writer(db).await?;
+    let tx = begin_locked(db).await?;
+    let result = migrate(&tx).await;
+    end_locked(tx, result).await
+}
+
+pub(super) async fn begin_locked(db: &DatabaseConnection) -> Result<DatabaseTransaction, DbErr> {
+    // With a stricter level than a relay's, PostgreSQL would hide what the previous holder of the lock has done.
+    let is_postgres = db.get_database_backend() == DbBackend::Postgres;
+    let tx = if is_postgres { begin_relay(db).await? } else { begin_writer(db).await? };
     lock(&tx).await?;
-    if let Err(error) = migrate(&tx).await {
+    Ok(tx)
+}
+
+/// Commits if the migrations have succeeded.
+pub(super) async fn end_locked(tx: DatabaseTransaction, result: Result<(), DbErr>) -> Result<(), DbErr> {
+    if let Err(error) = result {
         // The first error matters more than those of the clean-up.
         drop(unlock(&tx).await);
         drop(tx.rollback().await);
@@ -51,14 +64,12 @@ pub async fn exclusively(
     tx.commit().await
 }
 
-/// Takes the lock until the end of the transaction. PostgreSQL only.
-pub(super) async fn lock_in_transaction(db: &impl ConnectionTrait) -> Result<(), DbErr> {
-    db.execute_unprepared(&format!("SELECT pg_advisory_xact_lock({ADVISORY_LOCK})")).await.map(drop)
-}
-
-async fn lock(tx: &DatabaseTransaction) -> Result<(), DbErr> {
+/// Takes the lock. A connection can take it several times.
+pub(super) async fn lock(tx: &DatabaseTransaction) -> Result<(), DbErr> {
     match ConnectionTrait::get_database_backend(tx) {
-        DbBackend::Postgres => lock_in_transaction(tx).await,
+        DbBackend::Postgres => {
+            tx.execute_unprepared(&format!("SELECT pg_advisory_xact_lock({ADVISORY_LOCK})")).await.map(drop)
+        }
         DbBackend::MySql => {
             let sql = format!("SELECT GET_LOCK({NAMED_LOCK}, {NAMED_LOCK_WAIT}) AS got");
             let row = tx.query_one_raw(Statement::from_string(DbBackend::MySql, sql)).await?;
@@ -75,7 +86,7 @@ async fn lock(tx: &DatabaseTransaction) -> Result<(), DbErr> {
     }
 }
 
-async fn unlock(tx: &DatabaseTransaction) -> Result<(), DbErr> {
+pub(super) async fn unlock(tx: &DatabaseTransaction) -> Result<(), DbErr> {
     if ConnectionTrait::get_database_backend(tx) == DbBackend::MySql {
         let sql = format!("SELECT RELEASE_LOCK({NAMED_LOCK}) AS freed");
         tx.query_one_raw(Statement::from_string(DbBackend::MySql, sql)).await?;

@@ -1,7 +1,7 @@
 //! The indexes and rows that the migrations create, read from their scripts. `outbox doctor` compares them with the
 //! database.
 
-use super::{script::statements, steps::StepFile};
+use super::{script::statements, steps::STEPS};
 use crate::sql::names::QuotedNames;
 use sea_orm::DbBackend;
 
@@ -20,18 +20,19 @@ pub(crate) struct Index {
 
 /// The indexes of all tables, without primary keys and unnamed indexes.
 pub(crate) fn indexes(backend: DbBackend) -> Vec<Index> {
-    StepFile::ALL
-        .into_iter()
-        .flat_map(|file| statements(file.script(backend)))
-        .flat_map(|sql| indexes_of(&sql))
-        .collect()
+    all_statements(backend).flat_map(|sql| indexes_of(&sql)).collect()
 }
 
-/// The statement that inserts the required rows of a table.
+/// Without conversions. The rest only adds, so everything that it creates must exist.
+fn all_statements(backend: DbBackend) -> impl Iterator<Item = String> {
+    STEPS.iter().flat_map(move |step| statements(step.up.text(backend)))
+}
+
+/// The statements that insert the required rows of a table.
 pub(crate) fn seed(names: &QuotedNames, backend: DbBackend, table: &str) -> Option<String> {
     let into = format!("INTO {{{table}}}");
-    let mut all = StepFile::ALL.into_iter().flat_map(|file| statements(file.script(backend)));
-    all.find(|statement| statement.contains(&into)).map(|statement| names.fill(&one_line(&statement)))
+    let seeds = all_statements(backend).filter(|statement| statement.contains(&into));
+    seeds.map(|statement| names.fill(&one_line(&statement))).reduce(|all, next| format!("{all}; {next}"))
 }
 
 fn one_line(text: &str) -> String {

@@ -1,35 +1,46 @@
-//! SeaORM migrations that create the tables.
+//! SeaORM migrations that create and upgrade the tables.
 //!
 //! Never edit a released migration: add a new one.
 
 mod exclusive;
 pub(crate) mod expected;
+mod format;
+mod migrator;
 mod printed;
+mod run;
 mod script;
+mod standalone;
 mod status;
 mod steps;
 
 pub use exclusive::exclusively;
-pub use printed::migration_sql;
+pub(crate) use format::required_columns;
+pub use migrator::migrations_of;
+pub use printed::{migration_sql, migration_sql_from};
 pub use status::{MigrationState, migration_states};
+pub use steps::TABLE_FORMAT;
 
-use crate::sql::names::TableNames;
-use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr};
-use sea_orm_migration::{MigrationTrait, async_trait, migrator::MigratorTraitSelf, sea_query::IntoIden};
-use steps::{Step, StepFile};
+use crate::sql::{Dialect, names::TableNames};
+use script::Target;
+use sea_orm::{DatabaseConnection, DbBackend, DbErr};
+use sea_orm_migration::MigrationTrait;
 
 /// The migrations of the outbox, for the default table names. Put them **first** in your own `Migrator`:
 ///
 /// ```
 /// use sea_orm_migration::{MigrationTrait, MigratorTrait};
+/// # use sea_orm_migration::prelude::*;
+/// # #[derive(DeriveMigrationName)]
+/// # struct CreateOrders;
+/// # #[async_trait::async_trait]
+/// # impl MigrationTrait for CreateOrders { async fn up(&self, _: &SchemaManager) -> Result<(), DbErr> { Ok(()) } }
 ///
 /// struct Migrator;
 ///
 /// impl MigratorTrait for Migrator {
 ///     fn migrations() -> Vec<Box<dyn MigrationTrait>> {
-///         let mut migrations = outbox_seaorm::migrations();
-///         migrations.extend(vec![/* your own */]);
-///         migrations
+///         let own: Vec<Box<dyn MigrationTrait>> = vec![Box::new(CreateOrders)];
+///         outbox_seaorm::migrations().into_iter().chain(own).collect()
 ///     }
 /// }
 /// ```
@@ -39,14 +50,14 @@ use steps::{Step, StepFile};
 /// migration that isn't recorded yet, wherever it is in the list.
 ///
 /// Each migration is idempotent. If several processes can start at once, run the `Migrator` through [`exclusively`].
+/// The list grows with this library, which can keep the previous build of your service from starting: see [`migrations_of`].
 pub fn migrations() -> Vec<Box<dyn MigrationTrait>> {
     migrations_for(TableNames::new())
 }
 
 /// As [`migrations`], for other table names.
 pub fn migrations_for(tables: TableNames) -> Vec<Box<dyn MigrationTrait>> {
-    let step = |file| Box::new(Step::new(tables, file)) as Box<dyn MigrationTrait>;
-    StepFile::ALL.into_iter().map(step).collect()
+    migrations_of(.., tables)
 }
 
 /// Creates or updates the tables, for programs without their own `Migrator`. Call it at every start; several processes
@@ -56,7 +67,8 @@ pub fn migrations_for(tables: TableNames) -> Vec<Box<dyn MigrationTrait>> {
 ///
 /// # Errors
 ///
-/// The database's error. PostgreSQL and SQLite then roll everything back.
+/// The database's error, or [`DbErr::Migration`] if the tables have an unknown format or stay locked. PostgreSQL and SQLite
+/// roll the failed migration back; MySQL continues it in the next call.
 pub async fn migrate(db: &DatabaseConnection) -> Result<(), DbErr> {
     migrate_for(db, TableNames::new()).await
 }
@@ -70,43 +82,13 @@ pub async fn migrate(db: &DatabaseConnection) -> Result<(), DbErr> {
 ///
 /// See [`migrate`].
 pub async fn migrate_for(db: &DatabaseConnection, tables: TableNames) -> Result<(), DbErr> {
-    let is_applied = |states: Vec<MigrationState>| states.iter().all(|state| state.recorded_in.is_some());
-    if migration_states(db, tables).await.is_ok_and(is_applied) {
-        return Ok(());
-    }
-    exclusively(db, async move |tx| {
-        let backend = ConnectionTrait::get_database_backend(tx);
-        if backend == DbBackend::Postgres {
-            // SeaORM creates its table several times, and the log would have a message for each.
-            tx.execute_unprepared("SET LOCAL client_min_messages TO warning").await?;
-            if let Some(schema) = tables.for_backend(backend).quoted_schema() {
-                // SeaORM's table name has no schema, so this makes ours the default until the end of the transaction.
-                tx.execute_unprepared(&format!("SET LOCAL search_path TO {schema}")).await?;
-            }
-        }
-        Standalone(tables).up(tx, None).await
-    })
-    .await
-}
-
-/// The table in which [`migrate`] records applied migrations, without its prefix.
-const STANDALONE: &str = "outbox_migrations";
-
-/// This table, quoted. On MySQL and SQLite, it is in the connection's database; see [`migrate_for`].
-fn standalone_table(backend: DbBackend, tables: TableNames) -> String {
-    let names = tables.for_backend(backend);
-    if backend == DbBackend::Postgres { names.qualified(STANDALONE) } else { names.bare(STANDALONE) }
-}
-
-struct Standalone(TableNames);
-
-#[async_trait::async_trait]
-impl MigratorTraitSelf for Standalone {
-    fn migrations(&self) -> Vec<Box<dyn MigrationTrait>> {
-        migrations_for(self.0)
-    }
-
-    fn migration_table_name(&self) -> sea_orm::DynIden {
-        self.0.raw(STANDALONE).into_iden()
+    let backend = Dialect::of(db.get_database_backend())?.backend;
+    let migrate = standalone::migrate(db.clone(), Target { backend, tables });
+    match tokio::runtime::Handle::try_current() {
+        // A cancelled caller would leave MySQL's lock and settings on a connection of the pool.
+        Ok(runtime) if backend == DbBackend::MySql => runtime.spawn(migrate).await.unwrap_or_else(|error| {
+            Err(DbErr::Migration(format!("the migration was interrupted; run it again ({error})")))
+        }),
+        _ => migrate.await,
     }
 }

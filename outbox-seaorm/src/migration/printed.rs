@@ -1,37 +1,152 @@
 //! Prints the migrations as SQL.
 
-use super::{standalone_table, steps::StepFile};
+use super::{
+    exclusive::ADVISORY_LOCK,
+    format::{has_columns, refuse_unknown},
+    run::{ATTEMPTS, LOCK_WAIT},
+    script::{Block, Instruction, Target},
+    status::{create_records, record},
+    steps::STEPS,
+};
 use crate::sql::names::TableNames;
-use sea_orm::{DbBackend, Statement};
+use sea_orm::DbBackend;
 
 /// Returns the migrations as one SQL script, for databases whose administrators run all SQL themselves. `outbox migrate sql`
 /// prints it.
 ///
-/// The script also records the migrations, so [`migrate`](super::migrate) finds nothing to do. It creates only what is
-/// missing, so the script of a newer version updates the tables.
+/// The script also records the migrations, so [`migrate`](super::migrate) finds nothing to do. It creates the tables, or
+/// upgrades those of any release, and can be run again. SQLite can't skip statements: upgrade it with [`migration_sql_from`].
 pub fn migration_sql(backend: DbBackend, tables: TableNames) -> String {
-    let (names, table) = (tables.for_backend(backend), standalone_table(backend, tables));
-    // As SeaORM creates it.
-    let create = format!(
-        "CREATE TABLE IF NOT EXISTS {table} (version varchar(255) NOT NULL PRIMARY KEY, applied_at bigint NOT NULL);\n"
-    );
-    let (insert, now, once) = match backend {
-        DbBackend::Postgres => {
-            ("INSERT", "CAST(extract(epoch FROM now()) AS bigint)", " ON CONFLICT DO NOTHING")
-        }
-        DbBackend::MySql => ("INSERT IGNORE", "unix_timestamp()", ""),
-        _ => ("INSERT OR IGNORE", "strftime('%s', 'now')", ""),
-    };
-    let step = |file: StepFile| {
-        let (script, version) = (names.fill(file.script(backend)), quoted(backend, &file.name(tables)));
-        format!("{script}\n{insert} INTO {table} (version, applied_at) VALUES ({version}, {now}){once};\n")
-    };
-    let parts: Vec<_> = std::iter::once(create).chain(StepFile::ALL.into_iter().map(step)).collect();
-    parts.join("\n")
+    migration_sql_from(backend, tables, 0)
 }
 
-/// A text as it is written in a statement.
-fn quoted(backend: DbBackend, text: &str) -> String {
-    let placeholder = if backend == DbBackend::Postgres { "$1" } else { "?" };
-    Statement::from_sql_and_values(backend, placeholder, [text.into()]).to_string()
+/// As [`migration_sql`], with only what tables of this format lack. The script refuses older tables.
+pub fn migration_sql_from(backend: DbBackend, tables: TableNames, format: u32) -> String {
+    let target = Target { backend, tables };
+    let execute = |sql| Block { condition: None, instructions: vec![Instruction::Execute(sql)] };
+    let mut blocks = refuse_unknown(target);
+    for step in STEPS {
+        if step.format <= format {
+            let message = format!(
+                "the tables of {{outbox}} are older than format {format}; print the script with a lower --from"
+            );
+            blocks.extend(target.parse(&format!("@refuse {message} @if NOT {};", has_columns(step))));
+            continue;
+        }
+        if backend == DbBackend::Sqlite && format == 0 && step.conversion.is_some() {
+            blocks.extend(target.parse(
+                "@refuse table {outbox} has format 1; upgrade it with the script of `outbox migrate sql sqlite --from 1`
+                 @if {has outbox replay_of};",
+            ));
+            blocks.extend(step.up.blocks(target));
+        } else {
+            blocks.extend(step.blocks(target));
+        }
+        blocks.extend([create_records(target), record(target, step)].map(execute));
+    }
+    match backend {
+        DbBackend::Postgres => postgres(target, &blocks),
+        DbBackend::MySql => mysql(target, &blocks),
+        _ => sqlite(&blocks),
+    }
+}
+
+/// One statement, so that it is atomic with every client, and can try again.
+fn postgres(target: Target, blocks: &[Block]) -> String {
+    let mut lines = Vec::new();
+    for Block { condition, instructions } in blocks {
+        lines.extend(condition.iter().map(|condition| format!("\nIF {condition} THEN")));
+        lines.extend(instructions.iter().map(|instruction| match instruction {
+            Instruction::Execute(sql) => format!("{sql};"),
+            Instruction::Refuse { condition, message } => {
+                format!("IF {condition}\nTHEN RAISE USING MESSAGE = {}; END IF;", target.literal(message))
+            }
+        }));
+        lines.extend(condition.iter().map(|_| "END IF;".to_owned()));
+    }
+    let (body, mut tag) = (lines.join("\n"), "$outbox$".to_owned());
+    while body.contains(&tag) {
+        tag.insert(1, '_');
+    }
+    format!(
+        "DO {tag} DECLARE old_timeout text := current_setting('lock_timeout'); BEGIN
+PERFORM pg_advisory_xact_lock({ADVISORY_LOCK});
+-- Saves wait behind a statement that waits for a lock. So this soon gives up, and tries again.
+SET LOCAL lock_timeout = '{LOCK_WAIT}s';
+FOR try IN 1..{ATTEMPTS} LOOP BEGIN
+
+{body}
+
+EXIT;
+EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
+    IF try = {ATTEMPTS} THEN RAISE; END IF;
+    PERFORM pg_sleep({LOCK_WAIT});
+END; END LOOP;
+PERFORM set_config('lock_timeout', old_timeout, true);
+END {tag};
+"
+    )
+}
+
+/// Outside of stored programs, MySQL has no IF and can't raise an error on a condition. So this chooses the text of prepared
+/// statements, and refuses with an invalid setting, which the error quotes.
+fn mysql(target: Target, blocks: &[Block]) -> String {
+    let mut lines = vec![format!(
+        "-- Run this with a client that stops at the first error, such as `mysql < FILE`. After an error, run all of it again.
+SET @outbox_wait = @@lock_wait_timeout, lock_wait_timeout = {LOCK_WAIT};"
+    )];
+    for Block { condition, instructions } in blocks {
+        lines.extend(condition.iter().map(|condition| format!("\nSET @outbox_if = {condition};")));
+        for instruction in instructions {
+            let sql = match instruction {
+                Instruction::Execute(sql) => sql.clone(),
+                Instruction::Refuse { condition, message } => {
+                    format!("SET sql_mode = IF({condition},\n    {}, @@sql_mode)", target.literal(message))
+                }
+            };
+            lines.push(match condition {
+                None => format!("{sql};"),
+                Some(_) => format!(
+                    "SET @outbox_sql = IF(@outbox_if, {}, 'DO 0');\nPREPARE outbox FROM @outbox_sql;\nEXECUTE outbox;",
+                    target.literal(&sql)
+                ),
+            });
+        }
+    }
+    lines.push("SET lock_wait_timeout = @outbox_wait;\n".to_owned());
+    lines.join("\n")
+}
+
+/// Conditions must hold. Each is a constraint, whose name is the message. SQLite's shell continues after an error, so the end
+/// rolls everything back unless all checks have passed.
+fn sqlite(blocks: &[Block]) -> String {
+    let (mut lines, mut constraints) = (Vec::new(), Vec::new());
+    let mut refuse = |condition: &str, message: &str| {
+        let number = constraints.len() + 1;
+        let message = message.replace('"', "`");
+        constraints
+            .push(format!("    CONSTRAINT \"nothing was changed: {message}\" CHECK (failed <> {number}),\n"));
+        format!("INSERT INTO temp.outbox_checks SELECT CASE WHEN {condition} THEN {number} ELSE 0 END;")
+    };
+    for Block { condition, instructions } in blocks {
+        let message = "this script is for another table format; see `outbox migrate status` and `--from`";
+        lines.extend(condition.iter().map(|condition| refuse(&format!("NOT ({condition})"), message)));
+        lines.extend(instructions.iter().map(|instruction| match instruction {
+            Instruction::Execute(sql) => format!("{sql};"),
+            Instruction::Refuse { condition, message } => refuse(condition, message),
+        }));
+    }
+    let (checks, constraints, body) = (constraints.len(), constraints.concat(), lines.join("\n"));
+    format!(
+        "SAVEPOINT outbox;
+CREATE TEMP TABLE outbox_checks (failed INTEGER,
+{constraints}    CONSTRAINT \"everything was rolled back; see the first error\" CHECK (failed >= 0));
+
+{body}
+
+INSERT OR ROLLBACK INTO temp.outbox_checks SELECT COUNT(*) - {checks} FROM temp.outbox_checks;
+DROP TABLE temp.outbox_checks;
+RELEASE outbox;
+"
+    )
 }

@@ -1,19 +1,114 @@
-//! Runs a script one statement at a time, as MySQL requires.
+//! Reads the scripts of migrations: SQL with placeholders for names, and two directives.
+//!
+//! * `@if CONDITION;` is evaluated once, and decides about all statements up to the next `@if`.
+//! * `@refuse MESSAGE @if CONDITION;` ends the migration with an error.
+//!
+//! Besides the usual placeholders, `{has TABLE COLUMN…}` is true if the table exists with these columns, and
+//! `{columns TABLE}` counts its columns. `{text TABLE}` is its name as a string, and `{catalogue TABLE}` has no prefix.
 
 use crate::sql::names::TableNames;
-use sea_orm::{ConnectionTrait, DbErr};
-use sea_orm_migration::SchemaManagerConnection;
+use sea_orm::DbBackend;
 
-pub(super) async fn run_script(
-    db: &SchemaManagerConnection<'_>,
-    script: &str,
-    tables: &TableNames,
-) -> Result<(), DbErr> {
-    let names = tables.for_backend(db.get_database_backend());
-    for statement in statements(script) {
-        db.execute_unprepared(&names.fill(&statement)).await?;
+/// Instructions that run under one condition.
+#[derive(Debug, Default)]
+pub(super) struct Block {
+    pub(super) condition: Option<String>,
+    pub(super) instructions: Vec<Instruction>,
+}
+
+#[derive(Debug)]
+pub(super) enum Instruction {
+    Execute(String),
+    Refuse { condition: String, message: String },
+}
+
+/// The tables that a migration works on.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Target {
+    pub(super) backend: DbBackend,
+    pub(super) tables: TableNames,
+}
+
+impl Target {
+    /// Parses a script. Names are filled in last, so they can contain anything.
+    pub(super) fn parse(self, script: &str) -> Vec<Block> {
+        let (mut blocks, mut block) = (Vec::new(), Block::default());
+        for statement in statements(script) {
+            let refusal = statement.strip_prefix("@refuse ").and_then(|rest| rest.split_once("@if "));
+            if let Some(condition) = statement.strip_prefix("@if ") {
+                blocks.push(block);
+                block = Block { condition: Some(self.fill(condition)), instructions: Vec::new() };
+            } else if let Some((message, condition)) = refusal {
+                let (condition, message) = (self.fill(condition), self.fill(message.trim()));
+                block.instructions.push(Instruction::Refuse { condition, message });
+            } else {
+                block.instructions.push(Instruction::Execute(self.fill(&statement)));
+            }
+        }
+        blocks.push(block);
+        blocks
     }
-    Ok(())
+
+    pub(super) fn fill(self, sql: &str) -> String {
+        let names = self.tables.for_backend(self.backend);
+        names.fill_with(sql, |placeholder| {
+            Some(match placeholder.split_whitespace().collect::<Vec<_>>().as_slice() {
+                ["has", table] => format!("({} > 0)", self.count_columns(table, &[])),
+                ["has", table, columns @ ..] => {
+                    format!("({} = {})", self.count_columns(table, columns), columns.len())
+                }
+                ["columns", table] => self.count_columns(table, &[]),
+                ["text", table] => self.literal(&self.tables.raw(table)),
+                ["catalogue", table] => names.in_schema(table),
+                _ => return None,
+            })
+        })
+    }
+
+    /// A subquery that counts these columns of a table, or all. It searches the schema where the table would be created.
+    fn count_columns(self, table: &str, only: &[&str]) -> String {
+        let table = self.literal(&self.tables.raw(table));
+        let schema =
+            |default: &str| self.tables.schema_name().map_or(default.to_owned(), |name| self.literal(name));
+        let (rows, name) = match self.backend {
+            // Unlike information_schema, this also lists columns that the login has no rights on.
+            DbBackend::Postgres => {
+                let table = format!(
+                    "to_regclass(quote_ident({}) || '.' || quote_ident({table}))",
+                    schema("current_schema()")
+                );
+                (
+                    format!("pg_attribute WHERE attrelid = {table} AND attnum > 0 AND NOT attisdropped"),
+                    "attname",
+                )
+            }
+            DbBackend::MySql => {
+                let schema = schema("DATABASE()");
+                (
+                    format!(
+                        "information_schema.columns WHERE table_schema = {schema} AND table_name = {table}"
+                    ),
+                    "column_name",
+                )
+            }
+            _ => (format!("pragma_table_xinfo({table}, {}) WHERE TRUE", schema("'main'")), "name"),
+        };
+        let only =
+            if only.is_empty() { String::new() } else { format!(" AND {name} IN ('{}')", only.join("', '")) };
+        format!("(SELECT COUNT(*) FROM {rows}{only})")
+    }
+
+    /// A text as a string of SQL, whatever the server's settings say about backslashes.
+    pub(super) fn literal(self, text: &str) -> String {
+        let quoted = format!("'{}'", text.replace('\'', "''"));
+        match self.backend {
+            DbBackend::Postgres if text.contains('\\') => format!("E{}", quoted.replace('\\', r"\\")),
+            DbBackend::MySql if text.contains('\\') => {
+                format!("CONCAT({})", quoted.replace('\\', "', _utf8mb4 x'5C', '"))
+            }
+            _ => quoted,
+        }
+    }
 }
 
 /// Splits a script into statements and removes comments. A statement ends with a `;` at the end of a line, so the body of a

@@ -1,11 +1,16 @@
-//! Lists the applied migrations.
+//! Records and lists the applied migrations.
 
-use super::{STANDALONE, standalone_table, steps::StepFile};
+use super::{
+    script::Target,
+    steps::{STEPS, Step},
+};
 use crate::sql::{Fault, fault, names::TableNames};
-use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr, Statement};
+use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, Statement};
 
 /// The default table in which SeaORM's `Migrator` records applied migrations.
 const MIGRATOR: &str = "seaql_migrations";
+/// The table in which [`migrate`](super::migrate) records them, without its prefix.
+const STANDALONE: &str = "outbox_migrations";
 
 /// One migration of the outbox.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,7 +32,7 @@ pub async fn migration_states(
     db: &DatabaseConnection,
     tables: TableNames,
 ) -> Result<Vec<MigrationState>, DbErr> {
-    let standalone = standalone_table(db.get_database_backend(), tables);
+    let standalone = standalone_table(Target { backend: db.get_database_backend(), tables });
     let (mut recorded, mut denied) = (Vec::new(), None);
     for (name, table) in [(tables.raw(STANDALONE), &*standalone), (MIGRATOR.to_owned(), MIGRATOR)] {
         match versions(db, table).await {
@@ -36,12 +41,12 @@ pub async fn migration_states(
             versions => recorded.push((name, versions?)),
         }
     }
-    let state = |file: StepFile| {
-        let name = file.name(tables);
+    let state = |step: &Step| {
+        let name = step.name(tables);
         let found = recorded.iter().find(|(_, versions)| versions.contains(&name));
         MigrationState { recorded_in: found.map(|(table, _)| table.clone()), name }
     };
-    let states: Vec<_> = StepFile::ALL.into_iter().map(state).collect();
+    let states: Vec<_> = STEPS.iter().map(state).collect();
     match denied {
         Some(error) if states.iter().any(|state| state.recorded_in.is_none()) => Err(error),
         _ => Ok(states),
@@ -55,4 +60,37 @@ async fn versions(db: &DatabaseConnection, table: &str) -> Result<Vec<String>, D
         Err(error) if fault(&error) == Fault::Schema => Ok(Vec::new()),
         Err(error) => Err(error),
     }
+}
+
+/// [`STANDALONE`], quoted. On MySQL and SQLite, it is in the connection's database.
+fn standalone_table(Target { backend, tables }: Target) -> String {
+    let names = tables.for_backend(backend);
+    if backend == DbBackend::Postgres { names.qualified(STANDALONE) } else { names.bare(STANDALONE) }
+}
+
+/// The statement that creates this table, with the columns that SeaORM gives it.
+pub(super) fn create_records(target: Target) -> String {
+    let table = standalone_table(target);
+    format!(
+        "CREATE TABLE IF NOT EXISTS {table} (version varchar(255) NOT NULL PRIMARY KEY, applied_at bigint NOT NULL)"
+    )
+}
+
+/// The condition that a migration is recorded there.
+pub(super) fn is_recorded(target: Target, step: &Step) -> String {
+    let (table, version) = (standalone_table(target), target.literal(&step.name(target.tables)));
+    format!("EXISTS (SELECT 1 FROM {table} WHERE version = {version})")
+}
+
+/// The statement that records a migration there.
+pub(super) fn record(target: Target, step: &Step) -> String {
+    let (insert, now, once) = match target.backend {
+        DbBackend::Postgres => {
+            ("INSERT", "CAST(extract(epoch FROM now()) AS bigint)", " ON CONFLICT DO NOTHING")
+        }
+        DbBackend::MySql => ("INSERT IGNORE", "unix_timestamp()", ""),
+        _ => ("INSERT OR IGNORE", "strftime('%s', 'now')", ""),
+    };
+    let (table, version) = (standalone_table(target), target.literal(&step.name(target.tables)));
+    format!("{insert} INTO {table} (version, applied_at) VALUES ({version}, {now}){once}")
 }

@@ -1,96 +1,177 @@
 //! The list of migrations. Their names are recorded in databases, so they must never change.
+//!
+//! "Change the tables" in `CONTRIBUTING.md` has the rules for a new one.
 
-use super::{exclusive::lock_in_transaction, script::run_script};
+use super::script::{Block, Target};
 use crate::sql::names::TableNames;
-use sea_orm::{ConnectionTrait, DbBackend, DbErr};
-use sea_orm_migration::{MigrationName, MigrationTrait, SchemaManager, async_trait};
+use sea_orm::DbBackend;
 
-/// One migration, with a script for each backend.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct StepFile {
-    name: &'static str,
-    postgres: &'static str,
-    mysql: &'static str,
-    sqlite: &'static str,
-    /// The tables that it creates, in the order in which `down` drops them.
-    tables: &'static [&'static str],
-}
+/// The names that a `Migrator` has recorded for format 1. It refuses to run without them.
+pub(super) const FORMAT_1_NAMES: [&str; 4] = [
+    "m20261130_000001_create_outbox",
+    "m20261130_000002_create_inbox",
+    "m20261130_000003_create_outbox_ordering",
+    "m20261130_000004_create_outbox_control",
+];
 
-impl StepFile {
-    pub(super) const ALL: [Self; 1] = [Self {
-        name: "m20261217_000001_outbox",
+/// All migrations, oldest first.
+pub(super) const STEPS: &[Step] = &[Step {
+    name: "m20261217_000001_outbox",
+    format: 2,
+    conversion: Some(Scripts {
+        postgres: include_str!("sql/from_format_1/postgres.sql"),
+        mysql: include_str!("sql/from_format_1/mysql.sql"),
+        sqlite: concat!(
+            include_str!("sql/from_format_1/sqlite_before.sql"),
+            include_str!("sql/sqlite.sql"),
+            include_str!("sql/from_format_1/sqlite_after.sql"),
+        ),
+    }),
+    up: Scripts {
         postgres: include_str!("sql/postgres.sql"),
         mysql: include_str!("sql/mysql.sql"),
         sqlite: include_str!("sql/sqlite.sql"),
-        tables: &[
-            "outbox_attempts",
+    },
+    down: Scripts {
+        postgres: concat!(
+            include_str!("sql/drop.sql"),
+            "DROP FUNCTION IF EXISTS {index:outbox_reject_state}();"
+        ),
+        mysql: include_str!("sql/drop.sql"),
+        sqlite: include_str!("sql/drop.sql"),
+    },
+    columns: &[
+        (
             "outbox",
-            "outbox_keys",
-            "outbox_lanes",
-            "outbox_control",
-            "outbox_inbox",
-        ],
-    }];
+            "id message_id event_type event_version aggregate_type aggregate_id aggregate_version ordering_key payload \
+             payload_bytes headers correlation_id causation_id status attempts claims available_at ordered replay turn_at \
+             claimed_by lease_token lease_expires_at crashes occurred_at created_at finished_at handler_progress last_error \
+             error_class failing_since give_up_at operated_by operator_reason resolved_at",
+        ),
+        (
+            "outbox_attempts",
+            "id outbox_id message_id attempt relay handler_id error_class error fingerprint times first_failed_at failed_at",
+        ),
+        ("outbox_inbox", "consumer message_id consumed_at"),
+        ("outbox_keys", "ordering_key locked_at"),
+        ("outbox_lanes", "lane"),
+        ("outbox_control", "kind name value set_by reason updated_at expires_at"),
+    ],
+}];
 
+/// The table format that the migrations of this version lead to.
+pub const TABLE_FORMAT: u32 = STEPS[STEPS.len() - 1].format;
+
+/// One migration. It can be run again, also after it was interrupted.
+#[derive(Debug)]
+pub(super) struct Step {
+    name: &'static str,
+    /// The table format that it leads to.
+    pub(super) format: u32,
+    /// Runs before `up`, and changes tables in a way that older releases can't use.
+    pub(super) conversion: Option<Scripts>,
+    pub(super) up: Scripts,
+    pub(super) down: Scripts,
+    /// The columns that it adds to each table.
+    pub(super) columns: &'static [(&'static str, &'static str)],
+}
+
+impl Step {
     pub(super) fn name(&self, tables: TableNames) -> String {
         tables.migration_name(self.name)
     }
 
-    pub(super) fn script(&self, backend: DbBackend) -> &'static str {
+    /// The conversion and `up`.
+    pub(super) fn blocks(&self, target: Target) -> Vec<Block> {
+        self.conversion.iter().chain([&self.up]).flat_map(|scripts| scripts.blocks(target)).collect()
+    }
+}
+
+/// A script for each backend.
+#[derive(Debug)]
+pub(super) struct Scripts {
+    postgres: &'static str,
+    mysql: &'static str,
+    sqlite: &'static str,
+}
+
+impl Scripts {
+    pub(super) fn text(&self, backend: DbBackend) -> &'static str {
         match backend {
             DbBackend::Postgres => self.postgres,
             DbBackend::MySql => self.mysql,
             _ => self.sqlite,
         }
     }
-}
 
-/// A migration for one set of table names.
-pub(super) struct Step {
-    tables: TableNames,
-    file: StepFile,
-    name: String,
-}
-
-impl Step {
-    pub(super) fn new(tables: TableNames, file: StepFile) -> Self {
-        Self { tables, file, name: tables.migration_name(file.name) }
+    pub(super) fn blocks(&self, target: Target) -> Vec<Block> {
+        target.parse(self.text(target.backend))
     }
 }
 
-impl MigrationName for Step {
-    fn name(&self) -> &str {
-        &self.name
-    }
-}
+#[cfg(test)]
+mod tests {
+    use super::{super::script::statements, *};
 
-// The trait is declared with the lifetime elided, and async_trait needs the same here.
-#[allow(elided_lifetimes_in_paths)]
-#[async_trait::async_trait]
-impl MigrationTrait for Step {
-    async fn up(&self, manager: &SchemaManager) -> Result<(), DbErr> {
-        let db = manager.get_connection();
-        let backend = manager.get_database_backend();
-        if !matches!(backend, DbBackend::Postgres | DbBackend::MySql | DbBackend::Sqlite) {
-            return Err(DbErr::Migration(format!("the outbox does not support {backend:?}")));
-        }
-        // On PostgreSQL, two sessions that create a table at once conflict despite `IF NOT EXISTS`.
-        if backend == DbBackend::Postgres {
-            lock_in_transaction(db).await?;
-        }
-        run_script(db, self.file.script(backend), &self.tables).await
+    /// The first statement that could break the previous release, hold up saves, or fail when it runs again.
+    fn first_risk(backend: DbBackend, script: &str) -> Option<String> {
+        let (mut created, mut altered, mut previous) = (Vec::new(), None, String::new());
+        let table = |word: &str| word.trim_matches(['{', '}']).rsplit(':').next().unwrap().to_owned();
+        statements(script).into_iter().find(|statement| {
+            let is_guarded = std::mem::replace(&mut previous, statement.clone()).starts_with("@if NOT {has ");
+            let has = |text| statement.contains(text);
+            let words: Vec<_> = statement.split_whitespace().collect();
+            let is_routine = match words.as_slice() {
+                ["@if" | "@refuse", ..] | ["INSERT", "IGNORE", "INTO", "{control}", ..] => true,
+                ["INSERT", "INTO", "{control}", ..] => has("DO NOTHING"),
+                ["CREATE", "TABLE", "IF", "NOT", "EXISTS", name, ..] => {
+                    created.push(table(name));
+                    !has("REFERENCES") && !has("SELECT")
+                }
+                // Building an index on rows blocks their writers.
+                ["CREATE", "INDEX", "IF", "NOT", "EXISTS", _, "ON", name, ..]
+                | ["CREATE", "UNIQUE", "INDEX", "IF", "NOT", "EXISTS", _, "ON", name, ..] => {
+                    created.contains(&table(name))
+                }
+                ["ALTER", "TABLE", name, "ADD", "COLUMN", ..] => {
+                    let column = statement.trim_end_matches(", ALGORITHM = INSTANT");
+                    let reads_rows = [",", "()", "CHECK", "UNIQUE", "REFERENCES", " AS "];
+                    is_guarded
+                        // With locks on two tables, it could deadlock with a save.
+                        && *altered.get_or_insert(table(name)) == table(name)
+                        && (backend != DbBackend::MySql || column != statement)
+                        && (!has("NOT NULL") || has("DEFAULT"))
+                        && !reads_rows.iter().any(|text| column.contains(text))
+                }
+                _ => false,
+            };
+            !is_routine
+        })
     }
 
-    async fn down(&self, manager: &SchemaManager) -> Result<(), DbErr> {
-        let names = self.tables.for_backend(manager.get_database_backend());
-        for table in self.file.tables {
-            let drop = format!("DROP TABLE IF EXISTS {}", names.qualified(table));
-            manager.get_connection().execute_unprepared(&drop).await?;
+    #[test]
+    fn migrations_after_format_2_only_add() {
+        let guarded = |sql: &str| format!("@if NOT {{has outbox a}};\nALTER TABLE {{outbox}} {sql};\n");
+        let table = "CREATE TABLE IF NOT EXISTS {index:b} (a int);\nCREATE INDEX IF NOT EXISTS {name:i} ON {index:b} (a);\n";
+        assert_eq!(first_risk(DbBackend::Postgres, &(table.to_owned() + &guarded("ADD COLUMN a int"))), None);
+        assert_eq!(first_risk(DbBackend::MySql, &guarded("ADD COLUMN a int, ALGORITHM = INSTANT")), None);
+        assert!(first_risk(DbBackend::MySql, &guarded("ADD COLUMN a int")).is_some());
+        for risky in [
+            &guarded("DROP COLUMN crashes"),
+            &guarded("ADD COLUMN a int, DROP COLUMN crashes"),
+            &guarded("ADD COLUMN a int NOT NULL"),
+            &guarded("ADD COLUMN a uuid DEFAULT gen_random_uuid()"),
+            "ALTER TABLE {outbox} ADD COLUMN a int;",
+            "CREATE INDEX IF NOT EXISTS {name:i} ON {outbox} (a);",
+            "UPDATE {outbox} SET crashes = 0;",
+        ] {
+            assert!(first_risk(DbBackend::Postgres, risky).is_some(), "{risky}");
         }
-        if manager.get_database_backend() == DbBackend::Postgres {
-            let drop = names.fill("DROP FUNCTION IF EXISTS {index:outbox_reject_state}()");
-            manager.get_connection().execute_unprepared(&drop).await?;
+        for (previous, step) in STEPS.iter().zip(&STEPS[1..]) {
+            assert!(step.format == previous.format + 1 && step.conversion.is_none(), "{}", step.name);
+            for backend in [DbBackend::Postgres, DbBackend::MySql, DbBackend::Sqlite] {
+                assert_eq!(first_risk(backend, step.up.text(backend)), None, "{}", step.name);
+            }
         }
-        Ok(())
     }
 }

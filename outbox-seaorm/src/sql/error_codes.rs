@@ -62,6 +62,15 @@ pub(crate) fn undoes_transaction(error: &DbErr) -> bool {
     }
 }
 
+/// Whether a server gave up waiting for a lock, or has found a deadlock.
+pub(crate) fn is_lock_conflict(error: &DbErr) -> bool {
+    match driver::code(error) {
+        Some(Code::MySql(number)) => matches!(number, 1205 | 1213),
+        Some(Code::Postgres(state)) => matches!(&*state, "55P03" | "40P01"),
+        _ => false,
+    }
+}
+
 /// Whether an INSERT failed because its message is already stored. With another unique violation, new rows get ids that
 /// exist, for example because a restored database has old sequences.
 pub(crate) fn is_stored_already(error: &DbErr) -> bool {

@@ -161,13 +161,18 @@ impl QuotedNames {
     /// Replaces `{outbox}` and the other tables, `{bare:table}` (without the schema), `{index:name}` (with it) and
     /// `{name:constraint}` (without it).
     pub(crate) fn fill(&self, sql: &str) -> String {
+        self.fill_with(sql, |_| None)
+    }
+
+    /// As [`fill`](Self::fill), with more placeholders.
+    pub(crate) fn fill_with(&self, sql: &str, more: impl Fn(&str) -> Option<String>) -> String {
         let mut filled = String::with_capacity(sql.len() + 64);
         let mut rest = sql;
         while let Some((before, after)) = rest.split_once('{') {
             filled.push_str(before);
-            let placeholder = after
-                .split_once('}')
-                .and_then(|(placeholder, after)| Some((self.placeholder(placeholder)?, after)));
+            let placeholder = after.split_once('}').and_then(|(placeholder, after)| {
+                Some((self.placeholder(placeholder).or_else(|| more(placeholder))?, after))
+            });
             if let Some((name, after)) = placeholder {
                 filled.push_str(&name);
                 rest = after;

@@ -2,6 +2,7 @@
 
 use super::SeaOrmStore;
 use crate::{
+    migration::required_columns,
     sql::{Fault, fault},
     store::convert::store_error,
 };
@@ -9,30 +10,11 @@ use outbox_core::{StoreError, spi::StoreErrorKind};
 use sea_orm::{ConnectionTrait, DbErr, Statement};
 use std::sync::atomic::Ordering;
 
-/// Each table with all of its columns.
-const TABLES: [(&str, &str); 6] = [
-    (
-        "outbox",
-        "id, message_id, event_type, event_version, aggregate_type, aggregate_id, aggregate_version, ordering_key, \
-         payload, payload_bytes, headers, correlation_id, causation_id, status, attempts, claims, available_at, ordered, replay, turn_at, claimed_by, \
-         lease_token, lease_expires_at, crashes, occurred_at, created_at, finished_at, handler_progress, last_error, \
-         error_class, failing_since, give_up_at, operated_by, operator_reason, resolved_at",
-    ),
-    (
-        "outbox_attempts",
-        "id, outbox_id, message_id, attempt, relay, handler_id, error_class, error, fingerprint, times, first_failed_at, failed_at",
-    ),
-    ("outbox_inbox", "consumer, message_id, consumed_at"),
-    ("outbox_keys", "ordering_key, locked_at"),
-    ("outbox_lanes", "lane"),
-    ("outbox_control", "kind, name, value, set_by, reason, updated_at, expires_at"),
-];
-
 pub(super) async fn check(store: &SeaOrmStore) -> Result<(), StoreError> {
-    for (table, columns) in TABLES {
+    for (table, columns) in required_columns() {
         let table = store.names.qualified(table);
         probe(store, "1", &table).await.map_err(|error| table_error(error, &table, "is missing"))?;
-        probe(store, columns, &table)
+        probe(store, &columns, &table)
             .await
             .map_err(|error| table_error(error, &table, "is older than this version"))?;
     }

@@ -1,0 +1,63 @@
+//! Applies the migrations without a `Migrator`.
+
+use super::{
+    exclusive::{begin_locked, end_locked},
+    format::{has_columns, refuse_unknown, required_columns},
+    run::{holds, run},
+    script::Target,
+    status::{create_records, is_recorded, migration_states, record},
+    steps::{STEPS, Step},
+};
+use crate::sql::{Fault, fault};
+use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr};
+
+pub(super) async fn migrate(db: DatabaseConnection, target: Target) -> Result<(), DbErr> {
+    let states = migration_states(&db, target.tables).await.unwrap_or_default();
+    let was_recorded = |index: usize| states.get(index).is_some_and(|state| state.recorded_in.is_some());
+    if (0..STEPS.len()).all(was_recorded) && !lacks_columns(&db, target).await? {
+        return Ok(());
+    }
+    // Each has its own transaction, so that none keeps a table locked while the next one waits.
+    for (index, step) in STEPS.iter().enumerate() {
+        let tx = begin_locked(&db).await?;
+        let result = apply(&tx, target, step, was_recorded(index)).await;
+        end_locked(tx, result).await?;
+    }
+    Ok(())
+}
+
+/// Needs no lock and no rights: columns that the login may not read count as present.
+async fn lacks_columns(db: &DatabaseConnection, target: Target) -> Result<bool, DbErr> {
+    let names = target.tables.for_backend(target.backend);
+    for (table, columns) in required_columns() {
+        let table = names.qualified(table);
+        match db.execute_unprepared(&format!("SELECT {columns} FROM {table} WHERE 1 = 0")).await {
+            Err(error) if fault(&error) == Fault::Schema => return Ok(true),
+            Err(error) if fault(&error) != Fault::Denied => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(false)
+}
+
+async fn apply(
+    tx: &DatabaseTransaction,
+    target: Target,
+    step: &Step,
+    was_recorded: bool,
+) -> Result<(), DbErr> {
+    if target.backend == DbBackend::Postgres {
+        // The log would have a message for everything that exists already.
+        tx.execute_unprepared("SET LOCAL client_min_messages TO warning").await?;
+    }
+    run(tx, target, &refuse_unknown(target)).await?;
+    tx.execute_unprepared(&create_records(target)).await?;
+    // Another process may have applied it while this one waited for the lock.
+    let is_recorded = was_recorded || holds(tx, &is_recorded(target, step)).await?;
+    if is_recorded && holds(tx, &target.fill(&has_columns(step))).await? {
+        return Ok(());
+    }
+    tracing::info!(migration = step.name(target.tables), "applying a migration of the outbox");
+    run(tx, target, &step.blocks(target)).await?;
+    tx.execute_unprepared(&record(target, step)).await.map(drop)
+}
