@@ -15,4 +15,7 @@ for argument in "$@"; do
   build+=("$argument")
 done
 
+# Otherwise the first test of upgrades builds them, and slows down the tests beside it.
+[ $# != 0 ] || scripts/release.sh build
+
 exec scripts/servers.sh run "${build[@]}" -- "${test[@]}" "$@"

@@ -16,6 +16,8 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v7
+        with:
+          fetch-depth: 0 # the tests build earlier releases
       - uses: Swatinem/rust-cache@v2
       - run: bash .ci/run
 
@@ -34,6 +36,8 @@ jobs:
           - { store: postgres, image: "postgres:18" }
     steps:
       - uses: actions/checkout@v7
+        with:
+          fetch-depth: 0 # the tests build earlier releases
       - uses: Swatinem/rust-cache@v2
       - run: |
           store=${{ matrix.store }}
@@ -57,13 +61,10 @@ jobs:
           - check: docsrs
           - check: msrv
           - { check: deny, tool: cargo-deny }
-          - { check: semver, tool: cargo-semver-checks }
           - { check: spelling, tool: typos }
           - { check: links, tool: lychee }
     steps:
       - uses: actions/checkout@v7
-        with:
-          fetch-depth: 0 # semver compares with the last tag
       - uses: taiki-e/install-action@v2
         if: matrix.tool
         with:

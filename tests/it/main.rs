@@ -12,4 +12,5 @@ mod repo;
 mod save;
 mod store;
 mod testing;
+mod upgrade;
 mod web;

@@ -43,6 +43,7 @@ mod pages {
         databases "docs/databases.md"
         debezium "docs/debezium.md"
         define_events "docs/define-events.md"
+        deploys "docs/deploys.md"
         exactly_once "docs/exactly-once.md"
         existing_service "docs/existing-service.md"
         handlers "docs/handlers.md"

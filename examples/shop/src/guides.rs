@@ -93,6 +93,19 @@ pub mod checkouts {
     impl ActiveModelBehavior for ActiveModel {}
 }
 
+/// Stands for a migration of the application.
+#[derive(Debug, sea_orm::DeriveMigrationName)]
+pub struct CreateOrders;
+
+#[allow(elided_lifetimes_in_paths, reason = "as the trait declares it")]
+#[sea_orm_migration::async_trait::async_trait]
+impl MigrationTrait for CreateOrders {
+    async fn up(&self, manager: &sea_orm_migration::SchemaManager) -> Result<(), sea_orm::DbErr> {
+        let schema = sea_orm::Schema::new(manager.get_database_backend());
+        manager.create_table(schema.create_table_from_entity(crate::orders::Entity)).await
+    }
+}
+
 #[derive(Debug)]
 pub struct Migrator;
 

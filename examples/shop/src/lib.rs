@@ -3,8 +3,8 @@
 mod guides;
 
 pub use guides::{
-    CustomerOutdated, Mailer, Migrator, OrderCancelled, OrderShipped, Parcel, PaymentOverdue, PaymentPending,
-    checkouts, from_your_vault, is_paid, parcels, post, received_events,
+    CreateOrders, CustomerOutdated, Mailer, Migrator, OrderCancelled, OrderShipped, Parcel, PaymentOverdue,
+    PaymentPending, checkouts, from_your_vault, is_paid, parcels, post, received_events,
 };
 
 use outbox_seaorm::{Aggregate, EventBuffer, OutboxEvent};

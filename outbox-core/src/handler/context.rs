@@ -147,7 +147,7 @@ impl MessageContext {
         self.envelope().aggregate_id.as_deref()
     }
 
-    /// The version of that aggregate, if it has one. Consumers can detect gaps with it.
+    /// The version of that aggregate, if it has one. It counts saves, not events, so a gap doesn't mean that one is missing.
     pub fn aggregate_version(&self) -> Option<i64> {
         self.envelope().aggregate_version
     }

@@ -1,0 +1,77 @@
+//! Migrations beside a running service. SQLite has one writer, so there an open transaction holds up all saves anyway.
+
+use super::service::{FORMAT_1, FORMAT_2, Site};
+use outbox_seaorm::migration::exclusively;
+use outbox_tests::{
+    database::{Backend, TestDatabase, count},
+    wait::until,
+};
+use sea_orm::{ConnectionTrait, TransactionTrait};
+use sea_orm_migration::migrator::MigratorTraitSelf;
+
+/// The transaction that blocks the migration stays open until a save has passed it.
+async fn assert_saves_pass(site: Site<'_>, release: &str, migration: impl Future<Output = ()>) {
+    let database = site.database;
+    site.run(release, "migrate").await.success();
+    let mut service = site.serve(release);
+    service.save("a/1").await;
+    site.until_live(0).await;
+    let report = database.db.begin().await.unwrap();
+    count(&report, &site.table("outbox")).await.unwrap();
+    let waiting = match database.backend {
+        Backend::MySql => {
+            "information_schema.processlist WHERE db = DATABASE() AND state LIKE '%metadata lock'"
+        }
+        _ => "pg_stat_activity WHERE datname = current_database() AND wait_event = 'relation'",
+    };
+    tokio::join!(migration, async {
+        until("the migration waits", || async { count(&database.db, waiting).await.is_ok_and(|n| n > 0) })
+            .await;
+        service.save("a/2").await;
+        site.until_live(0).await;
+        service.stop().await;
+        report.commit().await.unwrap();
+    });
+    assert_eq!(site.calls().await, ["book a/1, mail a/1, book a/2, mail a/2"]);
+    assert_eq!(database.count(&format!("{} WHERE replay = 0", site.table("outbox"))).await, 2);
+}
+
+#[tokio::test]
+async fn saves_pass_a_migration_that_waits_for_a_lock() {
+    for backend in [Backend::Postgres, Backend::MySql] {
+        let database = TestDatabase::empty(backend, "upgrade_locks").await;
+        let site = Site::new(&database, "").await;
+        assert_saves_pass(site, FORMAT_1, site.migrate()).await;
+        database.drop().await;
+    }
+}
+
+#[tokio::test]
+async fn saves_pass_the_printed_sql_and_a_migrator_on_postgres() {
+    let database = TestDatabase::empty(Backend::Postgres, "upgrade_other_locks").await;
+    let site = Site::new(&database, "a_").await;
+    assert_saves_pass(site, FORMAT_2, site.execute(&site.script())).await;
+    let site = Site::new(&database, "b_").await;
+    assert_saves_pass(site, FORMAT_2, async { site.up(&database.db, None).await.unwrap() }).await;
+    database.drop().await;
+}
+
+#[tokio::test]
+async fn the_applications_own_migrations_keep_their_lock_timeout() {
+    for (backend, set, is_kept) in [
+        (Backend::Postgres, "SET lock_timeout = '77s'", "current_setting('lock_timeout') = '77s'"),
+        (Backend::MySql, "SET lock_wait_timeout = 77", "@@lock_wait_timeout = 77"),
+    ] {
+        let database = TestDatabase::empty(backend, "upgrade_settings").await;
+        let site = Site::new(&database, "").await;
+        let migrated = exclusively(&database.db, async |tx| {
+            tx.execute_unprepared(set).await?;
+            site.up(tx, None).await?;
+            tx.execute_unprepared(&site.script()).await?;
+            assert_eq!(count(tx, &format!("(SELECT 1) AS one WHERE {is_kept}")).await?, 1);
+            Ok(())
+        });
+        migrated.await.unwrap();
+        database.drop().await;
+    }
+}
