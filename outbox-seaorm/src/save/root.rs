@@ -2,8 +2,8 @@
 
 use super::{Aggregate, SaveError};
 use sea_orm::{
-    ActiveModelTrait, ColumnTrait, ConnectionTrait, DbErr, DeleteResult, EntityTrait, Iterable, ModelTrait,
-    PrimaryKeyToColumn, PrimaryKeyTrait, QueryFilter, QuerySelect, Select, sea_query::LockType,
+    ActiveModelTrait, ColumnTrait, ConnectionTrait, DbBackend, DbErr, DeleteResult, EntityTrait, Iterable,
+    ModelTrait, PrimaryKeyToColumn, PrimaryKeyTrait, QueryFilter, QuerySelect, Select, sea_query::LockType,
 };
 
 /// The operation of a save on its root.
@@ -63,12 +63,17 @@ pub(super) async fn require_root<A: Aggregate>(
         return Ok(());
     }
     let mut select = one_column::<A::Model, A::Root>(root, None)?;
-    // SeaORM leaves the lock out on SQLite, where this transaction is the only writer.
     if is_ordered {
-        select = select.lock(LockType::Update);
+        select = select.lock(root_lock(tx));
     }
     let found = select.into_tuple::<KeyValue<A::Model>>().one(tx).await?;
     found.map(drop).ok_or(SaveError::Gone { aggregate_type: A::AGGREGATE_TYPE })
+}
+
+/// The lock of an UPDATE. PostgreSQL's stronger one would wait for all transactions that have added a child row. SeaORM leaves
+/// the lock out on SQLite, where this transaction is the only writer.
+pub(super) fn root_lock(tx: &impl ConnectionTrait) -> LockType {
+    if tx.get_database_backend() == DbBackend::Postgres { LockType::NoKeyUpdate } else { LockType::Update }
 }
 
 type KeyValue<M> = <<<M as ModelTrait>::Entity as EntityTrait>::PrimaryKey as PrimaryKeyTrait>::ValueType;

@@ -1,9 +1,12 @@
 //! Optimistic locking with a version column, which counts the saves of a root.
 
-use super::{Aggregate, Operation, SaveError, root::one_column};
+use super::{
+    Aggregate, Operation, SaveError,
+    root::{one_column, root_lock},
+};
 use sea_orm::{
     ActiveModelTrait, ColumnTrait, ColumnType, ConnectionTrait, DbErr, EntityTrait, ModelTrait, QuerySelect,
-    Value, sea_query::LockType,
+    Value,
 };
 use std::str::FromStr;
 
@@ -52,8 +55,7 @@ pub(super) async fn advance_version<A: Aggregate>(
         return Ok(());
     }
     let loaded = loaded.ok_or_else(|| DbErr::AttrNotSet(format!("{column:?}")))?;
-    // SeaORM leaves the lock out on SQLite, where this transaction is the only writer.
-    let select = one_column::<A::Model, A::Root>(root, Some(column))?.lock(LockType::Update);
+    let select = one_column::<A::Model, A::Root>(root, Some(column))?.lock(root_lock(tx));
     let aggregate_type = A::AGGREGATE_TYPE;
     let stored = select.into_json().one(tx).await?.ok_or(SaveError::Gone { aggregate_type })?;
     // As JSON, because the drivers reject integers of another width.

@@ -45,9 +45,21 @@ pub(crate) fn fault(error: &DbErr) -> Fault {
     }
 }
 
-/// Whether the database gave no answer.
-pub(crate) fn is_disconnected(error: &DbErr) -> bool {
-    driver::code(error).is_none() && driver::is_disconnected(error)
+/// Whether a COMMIT with this error may have stored everything: there was no answer, or the server ended the session.
+pub(crate) fn may_have_committed(error: &DbErr) -> bool {
+    match driver::code(error) {
+        // Shutdown, interrupted, connection killed, gone or lost.
+        Some(Code::MySql(number)) => matches!(number, 1053 | 1317 | 1927 | 2006 | 2013),
+        // connection_exception, which poolers send too; admin_shutdown, crash_shutdown
+        Some(Code::Postgres(state)) => state.starts_with("08") || matches!(&*state, "57P01" | "57P02"),
+        Some(Code::Sqlite(_)) => false,
+        None => driver::is_disconnected(error),
+    }
+}
+
+/// Whether SQLite returned the error. Its code doesn't show whether the transaction has ended, as with `RAISE(ROLLBACK)`.
+pub(crate) fn is_from_sqlite(error: &DbErr) -> bool {
+    matches!(driver::code(error), Some(Code::Sqlite(_)))
 }
 
 /// Whether the database rolled back the whole transaction with this error, so that the next statement runs outside of

@@ -13,7 +13,8 @@ mod without_lateral;
 
 use error_codes::is_in_transaction;
 pub(crate) use error_codes::{
-    Fault, fault, has_no_savepoint, is_disconnected, is_lock_conflict, is_stored_already, undoes_transaction,
+    Fault, fault, has_no_savepoint, is_from_sqlite, is_lock_conflict, is_stored_already, may_have_committed,
+    undoes_transaction,
 };
 #[cfg(feature = "postgres")]
 pub(crate) use session::own_session;

@@ -26,3 +26,9 @@ mod version;
 
 /// Locks that keep ordered events in the order of their commits.
 mod key_locks;
+
+/// Transactions that the database ends by itself.
+mod ended;
+
+/// Saves beside transactions that add children to the root.
+mod children;

@@ -72,6 +72,11 @@ impl Level {
         }
     }
 
+    /// Notes that the database rolled back the whole transaction.
+    pub(super) fn was_undone(&self) {
+        self.health.damage(ROLLED_BACK);
+    }
+
     /// Whether the database rolled back the whole transaction.
     pub(super) fn is_undone(&self) -> bool {
         self.health.damage.load(SeqCst) == ROLLED_BACK
@@ -118,7 +123,7 @@ impl Level {
         result.inspect_err(|error| {
             self.may_have_failed();
             if undoes_transaction(error) {
-                self.health.damage(ROLLED_BACK);
+                self.was_undone();
             }
         })
     }

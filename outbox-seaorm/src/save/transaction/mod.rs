@@ -2,7 +2,7 @@
 
 mod health;
 
-use crate::sql::{Fault, begin_relay, begin_with, begin_writer, fault, is_disconnected};
+use crate::sql::{Fault, begin_relay, begin_with, begin_writer, fault, is_from_sqlite, may_have_committed};
 use health::Level;
 use outbox_core::{
     spi::{OutcomeReader, OutcomeWriter},
@@ -54,8 +54,8 @@ use std::{cell::Cell, fmt, future::Future, pin::Pin};
 ///
 /// * a save, `begin`, `commit` or `rollback` on it was dropped half-way (by a timeout or `select!`), because SeaORM then
 ///   loses count of its savepoints. A plain `DatabaseTransaction` reports nothing and may undo more than that save;
-/// * the database rolled back the whole transaction after an error (a deadlock on MySQL, a full disk on SQLite). On a plain
-///   `DatabaseTransaction`, later statements would be committed one by one;
+/// * the database rolled back the whole transaction after an error (a deadlock on MySQL, a full disk or `RAISE(ROLLBACK)` on
+///   SQLite). On a plain `DatabaseTransaction`, later statements would be committed one by one;
 /// * a savepoint couldn't be created, for example because an earlier error was ignored on PostgreSQL. SeaORM then rolls back
 ///   what is around it.
 pub struct OutboxTransaction {
@@ -173,6 +173,17 @@ impl OutboxTransaction {
         self.level.check_end()
     }
 
+    /// Notes what the result of a statement means for the transaction.
+    async fn track<T>(&self, result: Result<T, DbErr>) -> Result<T, DbErr> {
+        // BEGIN succeeds only if the transaction has ended.
+        if result.as_ref().is_err_and(is_from_sqlite)
+            && self.inner.execute_unprepared("BEGIN; ROLLBACK").await.is_ok()
+        {
+            self.level.was_undone();
+        }
+        self.level.track(result)
+    }
+
     fn top(inner: DatabaseTransaction) -> Self {
         Self { inner, outcome: OutcomeWriter::new(None), level: Level::top() }
     }
@@ -187,7 +198,7 @@ impl OutboxTransaction {
 /// Explains the error of a COMMIT without an answer. It no longer counts as transient, because a repetition could store
 /// everything twice.
 pub(super) fn unconfirmed(error: DbErr) -> DbErr {
-    if !is_disconnected(&error) {
+    if !may_have_committed(&error) {
         return error;
     }
     DbErr::Custom(format!(
@@ -265,22 +276,22 @@ impl ConnectionTrait for OutboxTransaction {
 
     async fn execute_raw(&self, statement: Statement) -> Result<ExecResult, DbErr> {
         self.level.check()?;
-        self.level.track(self.inner.execute_raw(statement).await)
+        self.track(self.inner.execute_raw(statement).await).await
     }
 
     async fn execute_unprepared(&self, sql: &str) -> Result<ExecResult, DbErr> {
         self.level.check()?;
-        self.level.track(self.inner.execute_unprepared(sql).await)
+        self.track(self.inner.execute_unprepared(sql).await).await
     }
 
     async fn query_one_raw(&self, statement: Statement) -> Result<Option<QueryResult>, DbErr> {
         self.level.check()?;
-        self.level.track(self.inner.query_one_raw(statement).await)
+        self.track(self.inner.query_one_raw(statement).await).await
     }
 
     async fn query_all_raw(&self, statement: Statement) -> Result<Vec<QueryResult>, DbErr> {
         self.level.check()?;
-        self.level.track(self.inner.query_all_raw(statement).await)
+        self.track(self.inner.query_all_raw(statement).await).await
     }
 
     fn support_returning(&self) -> bool {

@@ -1,0 +1,63 @@
+use outbox_seaorm::{Outbox, OutboxTransaction, SaveError};
+use outbox_tests::{
+    database::{Backend, TestDatabase, connect},
+    entities::Order,
+    events::placed,
+};
+use sea_orm::{ConnectionTrait, DatabaseConnection, TransactionTrait};
+
+const REFUSED: &str = "INSERT INTO orders (code, status) VALUES ('refused', 'placed')";
+
+/// Returns a pool of one connection too.
+async fn with_rollback_trigger(name: &str) -> (TestDatabase, DatabaseConnection) {
+    let database = TestDatabase::ready(Backend::Sqlite, name).await;
+    let trigger = "CREATE TRIGGER refuse BEFORE INSERT ON orders WHEN NEW.code = 'refused' BEGIN SELECT RAISE(ROLLBACK, 'no'); END";
+    database.db.execute_unprepared(trigger).await.unwrap();
+    let db = connect(&database.url, 1).await;
+    (database, db)
+}
+
+/// If the driver had lost count of its transactions, the rollback would leave one open.
+async fn assert_later_writes_are_stored(database: TestDatabase, db: DatabaseConnection) {
+    db.begin().await.unwrap().rollback().await.unwrap();
+    db.execute_unprepared("INSERT INTO notes VALUES ('later', '')").await.unwrap();
+    assert_eq!(database.count("notes").await, 1);
+    db.close().await.unwrap();
+    database.drop().await;
+}
+
+#[tokio::test]
+async fn nothing_is_stored_after_sqlite_has_ended_an_outbox_transaction() {
+    let (database, db) = with_rollback_trigger("ended_transaction").await;
+    for step in ["trigger", "conflict", "save"] {
+        let tx = OutboxTransaction::begin(&db).await.unwrap();
+        Order::place("first").save(&tx).await.unwrap();
+        let failed = match step {
+            "trigger" => tx.execute_unprepared(REFUSED).await.is_err(),
+            "conflict" => {
+                tx.execute_unprepared("INSERT OR ROLLBACK INTO orders SELECT * FROM orders").await.is_err()
+            }
+            _ => Order::place("refused").save(&tx).await.is_err(),
+        };
+        assert!(failed, "{step}");
+        let error = Outbox::new().append_envelopes(&tx, &[placed(1)]).await.unwrap_err();
+        assert!(error.to_string().contains("rolled back this transaction"), "{step}: {error}");
+        assert!(tx.commit().await.is_err(), "{step}");
+        assert_eq!((database.count("orders").await, database.count("outbox").await), (0, 0), "{step}");
+    }
+    assert_later_writes_are_stored(database, db).await;
+}
+
+/// A client gets the same error if the session ends just after the commit is on disk.
+#[tokio::test]
+async fn a_session_that_ends_during_the_commit_has_an_unknown_outcome() {
+    let database = TestDatabase::ready(Backend::Postgres, "ended_commit").await;
+    let trigger = "CREATE FUNCTION leave() RETURNS trigger LANGUAGE plpgsql AS
+            'BEGIN PERFORM pg_terminate_backend(pg_backend_pid()), pg_sleep(60); RETURN NULL; END';
+        CREATE CONSTRAINT TRIGGER leave AFTER INSERT ON orders INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION leave()";
+    database.db.execute_unprepared(trigger).await.unwrap();
+    let saved = OutboxTransaction::run(&database.db, async |tx| Order::place("a").save(tx).await).await;
+    let error: SaveError = saved.unwrap_err();
+    assert!(!error.is_transient() && error.to_string().contains("either everything or nothing"), "{error}");
+    database.drop().await;
+}
