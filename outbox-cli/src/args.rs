@@ -209,6 +209,9 @@ pub(crate) struct Replay {
     /// Replay all dead letters, except those of class uncertain
     #[arg(long)]
     pub(crate) all: bool,
+    /// Deprecated: also run the handlers that have succeeded
+    #[arg(long, hide = true)]
+    pub(crate) all_handlers: bool,
     /// List matching dead letters without replaying them
     #[arg(long)]
     pub(crate) dry_run: bool,
@@ -269,6 +272,9 @@ pub(crate) struct RetryNow {
     /// Row IDs
     #[arg(required = true, value_name = "ID")]
     pub(crate) ids: Vec<i64>,
+    /// Deprecated: this command has no prompt
+    #[arg(long = "yes", hide = true)]
+    _yes: bool,
 }
 
 #[derive(Debug, Args)]

@@ -50,6 +50,7 @@ fn row(row: &ListedRow) -> Value {
         "last_error": row.last_error,
         "failing_since": optional_time(row.failing_since),
         "replay": row.replay,
+        "replay_of": optional_id(row.replay_of),
         "replayed_as": optional_id(row.replayed_as),
         "operated_by": row.operated_by,
         "operator_reason": row.operator_reason,
@@ -162,6 +163,7 @@ fn blocked_key(key: &BlockedKey) -> Value {
     };
     json!({
         "key": key.key,
+        "head": key.head.to_string(),
         "blocked_by": key.newest.to_string(),
         "event": key.event,
         "cause": cause(key.cause),

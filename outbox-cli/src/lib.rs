@@ -12,6 +12,7 @@
 
 mod args;
 mod commands;
+mod compat;
 mod connect;
 mod console;
 mod failure;

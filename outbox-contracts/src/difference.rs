@@ -101,13 +101,18 @@ impl Difference {
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = if self.path.is_empty() { "the payload" } else { &self.path };
-        let effect = match self.breaks {
-            Compatibility::Backward => "this build cannot read rows that are already stored",
-            Compatibility::Forward => "the previous build cannot read rows that this build writes",
-            Compatibility::RoundTrip => "this build cannot read the rows that it writes",
-            Compatibility::Published => "running consumers cannot read it",
-            Compatibility::Received => "this build cannot read it",
-        };
-        write!(f, "[{}] {path}: {}; {effect}", self.rule, self.text)
+        write!(f, "[{}] {path}: {}; {}", self.rule, self.text, self.breaks)
+    }
+}
+
+impl fmt::Display for Compatibility {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Backward => "this build cannot read rows that are already stored",
+            Self::Forward => "the previous build cannot read rows that this build writes",
+            Self::RoundTrip => "this build cannot read the rows that it writes",
+            Self::Published => "running consumers cannot read it",
+            Self::Received => "this build cannot read it",
+        })
     }
 }

@@ -34,19 +34,26 @@
 #[macro_use]
 mod docs;
 
-mod event;
+// The hidden modules are public for programs of earlier releases; see `compat`. Clippy still checks their documentation.
+#[cfg_attr(not(clippy), doc(hidden))]
+pub mod event;
 mod raise;
-mod row;
+#[cfg_attr(not(clippy), doc(hidden))]
+pub mod row;
 
-mod store;
+#[cfg_attr(not(clippy), doc(hidden))]
+pub mod store;
 
 pub mod operate;
 
-mod handler;
+#[cfg_attr(not(clippy), doc(hidden))]
+pub mod handler;
 pub mod publish;
-mod router;
+#[cfg_attr(not(clippy), doc(hidden))]
+pub mod router;
 
-mod relay;
+#[cfg_attr(not(clippy), doc(hidden))]
+pub mod relay;
 
 pub mod consume;
 pub mod observe;
@@ -58,13 +65,22 @@ pub mod testing;
 pub mod spi;
 
 mod clock;
+mod compat;
 mod panics;
 mod stop_signal;
-mod wake;
+#[cfg_attr(not(clippy), doc(hidden))]
+pub mod wake;
 
 #[doc(hidden)]
 pub mod __private;
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use compat::{
+    backoff, buffer, decide, envelope,
+    event::{Ordering, catalog},
+    fate,
+};
 pub use event::{
     Appendable, DecodeError, EventDescriptor, EventError, EventName, InvalidEventName, MessageId,
     OrderingPolicy, OutboxEvent, Payload, PayloadSchemas, Unordered, Upcast, registered_events, sensitive,

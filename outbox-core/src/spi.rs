@@ -12,7 +12,17 @@ pub use crate::{
     observe::{count_written, written_events},
     raise::{buffer::LastSave, transaction_outcome::*},
     router::HandlerDescriptor,
-    row::*,
-    store::*,
+    row::{
+        AttemptOutcome, ClaimedRow, DeadLetter, ErrorClass, FailedAttempt, Failure, HandlerReport,
+        HandlerState, Isolation, Lease, LeaseToken, MAX_ERROR_CHARS, OperatorAction, OutboxRow, Progress,
+        Recovered, Recovery, RetryPolicy, RowId, SKIPPED, Status, TOO_LATE, Transition, UnknownValue,
+        UnreadableRow, decide, decide_unreadable, isolation, key_order,
+    },
+    store::{
+        Announcement, BLOCKED, Behind, ClaimRequest, Claimed, Control, HandlerSets, JUST_CLAIMED, LiveRelay,
+        LockedRow, Mark, MarkReport, OutboxStore, Pause, PauseEntry, Purge, PurgeReport, PurgeTarget, Queue,
+        QueuedRow, Renewal, RenewalReport, RetryFailing, RetryReport, Selection, StoreError, StoreErrorKind,
+        WITHOUT_TURN,
+    },
     wake::{LocalCommits, wake_local_relays},
 };

@@ -4,6 +4,8 @@
 //! Relays still poll, so a lost wake-up only costs time. A wake-up names neither rows nor a database, so a relay may
 //! find nothing.
 
+#[doc(hidden)]
+pub use crate::compat::wake::*;
 use std::{future::pending, sync::LazyLock};
 use tokio::sync::watch;
 

@@ -93,6 +93,7 @@
 
 #[doc(hidden)]
 pub mod __private;
+mod compat;
 pub mod doctor;
 pub mod entity;
 mod handler_tx;
@@ -106,6 +107,9 @@ mod store;
 #[cfg(feature = "testing")]
 pub mod testing;
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use compat::{InboxPurge, Transactions};
 pub use handler_tx::{HandlerPool, Tx};
 pub use inbox::{Inbox, InboxError, Once};
 pub use migration::{

@@ -6,6 +6,8 @@ mod extract;
 mod finish;
 mod guard;
 
+#[doc(hidden)]
+pub use crate::compat::handler::*;
 pub use context::MessageContext;
 pub use error::{HandlerError, ResultExt};
 pub use extract::{Call, FromMessage, Requirement, State};

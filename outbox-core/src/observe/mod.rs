@@ -23,6 +23,8 @@ mod monitor;
 #[cfg(feature = "opentelemetry")]
 pub mod otel;
 
+#[doc(hidden)]
+pub use crate::compat::observe::*;
 pub use crate::row::ClaimedRow;
 pub use monitor::{Lag, Monitor};
 

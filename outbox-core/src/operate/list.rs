@@ -23,6 +23,9 @@ use std::time::Duration;
 pub struct ListFilter {
     /// State of the row.
     pub state: StateFilter,
+    #[doc(hidden)]
+    #[deprecated(note = "use `state`")]
+    pub standing: StateFilter,
     /// Stored name of the event.
     pub event_type: Option<String>,
     /// Version of the event.
@@ -57,8 +60,9 @@ pub struct ListFilter {
 
 impl ListFilter {
     /// Whether it has any condition besides the state.
+    #[expect(deprecated)]
     pub fn has_conditions(&self) -> bool {
-        *self != Self { state: self.state, ..Self::default() }
+        *self != Self { state: self.state, standing: self.standing, ..Self::default() }
     }
 }
 
@@ -195,6 +199,9 @@ pub struct ListedRow {
     pub resolved_at: Option<DateTime<Utc>>,
     /// Progress of the handlers that will not run again: a JSON object.
     pub handler_progress: Option<String>,
+    #[doc(hidden)]
+    #[deprecated(note = "use `handler_progress`")]
+    pub completed_handlers: Option<String>,
     /// Class of the last error: text of an [`ErrorClass`].
     pub error_class: Option<String>,
     /// Last error message.
@@ -203,12 +210,17 @@ pub struct ListedRow {
     pub failing_since: Option<DateTime<Utc>>,
     /// 0, or the number of this replay of a dead letter.
     pub replay: i16,
+    /// The dead letter that this row replays, unless that was purged.
+    pub replay_of: Option<RowId>,
     /// The row that replays this dead letter.
     pub replayed_as: Option<RowId>,
     /// The operator who skipped this row, or made it from another one.
     pub operated_by: Option<String>,
     /// The operator's reason.
     pub operator_reason: Option<String>,
+    #[doc(hidden)]
+    #[deprecated(note = "use `operator_reason`")]
+    pub reason: Option<String>,
     /// Payload and headers, if requested.
     pub contents: Option<RowContents>,
 }
@@ -231,6 +243,7 @@ impl std::fmt::Debug for RowContents {
 impl ListedRow {
     /// Creates a pending row without optional values.
     #[doc(hidden)]
+    #[expect(deprecated)]
     pub fn pending(id: RowId, message_id: MessageId, event: (String, i32), at: DateTime<Utc>) -> Self {
         let (event_type, event_version) = event;
         Self {
@@ -259,10 +272,13 @@ impl ListedRow {
             last_error: None,
             failing_since: None,
             replay: 0,
+            replay_of: None,
             replayed_as: None,
             operated_by: None,
             operator_reason: None,
             contents: None,
+            completed_handlers: None,
+            reason: None,
         }
     }
 
@@ -287,6 +303,9 @@ pub struct RowDetails {
     pub attempts: Vec<ListedAttempt>,
     /// The original dead letter and its successive replays, oldest first, including this row. Purged rows are missing.
     pub replay_chain: Vec<RowId>,
+    #[doc(hidden)]
+    #[deprecated(note = "use `replay_chain`")]
+    pub chain: Vec<RowId>,
 }
 
 impl RowDetails {
@@ -295,8 +314,9 @@ impl RowDetails {
 
     /// For stores.
     #[doc(hidden)]
+    #[expect(deprecated)]
     pub fn new(row: ListedRow, attempts: Vec<ListedAttempt>, replay_chain: Vec<RowId>) -> Self {
-        Self { row, attempts, replay_chain }
+        Self { row, attempts, chain: replay_chain.clone(), replay_chain }
     }
 }
 

@@ -25,7 +25,7 @@ pub use publish_again::PublishAgain;
 pub use replay_plan::{ReplayPlan, ReplayReport};
 pub use signals::{BlockedSignals, EventSignals, Signals, Throughput};
 
-use crate::store::{OutboxStore, StoreError};
+use crate::store::{OutboxStore, StoreError, StoreErrorKind};
 use crate::{
     event::EventName,
     row::{MAX_REASON, RowId, Status},
@@ -49,6 +49,18 @@ pub trait OutboxOperator: OutboxStore {
         by: &str,
         reason: Option<&str>,
     ) -> impl Future<Output = Result<RowId, OperateError>> + Send;
+
+    /// As [`replay`](Self::replay), but the handlers that have succeeded run again too. For programs of earlier releases.
+    #[doc(hidden)]
+    fn replay_all_handlers(
+        &self,
+        id: RowId,
+        _by: &str,
+        _reason: Option<&str>,
+    ) -> impl Future<Output = Result<RowId, OperateError>> + Send {
+        let text = format!("this store can't replay row {id} for all handlers; use `process_again`");
+        async { Err(StoreError::new(StoreErrorKind::Setup, text).into()) }
+    }
 
     /// Processes a dispatched event or a dead letter once more, **which repeats its effects.** Returns the row of a
     /// new event, with a new `message_id`, the same payload, and the old event as its cause. All handlers run. It is the

@@ -129,15 +129,22 @@ impl ReplayPlan {
         reason: Option<&str>,
     ) -> Result<Vec<ReplayReport>, OperateError> {
         OperateError::check_texts(by, reason)?;
+        Ok(self.each(|id| store.replay(id, by, reason)).await)
+    }
+
+    pub(crate) async fn each<F>(self, replay: impl Fn(RowId) -> F) -> Vec<ReplayReport>
+    where
+        F: Future<Output = Result<RowId, OperateError>>,
+    {
         let mut reports = Vec::new();
         for row in self.rows {
-            let result = store.replay(row.id, by, reason).await;
+            let result = replay(row.id).await;
             let store_failed = matches!(result, Err(OperateError::Store(_)));
             reports.push(ReplayReport { dead_letter: row.id, result });
             if store_failed {
                 break;
             }
         }
-        Ok(reports)
+        reports
     }
 }

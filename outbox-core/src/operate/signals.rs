@@ -55,6 +55,9 @@ pub struct EventSignals {
     pub event_version: u16,
     /// Whether a live relay reads this event; otherwise its rows wait for a build that does. `None` if no relay is live.
     pub is_routable: Option<bool>,
+    #[doc(hidden)]
+    #[deprecated(note = "use `is_routable`")]
+    pub is_read: Option<bool>,
     /// Rows that are due and wait for a relay.
     pub ready: u64,
     /// When the first of them became due (database clock). Exact even if the counts are not.
@@ -158,6 +161,8 @@ impl EventSignals {
             event_type,
             event_version,
             is_routable,
+            #[expect(deprecated)]
+            is_read: is_routable,
             ready: 0,
             ready_since: None,
             blocked: 0,

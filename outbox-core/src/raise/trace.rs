@@ -4,6 +4,8 @@
 //! source with [`set_source`]. This crate doesn't depend on a tracing library: your source converts the library's
 //! context to a [`TraceContext`].
 
+#[doc(hidden)]
+pub use crate::compat::trace::*;
 use crate::raise::Envelope;
 use std::sync::OnceLock;
 use tracing::Span;

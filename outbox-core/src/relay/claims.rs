@@ -239,7 +239,7 @@ impl<S: OutboxStore> Engine<S> {
         let count = rows.len() + unreadable.len();
         self.context.observers.notify(&Observed::Claimed { rows: count as u64, took: asked.elapsed() });
         self.report.claimed += count as u64;
-        self.report.recovered += rows.iter().filter(|row| row.crashes > 0).count() as u64;
+        self.report.add_recovered(rows.iter().filter(|row| row.crashes > 0).count() as u64);
         self.report.dead += dead.len() as u64;
         for letter in dead {
             tracing::error!(

@@ -3,13 +3,16 @@
 use crate::row::Transition;
 
 /// Counts the rows of a pass by what happened to them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, Eq)]
 #[non_exhaustive]
 pub struct PassReport {
     /// Claimed rows.
     pub claimed: u64,
     /// Rows among them that were running when their relay crashed.
     pub recovered: u64,
+    #[doc(hidden)]
+    #[deprecated(note = "use `recovered`")]
+    pub taken_over: u64,
     /// Rows whose handlers have all succeeded.
     pub dispatched: u64,
     /// Rows that are retried later.
@@ -26,12 +29,43 @@ pub struct PassReport {
     pub lost: u64,
 }
 
+// Ignores the deprecated field, which a test doesn't set in the report that it expects.
+impl PartialEq for PassReport {
+    fn eq(&self, other: &Self) -> bool {
+        self.counts() == other.counts()
+    }
+}
+
 impl PassReport {
+    #[expect(deprecated)]
+    fn counts(self) -> [u64; 9] {
+        let Self {
+            claimed,
+            recovered,
+            taken_over: _,
+            dispatched,
+            retried,
+            waiting,
+            dead,
+            too_late,
+            released,
+            lost,
+        } = self;
+        [claimed, recovered, dispatched, retried, waiting, dead, too_late, released, lost]
+    }
+
+    #[expect(deprecated)]
+    pub(crate) fn add_recovered(&mut self, rows: u64) {
+        self.recovered += rows;
+        self.taken_over = self.recovered;
+    }
+
     #[cfg(feature = "testing")]
     pub(crate) fn add(&mut self, other: &Self) {
-        let Self { claimed, recovered, dispatched, retried, waiting, dead, too_late, released, lost } = other;
+        let [claimed, recovered, dispatched, retried, waiting, dead, too_late, released, lost] =
+            other.counts();
         self.claimed += claimed;
-        self.recovered += recovered;
+        self.add_recovered(recovered);
         self.dispatched += dispatched;
         self.retried += retried;
         self.waiting += waiting;

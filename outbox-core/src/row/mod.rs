@@ -7,6 +7,8 @@ mod retry;
 mod tests;
 mod transition;
 
+#[doc(hidden)]
+pub use crate::compat::row::*;
 pub use crash::{Isolation, Recovered, Recovery, isolation};
 pub use retry::RetryPolicy;
 pub use transition::*;

@@ -6,6 +6,8 @@ mod control;
 mod error;
 mod queue;
 
+#[doc(hidden)]
+pub use crate::compat::store::*;
 pub use control::{Announcement, Control, HandlerSets, LiveRelay, Pause, PauseEntry};
 pub(crate) use error::{LOCK_TIMEOUT, STORE_TIMEOUT, with_time_limit};
 pub use error::{StoreError, StoreErrorKind};

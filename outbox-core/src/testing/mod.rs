@@ -44,6 +44,8 @@ mod raised;
 mod relay;
 mod stored;
 
+#[doc(hidden)]
+pub use crate::compat::testing::*;
 pub use broker::{MemoryBroker, MemorySubscription};
 pub use fault::FaultPoint;
 pub use memory_store::{HistoryEntry, MemoryStore};

@@ -22,6 +22,8 @@
 
 mod listener;
 
+#[doc(hidden)]
+pub use crate::compat::notify::*;
 use crate::{
     sql::{
         Dialect,

@@ -42,6 +42,8 @@
 //! # fn main() {}
 //! ```
 
+#[doc(hidden)]
+pub use crate::compat::hooks::*;
 use crate::{
     save::{
         OutboxTransaction, SaveError,
@@ -100,8 +102,18 @@ pub async fn raise_for<C: ConnectionTrait, E: Raisable>(
     id: impl ToString + Send,
     event: E,
 ) -> Result<MessageId, DbErr> {
+    store(tables, db, entity, id, &event).await
+}
+
+pub(crate) async fn store(
+    tables: TableNames,
+    db: &impl ConnectionTrait,
+    entity: &str,
+    id: impl ToString + Send,
+    event: &impl Raisable,
+) -> Result<MessageId, DbErr> {
     require_transaction(db, entity)?;
-    let envelope = Envelope::new(&event).map_err(SaveError::from)?.with_aggregate(entity, &id.to_string());
+    let envelope = Envelope::new(event).map_err(SaveError::from)?.with_aggregate(entity, &id.to_string());
     let message_id = envelope.message_id;
     insert(db, tables, &[envelope], KeyLocks::All).await?;
     Ok(message_id)

@@ -28,6 +28,8 @@ const LIST: &str = "SELECT o.id, o.message_id, o.event_type, o.event_version, o.
         o.lease_expires_at, o.occurred_at, o.created_at, o.finished_at, o.resolved_at,
         {text o.handler_progress} AS handler_progress, o.error_class, o.last_error, o.failing_since,
         o.replay, o.operated_by, o.operator_reason,
+        CASE WHEN o.replay > 0
+             THEN (SELECT r.id FROM {outbox} AS r WHERE r.message_id = o.message_id AND r.replay = o.replay - 1) END AS replay_of,
         (SELECT r.id FROM {outbox} AS r WHERE r.message_id = o.message_id AND r.replay = o.replay + 1) AS replayed_as:contents
       FROM {outbox} AS o
      WHERE :conditions
@@ -52,7 +54,7 @@ enum Section {
 }
 
 fn sections(filter: &ListFilter) -> &'static [Section] {
-    match filter.state {
+    match filter.effective_state() {
         _ if filter.message_id.is_some() => &[Section::Message],
         StateFilter::Live | StateFilter::Status(Status::Pending | Status::Claimed) => &[Section::Live],
         state if waits(state).is_some() => &[Section::Live],
@@ -215,7 +217,7 @@ fn conditions(
         Section::Resolved => ("o.resolved_at IS NOT NULL", none()),
     }];
     let filter = request.filter;
-    all.extend(of_state(store, filter.state, at));
+    all.extend(of_state(store, filter.effective_state(), at));
     if filter.failed {
         all.push(("o.error_class IS NOT NULL", none()));
     }
@@ -308,13 +310,14 @@ fn read(reader: &RowReader<'_>, contents: bool) -> Result<ListedRow, StoreError>
     row.last_error = reader.get("last_error")?;
     row.failing_since = reader.get("failing_since")?;
     row.replay = reader.get("replay")?;
+    row.replay_of = reader.get::<Option<i64>>("replay_of")?.map(RowId);
     row.replayed_as = reader.get::<Option<i64>>("replayed_as")?.map(RowId);
     row.operated_by = reader.get("operated_by")?;
     row.operator_reason = reader.get("operator_reason")?;
     if contents {
         row.contents = Some(RowContents { payload: reader.get("payload")?, headers: reader.get("headers")? });
     }
-    Ok(row)
+    Ok(row.with_deprecated_fields())
 }
 
 pub(super) async fn show(store: &SeaOrmStore, id: RowId, contents: bool) -> Result<RowDetails, OperateError> {

@@ -85,13 +85,19 @@ struct Locked {
 
 type Rule = fn(RowState) -> Result<(), Refusal>;
 
-impl OutboxOperator for SeaOrmStore {
-    async fn replay(&self, id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError> {
+impl SeaOrmStore {
+    async fn add_replay(
+        &self,
+        id: RowId,
+        by: &str,
+        reason: Option<&str>,
+        all_handlers: bool,
+    ) -> Result<RowId, OperateError> {
         OperateError::check_texts(by, reason)?;
         retry_conflicts(|| async move {
             let (tx, Locked { mut progress, message, .. }) =
                 self.locked(id, None, RowState::replay, false).await?;
-            progress.retain(|_, state| *state != HandlerState::Refused);
+            progress.retain(|_, state| !all_handlers && *state != HandlerState::Refused);
             let progress = (!progress.is_empty()).then(|| serde_json::json!(progress).to_string());
             let identity = (SAME_MESSAGE, Params::default().with("progress", progress));
             let params = self.dialect.at(None).with("id", id.0).with("by", by).with("reason", reason);
@@ -100,6 +106,21 @@ impl OutboxOperator for SeaOrmStore {
             Ok(new)
         })
         .await
+    }
+}
+
+impl OutboxOperator for SeaOrmStore {
+    async fn replay(&self, id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError> {
+        self.add_replay(id, by, reason, false).await
+    }
+
+    async fn replay_all_handlers(
+        &self,
+        id: RowId,
+        by: &str,
+        reason: Option<&str>,
+    ) -> Result<RowId, OperateError> {
+        self.add_replay(id, by, reason, true).await
     }
 
     async fn process_again(&self, id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError> {

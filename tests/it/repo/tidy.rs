@@ -51,11 +51,18 @@ struct File {
     text: String,
 }
 
-/// All files in a directory with one of the endings.
+/// Whether a file belongs to a release. Such files never change, so later rules don't apply to them.
+fn is_frozen(path: &str) -> bool {
+    path.strip_prefix("tests/releases/").is_some_and(|rest| rest.contains('/'))
+}
+
+/// All files in a directory with one of the endings, except those of releases.
 fn files(directory: &str, endings: &[&str]) -> Vec<File> {
     let read = |path: String| File { text: fs::read_to_string(root().join(&path)).unwrap(), path };
-    let paths =
-        paths(directory).into_iter().filter(|path| endings.iter().any(|ending| path.ends_with(ending)));
+    let paths = paths(directory)
+        .into_iter()
+        .filter(|path| !is_frozen(path))
+        .filter(|path| endings.iter().any(|ending| path.ends_with(ending)));
     let files: Vec<_> = paths.map(read).collect();
     assert!(!files.is_empty(), "no file of {endings:?} below {directory:?}");
     files
@@ -283,7 +290,7 @@ fn imports(package: &str) -> BTreeMap<String, BTreeSet<String>> {
         let path = path.trim_start_matches(&source);
         let module = path.split('/').next().unwrap_or(path).trim_end_matches(".rs").to_owned();
         // Re-exports and documentation of the whole crate.
-        if !["lib", "main", "spi", "__private"].contains(&&*module) {
+        if !["lib", "main", "spi", "compat", "__private"].contains(&&*module) {
             imports.entry(module).or_default().extend(names_of_crate(&text));
         }
     }

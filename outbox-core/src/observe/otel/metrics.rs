@@ -2,6 +2,7 @@
 
 use super::names::{self, MetricInfo};
 use crate::{
+    compat::label_value,
     observe::{AttemptResult, Observed, written_events},
     operate::{EventSignals, Signals},
     row::ErrorClass,
@@ -22,12 +23,14 @@ pub struct Metrics(Arc<Instruments>);
 
 #[derive(Debug)]
 struct Instruments {
-    _written: ObservableCounter<u64>,
+    _written: [ObservableCounter<u64>; 2],
     claimed: Counter<u64>,
+    old_claimed: Counter<u64>,
     claim_duration: Histogram<f64>,
     attempts: Counter<u64>,
     handler_duration: Histogram<f64>,
     ended: Counter<u64>,
+    old_ended: Counter<u64>,
     delivery_duration: Histogram<f64>,
     leases_lost: Counter<u64>,
     store_failures: Counter<u64>,
@@ -40,9 +43,11 @@ struct Instruments {
     dead_letters: Gauge<u64>,
     blocked_keys: Gauge<u64>,
     blocked_followers: Gauge<u64>,
+    old_blocked_followers: Gauge<u64>,
     relays: Gauge<u64>,
     pauses: Gauge<u64>,
     signals_at: Gauge<f64>,
+    old_signals_at: Gauge<f64>,
     /// By set of tables, because each has its own monitor.
     seen: Mutex<BTreeMap<String, Seen>>,
 }
@@ -77,18 +82,20 @@ fn durations(meter: &Meter, info: MetricInfo) -> Histogram<f64> {
 impl Metrics {
     /// Creates the instruments. Call it once in a process.
     pub fn new(meter: &Meter) -> Self {
-        let written = meter.u64_observable_counter(names::WRITTEN.name).with_unit(names::WRITTEN.unit);
-        let written = written
-            .with_description(names::WRITTEN.meaning)
-            .with_callback(|observer| observer.observe(written_events(), &[]))
-            .build();
+        let written = [names::WRITTEN, names::OLD_WRITTEN].map(|info| {
+            let counter =
+                meter.u64_observable_counter(info.name).with_unit(info.unit).with_description(info.meaning);
+            counter.with_callback(|observer| observer.observe(written_events(), &[])).build()
+        });
         Self(Arc::new(Instruments {
             _written: written,
             claimed: counter(meter, names::CLAIMED),
+            old_claimed: counter(meter, names::OLD_CLAIMED),
             claim_duration: durations(meter, names::CLAIM_DURATION),
             attempts: counter(meter, names::ATTEMPTS),
             handler_duration: durations(meter, names::HANDLER_DURATION),
             ended: counter(meter, names::ENDED),
+            old_ended: counter(meter, names::OLD_ENDED),
             delivery_duration: durations(meter, names::DELIVERY_DURATION),
             leases_lost: counter(meter, names::LEASES_LOST),
             store_failures: counter(meter, names::STORE_FAILURES),
@@ -101,9 +108,11 @@ impl Metrics {
             dead_letters: gauge(meter, names::DEAD_LETTERS),
             blocked_keys: gauge(meter, names::BLOCKED_KEYS),
             blocked_followers: gauge(meter, names::BLOCKED_FOLLOWERS),
+            old_blocked_followers: gauge(meter, names::OLD_BLOCKED_FOLLOWERS),
             relays: gauge(meter, names::RELAYS),
             pauses: gauge(meter, names::PAUSES),
             signals_at: seconds(meter, names::SIGNALS_AT),
+            old_signals_at: seconds(meter, names::OLD_SIGNALS_AT),
             seen: Mutex::default(),
         }))
     }
@@ -127,6 +136,7 @@ impl Instruments {
         match *observed {
             Observed::Claimed { rows, took } => {
                 self.claimed.add(rows, &[]);
+                self.old_claimed.add(rows, &[]);
                 self.claim_duration.record(took.as_secs_f64(), &[]);
             }
             Observed::Handled { handler, row, took, result } => {
@@ -151,7 +161,8 @@ impl Instruments {
                 self.behind.record(messages, &[KeyValue::new("subscription", subscription.to_owned())]);
             }
             Observed::StoreFailed { operation, .. } => {
-                self.store_failures.add(1, &[KeyValue::new("operation", operation)]);
+                let doing = KeyValue::new("doing", label_value(operation));
+                self.store_failures.add(1, &[KeyValue::new("operation", operation), doing]);
             }
         }
     }
@@ -176,9 +187,11 @@ impl Instruments {
             AttemptResult::TooLate { event } => (event.to_string(), "too-late", ""),
             AttemptResult::Released { event } => (event.to_string(), "released", ""),
         };
-        let labels =
+        let mut labels =
             [KeyValue::new("event", event), KeyValue::new("result", result), KeyValue::new("class", class)];
         self.ended.add(1, &labels);
+        labels[1] = KeyValue::new("end", label_value(result));
+        self.old_ended.add(1, &labels);
     }
 
     fn signals(&self, signals: &Signals) {
@@ -186,6 +199,7 @@ impl Instruments {
         let tables = KeyValue::new("tables", signals.tables.clone());
         let label = std::slice::from_ref(&tables);
         self.signals_at.record(now.as_secs_f64(), label);
+        self.old_signals_at.record(now.as_secs_f64(), label);
         self.relays.record(signals.relays.len() as u64, label);
         self.pauses.record(signals.pauses.len() as u64, label);
         let blocked = &signals.blocked;
@@ -193,6 +207,7 @@ impl Instruments {
             self.blocked_keys.record(keys, &[tables.clone(), KeyValue::new("cause", cause)]);
         }
         self.blocked_followers.record(blocked.followers, label);
+        self.old_blocked_followers.record(blocked.followers, label);
         // No user code runs while the lock is held.
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         let seen = seen.entry(signals.tables.clone()).or_default();

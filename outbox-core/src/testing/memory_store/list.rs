@@ -73,7 +73,7 @@ impl Tables {
 
     fn fits(&self, row: &OutboxRow, filter: &ListFilter, now: DateTime<Utc>) -> bool {
         let is_unresolved = row.status == Status::Dead && row.resolved_at.is_none();
-        let has_state = match filter.state {
+        let has_state = match filter.effective_state() {
             StateFilter::Any => true,
             StateFilter::Live => row.finished_at.is_none(),
             StateFilter::Status(status) => row.status == status,
@@ -145,6 +145,10 @@ impl Tables {
             last_error: error.map(|(_, text)| text.clone()),
             failing_since: row.failing_since,
             replay: i16::try_from(row.replay).unwrap_or(i16::MAX),
+            replay_of: self
+                .of_message(envelope.message_id)
+                .find(|dead| dead.replay + 1 == row.replay)
+                .map(|dead| dead.id),
             replayed_as: self.replay_of(row),
             operated_by: row.operated.as_ref().map(|operated| operated.by.clone()),
             operator_reason: row.operated.as_ref().and_then(|operated| operated.reason.clone()),
@@ -152,5 +156,6 @@ impl Tables {
                 .then(|| RowContents { payload: envelope.payload.clone(), headers: json(&envelope.headers) }),
             ..ListedRow::pending(row.id, envelope.message_id, event, row.created_at)
         }
+        .with_deprecated_fields()
     }
 }

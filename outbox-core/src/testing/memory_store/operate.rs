@@ -12,13 +12,19 @@ use crate::{
 };
 use chrono::{DateTime, Utc};
 
-impl OutboxOperator for MemoryStore {
-    async fn replay(&self, id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError> {
+impl MemoryStore {
+    fn add_replay(
+        &self,
+        id: RowId,
+        by: &str,
+        reason: Option<&str>,
+        all_handlers: bool,
+    ) -> Result<RowId, OperateError> {
         OperateError::check_texts(by, reason)?;
         let now = self.now();
         let mut tables = self.lock();
         let mut dead = tables.permitted(id, now, RowState::replay)?.clone();
-        dead.progress.retain(|_, state| *state != HandlerState::Refused);
+        dead.progress.retain(|_, state| !all_handlers && *state != HandlerState::Refused);
         Ok(tables.insert(|id| OutboxRow {
             replay: dead.replay + 1,
             claims: dead.claims,
@@ -26,6 +32,21 @@ impl OutboxOperator for MemoryStore {
             operated: Some(operated(by, reason)),
             ..OutboxRow::pending(id, dead.envelope, now)
         }))
+    }
+}
+
+impl OutboxOperator for MemoryStore {
+    async fn replay(&self, id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError> {
+        self.add_replay(id, by, reason, false)
+    }
+
+    async fn replay_all_handlers(
+        &self,
+        id: RowId,
+        by: &str,
+        reason: Option<&str>,
+    ) -> Result<RowId, OperateError> {
+        self.add_replay(id, by, reason, true)
     }
 
     async fn process_again(&self, id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError> {
