@@ -32,7 +32,6 @@ const EVENT: &[(&str, &str)] = &[
     IS_COMPLETE,
 ];
 const BLOCKED: &[(&str, &str)] = &[
-    ("dead", "/keys_by_cause/dead"),
     ("backoff", "/keys_by_cause/backoff"),
     ("unroutable", "/keys_by_cause/unroutable"),
     ("followers", "/waiting_rows"),

@@ -1,5 +1,6 @@
 //! The integration tests: one binary, one folder for each part of the product.
 
+mod compat;
 mod consume;
 mod contracts;
 mod event;

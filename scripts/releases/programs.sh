@@ -1,0 +1,43 @@
+#!/usr/bin/env bash
+# Freezes what users of a release rely on, in tests/releases/COMMIT: scripts/releases/programs.sh COMMIT
+#
+#   programs/          its examples, and an import of each public name; tests/releases/programs.rs compiles and runs them
+#   surface.txt        its flags, JSON keys, metrics and routes
+#   events.lock.json   the lock file that it writes for the sample events
+#
+# tests/it/compat/probe writes the last two, built with the crates of the release. Needs jq, and no server.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+commit=${1:?name the commit of a release}
+release=$PWD/tests/releases/$commit
+export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}
+
+if [ -e "$release/programs" ]; then
+  echo "the programs of $commit are frozen already; nothing was changed" >&2
+  exit 1
+fi
+source=$(mktemp -d)
+trap 'rm -rf "$source"' EXIT
+scripts/releases/source.sh "$commit" "$source"
+mkdir -p "$source/tests/examples" "$source/frozen/programs"
+cp -R tests/it/compat/probe "$source/tests/examples/freeze"
+scripts/releases/api.sh "$source" "$source/api"
+{
+  printf '//! Imports every public name of this release.\n\n#![allow(deprecated, unused_imports)]\n\n'
+  jq --raw-output --from-file scripts/releases/paths.jq "$source"/api/*.json
+} >"$source/frozen/programs/paths.rs"
+cd "$source"
+
+shopt -s nullglob
+cp examples/*.rs examples/*.json brokers/*/examples/*.rs frozen/programs
+for manifest in examples/*/Cargo.toml; do
+  package=${manifest%/*}
+  mkdir "frozen/programs/${package##*/}"
+  cp "$package"/*.rs "$package"/src/*.rs "frozen/programs/${package##*/}"
+done
+
+# With --workspace, dependencies have the same features as in the tests, and aren't built again.
+cargo build --workspace --example freeze
+"$CARGO_TARGET_DIR/debug/examples/freeze" frozen
+mkdir -p "$release"
+mv frozen/* "$release"
