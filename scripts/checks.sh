@@ -6,7 +6,8 @@
 #   scripts/checks.sh docsrs                  the API documentation as docs.rs builds it, with the nightly toolchain
 #   scripts/checks.sh msrv                    everything compiles with the minimum Rust version
 #   scripts/checks.sh deny                    licences and known vulnerabilities of dependencies; needs cargo-deny
-#   scripts/checks.sh semver                  the version fits the changes since the last release; needs cargo-semver-checks
+#   scripts/checks.sh semver                  the API of the newest release still exists; needs jq, installs cargo-semver-checks
+#   scripts/checks.sh oldest                  a project with the oldest allowed dependencies can use the crates
 #   scripts/checks.sh spelling                needs typos
 #   scripts/checks.sh links                   links to other sites; needs lychee. The tests check all other links
 set -euo pipefail
@@ -50,12 +51,11 @@ deny() {
 }
 
 semver() {
-  local release
-  if release=$(git describe --tags --abbrev=0 --match 'v*' 2>/dev/null); then
-    cargo semver-checks --workspace --baseline-rev "$release"
-  else
-    echo 'There is no release to compare with.'
-  fi
+  scripts/releases/semver.sh
+}
+
+oldest() {
+  scripts/oldest.sh
 }
 
 spelling() {
@@ -69,7 +69,7 @@ links() {
 }
 
 case ${1:-} in
-  features | packages | docsrs | msrv | deny | semver | spelling | links) "$@" ;;
+  features | packages | docsrs | msrv | deny | semver | oldest | spelling | links) "$@" ;;
   *)
     sed -n 's/^#   //p' "${BASH_SOURCE[0]}" >&2
     exit 2

@@ -1,0 +1,33 @@
+#!/usr/bin/env bash
+# Runs the quickstart in a project that has the oldest versions that our manifest allows, and the optional features of
+# SeaORM and serde_json that change their code. Needs the network.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target} CARGO_PROFILE_DEV_DEBUG=false
+project=$(mktemp -d)
+trap 'rm -rf "$project"' EXIT
+
+pin() { # NAME [FEATURES]
+  local version
+  version=$(sed -n "s/^$1 = [^\"]*\"~*\([0-9.]*\)\".*/\1/p" Cargo.toml)
+  [[ $version == *.*.* ]] || version+=.0
+  echo "$1 = { version = \"=$version\", default-features = false, features = [${2:-}] }"
+}
+
+mkdir "$project/src"
+cp examples/quickstart.rs "$project/src/main.rs"
+cp rust-toolchain.toml "$project"
+{
+  printf '[package]\nname = "oldest"\nedition = "2024"\n[dependencies]\n'
+  echo "outbox-seaorm = { path = \"$PWD/outbox-seaorm\", features = [\"sqlite\", \"testing\", \"tower\"] }"
+  for name in outbox-contracts outbox-web; do echo "$name = { path = \"$PWD/$name\" }"; done
+  pin sea-orm '"runtime-tokio", "entity-registry", "rbac", "seaography", "tracing-spans"'
+  pin sea-orm | sed 's/^sea-orm/&-macros/' # Newer macros don't compile with an older SeaORM.
+  pin serde_json '"arbitrary_precision", "preserve_order"'
+  pin tokio '"full"'
+  for name in axum chrono fastrand inventory proc-macro2 quote schemars sea-orm-migration serde syn thiserror tower tracing uuid; do
+    pin "$name"
+  done
+} >"$project/Cargo.toml"
+cd "$project"
+cargo run --quiet
