@@ -37,8 +37,8 @@ async fn a_script_replays_for_all_handlers_and_reads_former_keys(database: &Test
 
     let mut chain = vec![json!("1")];
     for (arguments, expected) in [("1 --all-handlers", 2), ("--all", 2), ("--all --all-handlers", 3)] {
-        let replay = run(&format!("replay {arguments} --yes --reason fixed")).await;
-        chain.push(replay["results"][0]["replayed_as"].clone());
+        let output = run(&format!("replay {arguments} --yes --reason fixed")).await;
+        chain.push(output["results"][0]["replayed_as"].clone());
         assert_eq!(relay.pass().await.unwrap().dead, 1);
         assert_eq!(calls.load(SeqCst), expected, "{arguments}");
     }

@@ -1,5 +1,7 @@
 //! Events with every kind of schema. The lock files of all releases describe them, so don't change them.
 
+#![allow(clippy::zero_sized_map_values, reason = "a map of nulls is a schema too")]
+
 use chrono::{DateTime, NaiveDate, Utc};
 use outbox_contracts::ContractCheck;
 use outbox_core::{
