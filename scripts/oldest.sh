@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the quickstart in a project that has the oldest versions that our manifest allows, and the optional features of
+# Runs an example in a project that has the oldest versions that our manifest allows, and the optional features of
 # SeaORM and serde_json that change their code. Needs the network.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -15,7 +15,7 @@ pin() { # NAME [FEATURES]
 }
 
 mkdir "$project/src"
-cp examples/quickstart.rs "$project/src/main.rs"
+cp examples/versioning.rs "$project/src/main.rs"
 cp rust-toolchain.toml "$project"
 {
   printf '[package]\nname = "oldest"\nedition = "2024"\n[dependencies]\n'
