@@ -60,6 +60,7 @@ jobs:
         include:
           - check: docsrs
           - check: msrv
+          - check: oldest
           - { check: deny, tool: cargo-deny }
           - { check: spelling, tool: typos }
           - { check: links, tool: lychee }

@@ -1,0 +1,23 @@
+#!/usr/bin/env bash
+# Lints the shell scripts and the Python code. Installs ruff and, as root on Debian, shellcheck and jq, which later checks need.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+
+say() { printf 'lint: %s\n' "$*" >&2; }
+. scripts/servers/tools.sh
+
+for program in shellcheck jq; do
+  if command -v "$program" >/dev/null; then continue; fi
+  if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then
+    say "$program is missing; install it"
+    exit 1
+  fi
+  install_packages "$program"
+done
+# The excluded files are older than this check.
+git ls-files -z '*.sh' .ci/run ':!scripts/install.sh' ':!scripts/servers/'{chromium,pgbouncer,tools}.sh | xargs -0 shellcheck
+
+python=${CARGO_TARGET_DIR:-target}/tools/python
+python3 -m venv "$python"
+"$python/bin/pip" install --quiet --disable-pip-version-check 'ruff==0.17.8'
+"$python/bin/ruff" check --no-cache .
