@@ -18,6 +18,12 @@ pub struct InboxPurge {
     pub now: Option<DateTime<Utc>>,
 }
 
+pub(crate) mod doctor {
+    #[doc(hidden)]
+    #[deprecated(note = "use `SkippedCheck`")]
+    pub type Unasked = crate::doctor::SkippedCheck;
+}
+
 pub(crate) mod hooks {
     use crate::TableNames;
     use outbox_core::{MessageId, OutboxEvent};

@@ -47,6 +47,9 @@ pub struct Finding {
     pub subject: Subject,
     /// How to fix it: a single command, or a text with commands in backticks. Commands start with `outbox` or are SQL.
     pub fix: String,
+    #[doc(hidden)]
+    #[deprecated(note = "use `fix`")]
+    pub mend: String,
 }
 
 /// What a [`Finding`] is about.
@@ -69,13 +72,30 @@ impl From<EventName> for Subject {
     }
 }
 
+#[expect(deprecated)]
 impl Finding {
     pub(super) fn error(code: &'static str, what: String, why: &'static str, fix: String) -> Self {
-        Self { severity: Severity::Error, code, what, why, subject: Subject::default(), fix }
+        Self {
+            severity: Severity::Error,
+            code,
+            what,
+            why,
+            subject: Subject::default(),
+            mend: fix.clone(),
+            fix,
+        }
     }
 
     pub(super) fn warning(code: &'static str, what: String, why: &'static str, fix: String) -> Self {
-        Self { severity: Severity::Warning, code, what, why, subject: Subject::default(), fix }
+        Self {
+            severity: Severity::Warning,
+            code,
+            what,
+            why,
+            subject: Subject::default(),
+            mend: fix.clone(),
+            fix,
+        }
     }
 
     pub(super) fn about(self, subject: impl Into<Subject>) -> Self {
@@ -105,16 +125,27 @@ pub struct Diagnosis {
     pub checked: Vec<&'static str>,
     /// Checks that didn't run, for example because this login lacks privileges.
     pub skipped: Vec<SkippedCheck>,
+    #[doc(hidden)]
+    #[deprecated(note = "use `skipped`")]
+    pub unasked: Vec<SkippedCheck>,
 }
 
+#[expect(deprecated)]
 impl Diagnosis {
+    pub(super) fn new(at: DateTime<Utc>) -> Self {
+        Self { at, findings: Vec::new(), checked: Vec::new(), skipped: Vec::new(), unasked: Vec::new() }
+    }
+
     pub(super) fn add(&mut self, what: &'static str, result: CheckResult) {
         match result {
             Ok(findings) => {
                 self.checked.push(what);
                 self.findings.extend(findings);
             }
-            Err(CheckFailed(why)) => self.skipped.push(SkippedCheck { what, why }),
+            Err(CheckFailed(why)) => {
+                self.skipped.push(SkippedCheck { what, why });
+                self.unasked.clone_from(&self.skipped);
+            }
         }
     }
 

@@ -21,6 +21,8 @@ mod server;
 mod tables;
 mod text;
 
+#[doc(hidden)]
+pub use crate::compat::doctor::*;
 pub use finding::{Diagnosis, DoctorOptions, Finding, Severity, SkippedCheck, Subject};
 
 use crate::store::{SeaOrmStore, convert::store_error, signals::clock};
@@ -66,7 +68,7 @@ struct Context<'a> {
 pub async fn examine(store: &SeaOrmStore, options: &DoctorOptions) -> Result<Diagnosis, StoreError> {
     let tables = store.check().await;
     let at = server::local_time();
-    let mut diagnosis = Diagnosis { at, findings: Vec::new(), checked: Vec::new(), skipped: Vec::new() };
+    let mut diagnosis = Diagnosis::new(at);
     if let Some(pooler) = tables.as_ref().err().and_then(server::pooler) {
         diagnosis.add("the connection", Ok(vec![pooler]));
         return Ok(diagnosis);

@@ -124,3 +124,12 @@ async fn the_command_line_is_embedded() {
         exit @ (Exit::Refused | Exit::Usage | Exit::Database | Exit::Output) => panic!("{exit:?}"),
     }
 }
+
+#[tokio::test]
+async fn the_doctor_names_a_fix() {
+    use outbox_seaorm::doctor::{DoctorOptions, Unasked, examine};
+    let store = SeaOrmStore::new(Database::connect("sqlite::memory:").await.unwrap());
+    let diagnosis = examine(&store, &DoctorOptions::default()).await.unwrap();
+    assert!(diagnosis.findings.iter().any(|finding| finding.mend.contains("migrate")));
+    assert_eq!(diagnosis.unasked, Vec::<Unasked>::new());
+}
