@@ -18,7 +18,7 @@ pub(super) async fn run(context: &mut Context<'_>, action: MigrateAction) -> Res
         // It has its own advice.
         DbErr::Migration(refusal) => Failure::database(format!("migration failed: {refusal}")),
         error => Failure::database(format!(
-            "migration failed: {}; check that the schema exists and that the login may create and alter tables",
+            "migration failed: {}; fix that and run it again; the schema must exist, and the login must own the tables",
             redact(&error.to_string())
         )),
     };

@@ -3,7 +3,7 @@
 use super::{
     exclusive::ADVISORY_LOCK,
     format::{has_columns, refuse_unknown},
-    run::{ATTEMPTS, LOCK_WAIT},
+    run::{ATTEMPTS, LOCK_WAIT, mysql_settings},
     script::{Block, Instruction, Target},
     status::{create_records, record},
     steps::STEPS,
@@ -42,7 +42,9 @@ pub fn migration_sql_from(backend: DbBackend, tables: TableNames, format: u32) -
         } else {
             blocks.extend(step.blocks(target));
         }
-        blocks.extend([create_records(target), record(target, step)].map(execute));
+        // After a full disk, SQLite rolls back by itself. This table is then gone, and nothing is recorded.
+        let source = if backend == DbBackend::Sqlite { " FROM temp.outbox_checks LIMIT 1" } else { "" };
+        blocks.extend([create_records(target), record(target, step) + source].map(execute));
     }
     match backend {
         DbBackend::Postgres => postgres(target, &blocks),
@@ -91,9 +93,10 @@ END {tag};
 /// Outside of stored programs, MySQL has no IF and can't raise an error on a condition. So this chooses the text of prepared
 /// statements, and refuses with an invalid setting, which the error quotes.
 fn mysql(target: Target, blocks: &[Block]) -> String {
+    let (change, undo) = mysql_settings();
     let mut lines = vec![format!(
         "-- Run this with a client that stops at the first error, such as `mysql < FILE`. After an error, run all of it again.
-SET @outbox_wait = @@lock_wait_timeout, lock_wait_timeout = {LOCK_WAIT};"
+{change};"
     )];
     for Block { condition, instructions } in blocks {
         lines.extend(condition.iter().map(|condition| format!("\nSET @outbox_if = {condition};")));
@@ -113,7 +116,7 @@ SET @outbox_wait = @@lock_wait_timeout, lock_wait_timeout = {LOCK_WAIT};"
             });
         }
     }
-    lines.push("SET lock_wait_timeout = @outbox_wait;\n".to_owned());
+    lines.push(format!("COMMIT;\n{undo};\n"));
     lines.join("\n")
 }
 

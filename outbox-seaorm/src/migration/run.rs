@@ -34,11 +34,21 @@ async fn change_settings(tx: &DatabaseTransaction, target: Target) -> Result<Vec
             restore.push(format!("SET LOCAL {name} = '{old}'"));
         }
     } else if target.backend == DbBackend::MySql {
-        let old = select(tx, "CAST(@@lock_wait_timeout AS CHAR)").await?;
-        tx.execute_unprepared(&format!("SET lock_wait_timeout = {LOCK_WAIT}")).await?;
-        restore.push(format!("SET lock_wait_timeout = {old}"));
+        let (change, undo) = mysql_settings();
+        tx.execute_unprepared(&change).await?;
+        restore.push(undo);
     }
     Ok(restore)
+}
+
+/// The statements that change and restore the settings of MySQL. Only MariaDB reads the comments.
+pub(super) fn mysql_settings() -> (String, String) {
+    let change = format!(
+        "SET @outbox_wait = @@lock_wait_timeout, lock_wait_timeout = {LOCK_WAIT}, @outbox_safe = @@sql_safe_updates, sql_safe_updates = 0
+    /*M! , @outbox_time = @@max_statement_time, max_statement_time = 0 */"
+    );
+    let undo = "SET lock_wait_timeout = @outbox_wait, sql_safe_updates = @outbox_safe /*M! , max_statement_time = @outbox_time */";
+    (change, undo.to_owned())
 }
 
 async fn retry(tx: &DatabaseTransaction, target: Target, blocks: &[Block]) -> Result<(), DbErr> {

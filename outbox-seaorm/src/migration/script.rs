@@ -4,7 +4,8 @@
 //! * `@refuse MESSAGE @if CONDITION;` ends the migration with an error.
 //!
 //! Besides the usual placeholders, `{has TABLE COLUMN…}` is true if the table exists with these columns, and
-//! `{columns TABLE}` counts its columns. `{text TABLE}` is its name as a string, and `{catalogue TABLE}` has no prefix.
+//! `{columns TABLE}` counts its columns. `{text TABLE}` and `{schema}` are names as strings, and
+//! `{catalogue TABLE}` has no prefix.
 
 use crate::sql::names::TableNames;
 use sea_orm::DbBackend;
@@ -59,39 +60,41 @@ impl Target {
                 }
                 ["columns", table] => self.count_columns(table, &[]),
                 ["text", table] => self.literal(&self.tables.raw(table)),
+                ["schema"] => self.schema(),
                 ["catalogue", table] => names.in_schema(table),
                 _ => return None,
             })
         })
     }
 
-    /// A subquery that counts these columns of a table, or all. It searches the schema where the table would be created.
+    /// The schema in which tables are created.
+    fn schema(self) -> String {
+        match (self.tables.schema_name(), self.backend) {
+            (Some(name), _) => self.literal(name),
+            (None, DbBackend::Postgres) => "current_schema()".to_owned(),
+            (None, DbBackend::MySql) => "DATABASE()".to_owned(),
+            (None, _) => "'main'".to_owned(),
+        }
+    }
+
+    /// A subquery that counts these columns of a table, or all.
     fn count_columns(self, table: &str, only: &[&str]) -> String {
         let table = self.literal(&self.tables.raw(table));
-        let schema =
-            |default: &str| self.tables.schema_name().map_or(default.to_owned(), |name| self.literal(name));
+        let schema = self.schema();
         let (rows, name) = match self.backend {
             // Unlike information_schema, this also lists columns that the login has no rights on.
             DbBackend::Postgres => {
-                let table = format!(
-                    "to_regclass(quote_ident({}) || '.' || quote_ident({table}))",
-                    schema("current_schema()")
-                );
+                let table = format!("to_regclass(quote_ident({schema}) || '.' || quote_ident({table}))");
                 (
                     format!("pg_attribute WHERE attrelid = {table} AND attnum > 0 AND NOT attisdropped"),
                     "attname",
                 )
             }
-            DbBackend::MySql => {
-                let schema = schema("DATABASE()");
-                (
-                    format!(
-                        "information_schema.columns WHERE table_schema = {schema} AND table_name = {table}"
-                    ),
-                    "column_name",
-                )
-            }
-            _ => (format!("pragma_table_xinfo({table}, {}) WHERE TRUE", schema("'main'")), "name"),
+            DbBackend::MySql => (
+                format!("information_schema.columns WHERE table_schema = {schema} AND table_name = {table}"),
+                "column_name",
+            ),
+            _ => (format!("pragma_table_xinfo({table}, {schema}) WHERE TRUE"), "name"),
         };
         let only =
             if only.is_empty() { String::new() } else { format!(" AND {name} IN ('{}')", only.join("', '")) };

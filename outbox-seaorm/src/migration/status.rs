@@ -92,5 +92,5 @@ pub(super) fn record(target: Target, step: &Step) -> String {
         _ => ("INSERT OR IGNORE", "strftime('%s', 'now')", ""),
     };
     let (table, version) = (standalone_table(target), target.literal(&step.name(target.tables)));
-    format!("{insert} INTO {table} (version, applied_at) VALUES ({version}, {now}){once}")
+    format!("{insert} INTO {table} (version, applied_at) SELECT {version}, {now}{once}")
 }

@@ -159,3 +159,17 @@ async fn a_chain_can_be_longer_than_the_default_limit_of_a_recursion(database: &
         1_100
     );
 }
+
+#[tokio::test]
+async fn the_printed_sql_works_in_a_cautious_session_of_mysql() {
+    let database = TestDatabase::empty(Backend::MySql, "upgrade_cautious").await;
+    let site = Site::of(FORMAT_1, &database, "").await;
+    let db = connect(&database.url, 1).await;
+    db.execute_unprepared(&format!("SET autocommit = 0, sql_safe_updates = 1;\n{}", site.script()))
+        .await
+        .unwrap();
+    db.close().await.unwrap();
+    outbox(&database, &["migrate", "status"]).await.success();
+    site.assert_history().await;
+    database.drop().await;
+}

@@ -116,3 +116,36 @@ async fn the_wrong_script_changes_nothing_on_sqlite() {
     }
     database.drop().await;
 }
+
+#[tokio::test]
+async fn a_trigger_that_would_break_saves_is_refused_on_mysql() {
+    let database = TestDatabase::empty(Backend::MySql, "upgrade_trigger").await;
+    let site = Site::of(FORMAT_1, &database, "t1_").await;
+    site.execute("CREATE TRIGGER audit AFTER INSERT ON t1_outbox FOR EACH ROW SET @lane = NEW.lane").await;
+    assert_refused(site, "drop the trigger").await;
+    database.drop().await;
+}
+
+#[tokio::test]
+async fn new_tables_do_not_hide_those_of_format_1_on_postgres() {
+    let database = TestDatabase::empty(Backend::Postgres, "upgrade_hidden").await;
+    let site = Site::of(FORMAT_1, &database, "t1_").await;
+    site.execute("CREATE SCHEMA AUTHORIZATION CURRENT_USER").await;
+    assert_refused(site, "would hide").await;
+    database.drop().await;
+}
+
+#[tokio::test]
+async fn a_script_that_sqlite_has_rolled_back_is_not_recorded() {
+    let database = TestDatabase::empty(Backend::Sqlite, "upgrade_full_disk").await;
+    let site = Site::of(FORMAT_1, &database, "").await;
+    first_error(
+        &database,
+        &site.script().replace("INSERT INTO \"outbox\"", "ROLLBACK;\nINSERT INTO \"outbox\""),
+    )
+    .await;
+    assert_eq!(outbox(&database, &["migrate", "status"]).await.code, Some(1));
+    site.migrate().await;
+    site.assert_takeover().await;
+    database.drop().await;
+}

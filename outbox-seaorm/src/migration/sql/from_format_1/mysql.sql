@@ -2,6 +2,11 @@
 -- The column upgrade_replay_of marks an unfinished conversion. Until it ends, no release can save or claim: format 1 needs
 -- `lane`, and format 2 needs `give_up_at`.
 @if {has outbox replay_of};
+@refuse a trigger on {outbox} uses a column that the upgrade renames or removes; drop the trigger and migrate again
+    @if EXISTS (SELECT 1 FROM information_schema.triggers WHERE event_object_schema = {schema} AND event_object_table = {text outbox}
+        AND LOWER(action_statement) REGEXP '(new|old)[.]`?(lane|isolated|unresolved|completed_handlers|replay_of|replayed_by|replay_reason)');
+-- Without the right to drop tables, this fails before anything has changed.
+DROP TABLE IF EXISTS {index:outbox_upgrade_of_format_1};
 ALTER TABLE {outbox}
     DROP CONSTRAINT {name:outbox_status}, DROP CONSTRAINT {name:outbox_aggregate}, DROP CONSTRAINT {name:outbox_lane},
     DROP CONSTRAINT {name:outbox_lease}, DROP CONSTRAINT {name:outbox_finished}, DROP CONSTRAINT {name:outbox_error},
@@ -52,12 +57,12 @@ ALTER TABLE {attempts}
     ADD UNIQUE KEY {name:outbox_attempts_row} (outbox_id, fingerprint);
 
 -- Replays get the message id of the oldest row of their chain, and continue its fencing tokens.
-CREATE TABLE IF NOT EXISTS {index:outbox_upgrade} (
+CREATE TABLE IF NOT EXISTS {index:outbox_upgrade_of_format_1} (
     id BIGINT PRIMARY KEY, old_id BINARY(16) UNIQUE, new_id BINARY(16), cause BINARY(16), replay INT, claims BIGINT
 ) ENGINE = InnoDB;
 -- By default, a recursion ends after 1,000 steps. The first comment is for MariaDB, the second for MySQL.
 /*M! SET STATEMENT max_recursive_iterations = 100000 FOR */
-REPLACE /*+ SET_VAR(cte_max_recursion_depth = 100000) */ INTO {index:outbox_upgrade}
+REPLACE /*+ SET_VAR(cte_max_recursion_depth = 100000) */ INTO {index:outbox_upgrade_of_format_1}
     WITH RECURSIVE chain (id, old_id, new_id, cause, replay, claims) AS (
         SELECT o.id, o.message_id, COALESCE(p.message_id, o.message_id), CASE WHEN p.id IS NULL THEN o.causation_id ELSE p.causation_id END,
                1, o.claims + COALESCE(p.claims, 0)
@@ -70,18 +75,18 @@ REPLACE /*+ SET_VAR(cte_max_recursion_depth = 100000) */ INTO {index:outbox_upgr
 -- The operator of a resolved row is the one who skipped it.
 UPDATE {outbox} AS o JOIN {outbox} AS r ON r.upgrade_replay_of = o.id
    SET o.operated_by = NULL, o.operator_reason = NULL WHERE o.resolved_at IS NOT NULL;
-UPDATE {outbox} AS o JOIN {index:outbox_upgrade} AS c ON c.id = o.id
+UPDATE {outbox} AS o JOIN {index:outbox_upgrade_of_format_1} AS c ON c.id = o.id
    SET o.message_id = c.new_id, o.causation_id = c.cause, o.replay = c.replay, o.claims = c.claims, o.upgrade_replay_of = NULL;
-UPDATE {outbox} AS o JOIN {index:outbox_upgrade} AS c ON c.old_id = o.causation_id SET o.causation_id = c.new_id;
-UPDATE {attempts} AS a JOIN {index:outbox_upgrade} AS c ON c.id = a.outbox_id SET a.message_id = c.new_id;
+UPDATE {outbox} AS o JOIN {index:outbox_upgrade_of_format_1} AS c ON c.old_id = o.causation_id SET o.causation_id = c.new_id;
+UPDATE {attempts} AS a JOIN {index:outbox_upgrade_of_format_1} AS c ON c.id = a.outbox_id SET a.message_id = c.new_id;
 
 -- A replay that has passed the inbox must not pass it again under its new id.
 @if {has outbox upgrade_replay_of} AND {has outbox_inbox};
 INSERT IGNORE INTO {inbox} (consumer, message_id, consumed_at)
-    SELECT i.consumer, c.new_id, i.consumed_at FROM {inbox} AS i JOIN {index:outbox_upgrade} AS c ON c.old_id = i.message_id;
+    SELECT i.consumer, c.new_id, i.consumed_at FROM {inbox} AS i JOIN {index:outbox_upgrade_of_format_1} AS c ON c.old_id = i.message_id;
 
 @if {has outbox upgrade_replay_of};
-DROP TABLE {index:outbox_upgrade};
+DROP TABLE {index:outbox_upgrade_of_format_1};
 ALTER TABLE {outbox}
     DROP upgrade_replay_of,
     MODIFY ordered SMALLINT NOT NULL DEFAULT 0,

@@ -1,3 +1,7 @@
+@refuse a new table {outbox} would hide the one of format 1 in a later schema of the search path; migrate with that schema first in the path
+    @if NOT {has outbox} AND {schema} = current_schema()
+    AND EXISTS (SELECT 1 FROM pg_attribute WHERE attrelid = to_regclass(quote_ident({text outbox})) AND attname = 'replay_of');
+
 -- Locks these before the outbox, like saves do. The other order would deadlock with them.
 @if {has outbox_inbox} AND {has outbox_keys};
 LOCK TABLE {inbox}, {keys} IN SHARE MODE;
