@@ -31,6 +31,7 @@
 #   OUTBOX_TEST_…_IMAGE          run this image, for example OUTBOX_TEST_MYSQL_IMAGE=mysql:8.4
 #   OUTBOX_TEST_POSTGRES_HOME    run the PostgreSQL that was unpacked here, for example /opt/postgresql-18
 #   OUTBOX_TEST_MYSQL_HOME       the same for MySQL or MariaDB
+#   OUTBOX_TEST_RABBITMQ_HOME    the same for RabbitMQ with its Erlang, and OUTBOX_TEST_NATS_HOME for NATS
 #   OUTBOX_TEST_IGNORE_RUNNING   1: leave out step 3
 #
 # Each test creates its own databases, topics, queues and streams, so the logins must be allowed to do that.
@@ -128,6 +129,11 @@ start_servers() {
     # shellcheck disable=SC2207 # package names have no spaces
     if [ "${!way}" = packages ]; then packages+=($("${name}_packages")); fi
   done
+  if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
+    # For the TLS of Kafka's client, and for the clients in tests/foreign.
+    { pkg-config --exists openssl && command -v openssl; } >/dev/null 2>&1 || packages+=(libssl-dev openssl pkg-config)
+    python3 -c 'import ensurepip' 2>/dev/null || packages+=(python3-venv)
+  fi
   if [ ${#packages[@]} != 0 ]; then install_packages "${packages[@]}"; fi
   make_temporary
   for name in "${servers[@]}"; do

@@ -32,17 +32,20 @@ offsets.topic.replication.factor=1
 transaction.state.log.min.isr=1
 transaction.state.log.num.partitions=1
 transaction.state.log.replication.factor=1
+$(own_settings "$1")
 PROPERTIES
 }
 
 prepare_kafka() { download_jars kafka "$kafka_jars"; }
 
+# OWN_SCRAM adds a login: SCRAM-SHA-512=[name=…,password=…].
 serve_kafka() {
   local clients=$port
   free_port
   kafka_properties 127.0.0.1 "$directory/data" "$clients" "$port" >"$directory/properties"
   chmod 644 "$directory/properties"
-  run_java "$kafka_jars" kafka.tools.StorageTool format --ignore-formatted -t outbox-tests -c "$directory/properties" &&
+  run_java "$kafka_jars" kafka.tools.StorageTool format --ignore-formatted -t outbox-tests -c "$directory/properties" \
+    ${OWN_SCRAM:+--add-scram "$OWN_SCRAM"} &&
     run_java "$kafka_jars" kafka.Kafka "$directory/properties"
 }
 
@@ -50,7 +53,8 @@ contain_kafka() { # IMAGE
   local properties
   properties=$(kafka_properties 0.0.0.0 /tmp/data "$port" 9093)
   # shellcheck disable=SC2016 # the shell in the container expands them
-  PROPERTIES=$properties contain "$port" -e PROPERTIES -e KAFKA_HEAP_OPTS=-Xmx256m "$1" sh -c '
+  PROPERTIES=$properties contain "$port" -e PROPERTIES -e OWN_SCRAM -e KAFKA_HEAP_OPTS=-Xmx256m "$1" sh -c '
     echo "$PROPERTIES" >/tmp/properties && cd /opt/kafka/bin &&
-      ./kafka-storage.sh format -t outbox-tests -c /tmp/properties && exec ./kafka-server-start.sh /tmp/properties'
+      ./kafka-storage.sh format -t outbox-tests -c /tmp/properties ${OWN_SCRAM:+--add-scram "$OWN_SCRAM"} &&
+      exec ./kafka-server-start.sh /tmp/properties'
 }

@@ -6,6 +6,14 @@
 #
 # Prints its URL when it accepts clients. SIGTERM ends it. It keeps its data, so it can be run again.
 # With TLS=1, an installed database also accepts encrypted connections. MariaDB's container always does.
+#
+# For message brokers:
+#
+#   OWN_SETTINGS   more lines for its configuration file. {host} stands for the address to listen on, {port} for PORT.
+#                  {tls} stands for DIRECTORY/tls, which has authority.pem, and a
+#                  certificate.pem for 127.0.0.1 with its key.pem; both.pem has these two
+#   OWN_PORT       another port that these settings open
+#   OWN_SIGNAL     the signal that ends it
 
 set -euo pipefail
 
@@ -30,6 +38,24 @@ chmod 711 "$home"
 if [ ! -e "$home/password" ]; then od -An -N12 -tx1 /dev/urandom | tr -d ' \n' >"$home/password"; fi
 password=$(cat "$home/password")
 
+make_certificates() (
+  mkdir "$home/tls" && cd "$home/tls"
+  new=(openssl req -newkey rsa:2048 -nodes)
+  "${new[@]}" -x509 -subj /CN=authority -keyout authority.key -out authority.pem
+  "${new[@]}" -subj /CN=outbox -keyout key.pem | openssl x509 -req -CA authority.pem -CAkey authority.key -set_serial 1 \
+    -extfile <(printf '%s\n' subjectAltName=IP:127.0.0.1 extendedKeyUsage=serverAuth,clientAuth) -out certificate.pem
+  cat key.pem certificate.pem >both.pem
+  rm authority.key
+  chmod -R a+rX .
+)
+
+if [[ ${OWN_SETTINGS:-} = *'{tls}'* ]]; then
+  [ -d "$home/tls" ] || make_certificates >>"$home/log" 2>&1
+  OWN_SETTINGS=${OWN_SETTINGS//'{tls}'/$home/tls}
+  container_options+=(--volume "$home/tls:$home/tls:ro")
+fi
+if [ -n "${OWN_PORT:-}" ]; then container_options+=(--publish "127.0.0.1:$OWN_PORT:$OWN_PORT"); fi
+
 if "${name}_is_installed"; then
   directory=$home/data
   run_as "$name"
@@ -52,7 +78,7 @@ if "${name}_is_installed"; then
     *) signal=TERM ;;
   esac
   end() {
-    kill -"$signal" -- "-$server"
+    kill -"${OWN_SIGNAL:-$signal}" -- "-$server"
     while kill -0 -- "-$server" 2>/dev/null; do sleep 0.05; done
   }
   set -m
@@ -61,6 +87,10 @@ if "${name}_is_installed"; then
   server=$!
 elif "${name}_image" >/dev/null && find_engine; then
   container=$own_container
+  # A file, so that the settings can change between starts.
+  own_settings 0.0.0.0 >"$home/settings"
+  chmod 644 "$home/settings"
+  container_options+=(--volume "$home/settings:$container_settings:ro")
   end() { "$engine" kill "$container" >>"$home/log"; }
   "$engine" start "$container" >>"$home/log" 2>&1 || "contain_$name" "$("${name}_image")" >>"$home/log"
   "$engine" wait "$container" >>"$home/log" &
@@ -72,7 +102,7 @@ fi
 
 trap 'end 2>/dev/null; exit' TERM
 port=$url_port
-if ! ready "$server" "${name}_is_ready"; then
+if ! ready "$server" "${name}_is_ready" 180; then
   tail -n 20 "$home/log" >&2
   end
   exit 1

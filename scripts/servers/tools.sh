@@ -87,9 +87,16 @@ find_engine() {
   return 1
 }
 
+# own_settings ADDRESS: the settings that a test has given to own.sh.
+own_settings() { sed -e "s/{host}/$1/g" -e "s/{port}/${url_port:-}/g" <<<"${OWN_SETTINGS:-}"; }
+
+container_options=()
+# Where a container finds them. RabbitMQ reads this file by itself.
+container_settings=/etc/rabbitmq/conf.d/90-own.conf
+
 # contain PORT ARGUMENTS…: runs a container, and publishes its port as $port.
 contain() {
   local inner=$1
   shift
-  "$engine" run --detach --name "$container" --publish "127.0.0.1:$port:$inner" "$@"
+  "$engine" run --detach --name "$container" --publish "127.0.0.1:$port:$inner" ${container_options[@]+"${container_options[@]}"} "$@"
 }

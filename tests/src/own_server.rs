@@ -12,6 +12,11 @@ use std::{
 /// How many bytes of a server's log are printed when a test fails.
 const LOG_SHOWN: usize = 4_000;
 
+/// A port that is free at the moment.
+pub fn free_port() -> u16 {
+    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+}
+
 /// A server that belongs to one test.
 #[derive(Debug)]
 pub struct OwnServer {
@@ -32,7 +37,7 @@ impl OwnServer {
 
     /// The same, with environment variables for the script.
     pub fn start_with(name: &'static str, variables: Vec<(&'static str, String)>) -> Self {
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let port = free_port();
         let directory = env::temp_dir().join(format!("outbox-own-{name}-{port}"));
         let mut server = Self { url: String::new(), name, port, directory, variables, process: None };
         server.restart();
@@ -52,6 +57,16 @@ impl OwnServer {
         BufReader::new(output).read_line(&mut self.url).unwrap();
         self.url.truncate(self.url.trim_end().len());
         assert!(!self.url.is_empty(), "{} didn't start; its last messages are above", self.name);
+    }
+
+    /// Sets an environment variable for the next start.
+    pub fn set(&mut self, name: &'static str, value: &str) {
+        self.variables.push((name, value.to_owned()));
+    }
+
+    /// The path of a certificate or a key that the script has made.
+    pub fn tls_file(&self, name: &str) -> PathBuf {
+        self.directory.join("tls").join(name)
     }
 
     fn script(&self) -> Command {
