@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 /// Builds the message. The payload is the stored text; it is never decoded.
 pub(super) fn message(
     cx: &MessageContext,
+    send_id: u64,
     destination: String,
     key: Option<String>,
     source: Option<&str>,
@@ -22,7 +23,7 @@ pub(super) fn message(
         (cx.payload().into(), "application/json", attributes)
     };
     let (message_id, headers) = (cx.message_id(), cx.headers().clone());
-    Outgoing { destination, key, message_id, event, attributes, headers, content_type, payload }
+    Outgoing { destination, key, message_id, event, attributes, headers, content_type, payload, send_id }
 }
 
 fn attributes(

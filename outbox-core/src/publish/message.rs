@@ -3,6 +3,26 @@
 use crate::event::{EventName, MessageId};
 use std::{borrow::Cow, collections::BTreeMap, fmt};
 
+/// The header with those headers of an event that a broker would change or misread, as a JSON object.
+pub const PACKED_HEADERS: &str = "outbox-headers";
+
+/// The prefixes of attributes in the headers of Kafka, NATS, and AMQP (two spellings).
+const PREFIXES: [&str; 4] = ["ce_", "ce-", "cloudevents_", "cloudevents:"];
+
+/// Attributes that every message has, in its headers or in its payload.
+const REQUIRED: [&str; 5] = ["datacontenttype", "id", "source", "specversion", "type"];
+
+/// A packed header with a longer value isn't sent twice, because brokers limit the size of all headers.
+const MAX_REPEATED_BYTES: usize = 1024;
+
+/// The attribute of a CloudEvent that a header stands for.
+pub(crate) fn attribute_name(header: &str) -> Option<String> {
+    PREFIXES.iter().find_map(|prefix| {
+        let (start, name) = header.split_at_checked(prefix.len())?;
+        start.eq_ignore_ascii_case(prefix).then(|| name.to_ascii_lowercase())
+    })
+}
+
 /// A message for a broker, in the format of [CloudEvents](https://cloudevents.io) 1.0.2.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -23,6 +43,8 @@ pub struct Outgoing {
     pub content_type: &'static str,
     /// The payload, as it is stored. In structured mode, the whole CloudEvent as JSON.
     pub payload: Vec<u8>,
+    /// Differs between the intended sends of a message.
+    pub(super) send_id: u64,
 }
 
 impl Outgoing {
@@ -37,7 +59,44 @@ impl Outgoing {
             headers: BTreeMap::new(),
             content_type: "application/json",
             payload: payload.into(),
+            send_id: 0,
         }
+    }
+
+    /// The id for a broker that drops duplicates. A retry has the same one. Another publication or destination, a replay and
+    /// `outbox publish-again` have another one, because the broker has to store these messages too.
+    pub fn deduplication_id(&self) -> MessageId {
+        MessageId::from_name(&format!("{} {} {}", self.message_id, self.send_id, self.destination))
+    }
+
+    /// The headers of the event in a form from which a [`Consumer`](crate::consume::Consumer) restores them exactly.
+    ///
+    /// `is_carried` gets a name and a value, and returns whether they pass the broker unchanged. Other headers are also put
+    /// into [`PACKED_HEADERS`], so the publisher can escape or drop them. One that would replace an attribute or the content
+    /// type is only there.
+    pub fn portable_headers(&self, is_carried: impl Fn(&str, &str) -> bool) -> BTreeMap<String, String> {
+        let (mut plain, mut packed) = (BTreeMap::new(), serde_json::Map::new());
+        // Otherwise the caller has built the message, and can give it attributes as headers.
+        let is_event = !self.attributes.is_empty() || self.content_type == "application/cloudevents+json";
+        for (name, value) in &self.headers {
+            let attribute = attribute_name(name);
+            let is_taken =
+                |name: &str| (is_event && REQUIRED.contains(&name)) || self.attributes.contains_key(name);
+            let collides = attribute.as_deref().is_some_and(is_taken)
+                || name.eq_ignore_ascii_case("content-type")
+                || name == PACKED_HEADERS;
+            let is_packed = collides || attribute.is_some() || !is_carried(name, value);
+            if is_packed {
+                packed.insert(name.clone(), value.clone().into());
+            }
+            if !collides && (!is_packed || value.len() <= MAX_REPEATED_BYTES) {
+                plain.insert(name.clone(), value.clone());
+            }
+        }
+        if !packed.is_empty() {
+            plain.insert(PACKED_HEADERS.to_owned(), serde_json::Value::from(packed).to_string());
+        }
+        plain
     }
 
     /// The payload as text. Bytes that aren't UTF-8 are replaced.

@@ -3,13 +3,16 @@
 //! A [`Publication`] says which events are published and where to. A [`Publisher`] sends one message and waits for the
 //! broker's confirmation; each broker has its own crate for it.
 
+mod checks;
 mod cloud_event;
 mod descriptor;
 mod message;
 mod publication;
 
+pub(crate) use checks::CHECK_TIMEOUT;
 pub use descriptor::{PublicationDescriptor, PublishedEvent};
-pub use message::Outgoing;
+pub(crate) use message::attribute_name;
+pub use message::{Outgoing, PACKED_HEADERS};
 pub(crate) use publication::AnyPublication;
 pub use publication::Publication;
 
@@ -37,15 +40,23 @@ pub trait Publisher: Send + Sync + 'static {
     /// Anything but a confirmation.
     fn publish(&self, message: Outgoing) -> impl Future<Output = Result<(), PublishError>> + Send;
 
-    /// Looks for destinations that are missing or could lose messages. A relay calls it when it starts.
+    /// Looks for destinations that are missing or could lose messages. A relay calls it when it starts, before the first
+    /// message to a destination, and every ten seconds while it publishes there. Messages wait while there is a problem.
     ///
     /// # Errors
     ///
-    /// If the broker can't be asked. The relay then logs a warning and starts.
+    /// If the broker can't be asked. The relay then logs a warning and starts, and messages wait for an answer. Return
+    /// [`PublishError::Rejected`] if the login may not ask: then they are published without a check.
     fn check(
         &self,
         destinations: &[String],
     ) -> impl Future<Output = Result<Vec<DestinationProblem>, PublishError>> + Send;
+
+    /// Whether a destination can have this name. If not, [`publish`](Self::publish) is called without a check, and has to
+    /// reject the message, so that it doesn't wait for ever.
+    fn is_valid_destination(&self, _name: &str) -> bool {
+        true
+    }
 }
 
 impl<P: Publisher> Publisher for Arc<P> {
@@ -55,6 +66,10 @@ impl<P: Publisher> Publisher for Arc<P> {
 
     async fn check(&self, destinations: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
         P::check(self, destinations).await
+    }
+
+    fn is_valid_destination(&self, name: &str) -> bool {
+        P::is_valid_destination(self, name)
     }
 }
 

@@ -2,14 +2,16 @@
 
 use super::{
     DestinationProblem, Outgoing, PUBLISH_TIMEOUT, PublicationDescriptor, PublishError, Publisher,
-    cloud_event, descriptor::PublishedEvent,
+    checks::Checks, cloud_event, descriptor::PublishedEvent,
 };
 use crate::{
     event::{EventSelection, OutboxEvent},
     handler::{Call, ErasedHandler, HandlerError, MessageContext},
+    row::HandlerState,
 };
 use std::{collections::BTreeSet, fmt, future::Future, pin::Pin, sync::Arc};
 use tokio::time::timeout;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// Publishes events to a message broker.
 ///
@@ -45,6 +47,7 @@ pub struct Publication<P> {
     source: Option<String>,
     is_structured: bool,
     encode: Option<Box<Encode>>,
+    checks: Checks,
 }
 
 type Encode =
@@ -71,6 +74,7 @@ impl<P: Publisher> Publication<P> {
             source: None,
             is_structured: false,
             encode: None,
+            checks: Checks::default(),
         }
     }
 
@@ -92,7 +96,7 @@ impl<P: Publisher> Publication<P> {
         self
     }
 
-    /// Chooses a destination for each message. A relay can't check these destinations when it starts.
+    /// Chooses a destination for each message. A relay checks it before its first message, not when it starts.
     pub fn to_each(mut self, choose: impl Fn(&MessageContext) -> String + Send + Sync + 'static) -> Self {
         self.destination = Destination::Computed(Box::new(choose));
         self
@@ -155,11 +159,27 @@ impl<P: Publisher> Publication<P> {
             let (publication, message) = (publication.clone(), publication.message(call.context()));
             let publish = async move {
                 let message = publication.encoded(message).await.map_err(handler_error)?;
-                publication.publisher.publish(message).await.map_err(handler_error)
+                publication.send(message).await.map_err(handler_error)
             };
             Ok(Box::pin(publish) as _)
         };
         (Box::new(run), other)
+    }
+
+    async fn send(&self, message: Outgoing) -> Result<(), PublishError> {
+        self.checks.pass(&self.publisher, &message.destination).await?;
+        self.publisher.publish(message).await
+    }
+
+    /// Identifies one intended send of a message: its retries share it.
+    fn send_id(&self, cx: &MessageContext) -> u64 {
+        let row = cx.row();
+        // A row doesn't count how often it was published again, so each of these attempts is a send of its own.
+        let is_again = row.progress.values().any(|state| *state == HandlerState::Again);
+        let round = if is_again { row.claims } else { 0 };
+        // Two outboxes can have the same message id, if it comes from a name.
+        let raised = cx.occurred_at().timestamp_micros();
+        xxh3_64(format!("{} {raised} {} {round}", self.id, row.replay).as_bytes())
     }
 
     async fn encoded(&self, message: Outgoing) -> Result<Outgoing, PublishError> {
@@ -187,7 +207,14 @@ impl<P: Publisher> Publication<P> {
             Some(key) => key(cx),
             None => cx.ordering_key().map(str::to_owned),
         };
-        cloud_event::message(cx, destination, key, self.source.as_deref(), self.is_structured)
+        cloud_event::message(
+            cx,
+            self.send_id(cx),
+            destination,
+            key,
+            self.source.as_deref(),
+            self.is_structured,
+        )
     }
 }
 

@@ -1,14 +1,11 @@
 //! Checks the destinations of all publications when a relay starts.
 
 use crate::{
-    publish::{DestinationProblem, PublishError},
+    publish::{CHECK_TIMEOUT, DestinationProblem, PublishError},
     router::Router,
 };
-use std::{fmt, time::Duration};
+use std::fmt;
 use tokio::time::timeout;
-
-/// How long a broker can take for the check.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Publications whose destinations are missing or could lose messages.
 #[derive(Clone, PartialEq, Eq)]

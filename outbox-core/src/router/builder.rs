@@ -7,7 +7,7 @@ use crate::{
         ByStruct, Call, ErasedHandler, EventHandler, Handler, HandlerError, MessageContext, Requirement,
         States, call_and_finish,
     },
-    publish::{AnyPublication, PUBLISH_TIMEOUT, Publication, Publisher},
+    publish::{AnyPublication, CHECK_TIMEOUT, PUBLISH_TIMEOUT, Publication, Publisher},
     router::{CodeLocation, HandlerDescriptor, discovered},
     row::RetryPolicy,
 };
@@ -232,7 +232,7 @@ impl RouterBuilder {
         }
         let run = Arc::new(move |call: &Call| call_and_finish(&*handler, call));
         // A publisher ends by itself, so that it can discard the message.
-        let timeout = publication.is_some().then_some(PUBLISH_TIMEOUT * 2);
+        let timeout = publication.is_some().then_some(PUBLISH_TIMEOUT * 2 + CHECK_TIMEOUT);
         let entry = Entry { id: id.into(), location, events, run, running: None, timeout, publication };
         self.entries.push((entry, requires));
     }

@@ -1,0 +1,90 @@
+//! Checks each destination before its first message, and again while it is used.
+//!
+//! The check at the start of a relay isn't enough: the broker can be away then, some destinations are chosen for each
+//! message, and an operator can change their settings at any time.
+
+use super::{PublishError, Publisher};
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+use tokio::time::{Instant, timeout};
+
+/// How long a broker can take for a check.
+pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a destination counts as safe.
+const VALID_FOR: Duration = Duration::from_secs(10);
+/// Maximum number of remembered destinations.
+const MAX_DESTINATIONS: usize = 10_000;
+
+enum Verdict {
+    Safe,
+    /// The broker doesn't allow the check.
+    Unknown,
+    Unsafe(String),
+    NoAnswer(String),
+}
+
+/// The last check of a destination. Locked during the next one, so that messages share it.
+type LastCheck = tokio::sync::Mutex<Option<(Instant, Verdict)>>;
+
+#[derive(Default)]
+pub(super) struct Checks(Mutex<HashMap<String, Arc<LastCheck>>>);
+
+impl Checks {
+    /// Succeeds if a message can be sent to the destination.
+    pub(super) async fn pass(
+        &self,
+        publisher: &impl Publisher,
+        destination: &str,
+    ) -> Result<(), PublishError> {
+        if !publisher.is_valid_destination(destination) {
+            return Ok(());
+        }
+        let (asked, last) = (Instant::now(), self.last(destination));
+        let mut last = last.lock().await;
+        let is_current = |(at, verdict): &(Instant, Verdict)| match verdict {
+            Verdict::Safe | Verdict::Unknown => at.elapsed() < VALID_FOR,
+            Verdict::Unsafe(_) | Verdict::NoAnswer(_) => *at > asked,
+        };
+        if !last.as_ref().is_some_and(is_current) {
+            let is_logged = matches!(*last, Some((_, Verdict::Unknown)));
+            let verdict = check(publisher, destination, is_logged).await;
+            *last = Some((Instant::now(), verdict));
+        }
+        match &*last {
+            Some((_, Verdict::Unsafe(problem))) => Err(PublishError::no_destination(problem.clone())),
+            Some((_, Verdict::NoAnswer(error))) => Err(PublishError::unavailable(error.clone())),
+            _ => Ok(()),
+        }
+    }
+
+    fn last(&self, destination: &str) -> Arc<LastCheck> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(last) = all.get(destination) {
+            return last.clone();
+        }
+        if all.len() >= MAX_DESTINATIONS {
+            all.clear();
+        }
+        all.entry(destination.to_owned()).or_default().clone()
+    }
+}
+
+async fn check(publisher: &impl Publisher, destination: &str, is_logged: bool) -> Verdict {
+    match timeout(CHECK_TIMEOUT, publisher.check(&[destination.to_owned()])).await {
+        Ok(Ok(problems)) => {
+            problems.first().map_or(Verdict::Safe, |problem| Verdict::Unsafe(problem.to_string()))
+        }
+        Ok(Err(PublishError::Rejected(error))) => {
+            if !is_logged {
+                tracing::warn!(destination, %error, "messages are published without a check of their destination");
+            }
+            Verdict::Unknown
+        }
+        Ok(Err(PublishError::NoDestination(error))) => Verdict::Unsafe(error.to_string()),
+        Ok(Err(PublishError::Unavailable(error))) => Verdict::NoAnswer(error.to_string()),
+        Err(_) => Verdict::NoAnswer(format!("the broker didn't answer the check of {destination:?} in time")),
+    }
+}
