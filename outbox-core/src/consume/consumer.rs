@@ -1,7 +1,8 @@
 //! A subscription with the relay that handles its messages.
 
 use super::{
-    FormatError, Positions, Received, Source, SourceError,
+    FormatError, Positions, Received, Source, SourceError, jump,
+    offsets::SeenOffsets,
     receiver::{Reader, Receiver, Versions},
     store::InboundStore,
     unreadable,
@@ -37,6 +38,7 @@ use tokio::sync::{oneshot, watch};
 /// * **Order:** messages with the same key are handled in the order in which the broker delivers them.
 /// * **A message that can't be read** becomes a dead letter with its bytes. Replay it after you have deployed a version
 ///   that reads it.
+/// * **Messages that the broker has deleted too early** are reported by a dead letter; see [`Jump`](super::Jump).
 /// * **Events without a handler are skipped,** unless you call [`keep_unhandled`](Self::keep_unhandled). An event in a
 ///   version that no relay reads yet waits for one, and holds up its key.
 ///
@@ -48,6 +50,7 @@ pub struct Consumer<C, S> {
     relay: Relay<S>,
     reader: Reader,
     max_unfinished: u32,
+    max_message_bytes: usize,
     keeps_unhandled: bool,
 }
 
@@ -84,6 +87,7 @@ impl<C: Source, S: InboundStore> Consumer<C, S> {
             relay: Relay::new(store, router),
             reader,
             max_unfinished: 1_000_000,
+            max_message_bytes: 16 * 1024 * 1024,
             keeps_unhandled: false,
         }
     }
@@ -135,6 +139,13 @@ impl<C: Source, S: InboundStore> Consumer<C, S> {
         self
     }
 
+    /// Sets the size of the largest payload that is stored; default 16 MiB. A larger message becomes a dead letter without
+    /// its payload. On MySQL and MariaDB, `max_allowed_packet` limits it too.
+    pub fn max_message_bytes(mut self, bytes: usize) -> Self {
+        self.max_message_bytes = bytes;
+        self
+    }
+
     /// Stores events without a handler too, instead of skipping them. They wait until a build handles them, and later
     /// events of their key wait behind them.
     pub fn keep_unhandled(mut self) -> Self {
@@ -170,7 +181,7 @@ impl<C: Source, S: InboundStore> Consumer<C, S> {
     async fn run_until(self, shutdown: impl Future<Output = ()> + Send) -> Result<(), ConsumerError> {
         let (stop, stopped) = watch::channel(false);
         let (started, has_started) = oneshot::channel();
-        let Self { source, relay, reader, max_unfinished, keeps_unhandled } = self;
+        let Self { source, relay, reader, max_unfinished, max_message_bytes, keeps_unhandled } = self;
         let (subscription, store) = (source.name().to_owned(), relay.store().clone());
         if relay.router().routes().is_empty() && !keeps_unhandled {
             tracing::warn!(
@@ -179,7 +190,12 @@ impl<C: Source, S: InboundStore> Consumer<C, S> {
             );
         }
         let relay = relay.map_router(|router| {
-            unreadable::with_handler(router, subscription.clone(), store.clone(), reader.clone())
+            unreadable::with_handler(
+                jump::with_handlers(router),
+                subscription.clone(),
+                store.clone(),
+                reader.clone(),
+            )
         });
         let mut handled = Versions::new();
         for event in relay.router().routes() {
@@ -195,6 +211,9 @@ impl<C: Source, S: InboundStore> Consumer<C, S> {
             reader,
             max_unfinished,
             keeps_unhandled,
+            max_message_bytes,
+            max_row_bytes: max_message_bytes,
+            seen: SeenOffsets::new(&subscription),
             room: 0,
             positions: Positions::new(),
             is_active: None,

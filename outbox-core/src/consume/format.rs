@@ -1,12 +1,23 @@
 //! Reads messages of known formats: `CloudEvents` and Debezium's outbox event router.
 
-use super::Received;
+use super::{
+    Received,
+    text::{fits, fitted},
+};
 use crate::{
-    event::{EventName, MAX_PAYLOAD_DEPTH, MessageId, depth},
-    raise::Envelope,
+    event::{
+        EventName, MAX_AGGREGATE_ID_BYTES, MAX_AGGREGATE_TYPE_BYTES, MAX_CORRELATION_ID_BYTES,
+        MAX_ORDERING_KEY_BYTES, MAX_PAYLOAD_DEPTH, MessageId, depth,
+    },
+    publish::{PACKED_HEADERS, attribute_name},
+    raise::{
+        Envelope,
+        trace::{TRACEPARENT, TRACESTATE},
+    },
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use chrono::{DateTime, Datelike, SubsecRound, Utc};
+use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 
@@ -22,8 +33,11 @@ impl FormatError {
     }
 }
 
-/// The prefixes of attributes in the headers of Kafka, NATS, and AMQP (two spellings).
-const PREFIXES: [&str; 4] = ["ce_", "ce-", "cloudevents_", "cloudevents:"];
+/// The header that marks an event which Debezium has read from an outbox of this library.
+pub(super) const RELAYED_BY: &str = "outbox-relayed-by";
+/// The size of the column.
+const MAX_EVENT_TYPE_BYTES: usize = 200;
+const BATCH: &str = "application/cloudevents-batch";
 const STRUCTURED: &str = "application/cloudevents+json";
 
 /// The attributes of an event by name, and the other headers.
@@ -31,16 +45,21 @@ const STRUCTURED: &str = "application/cloudevents+json";
 struct Parts {
     attributes: BTreeMap<String, String>,
     headers: BTreeMap<String, String>,
+    /// The exact form of headers that the broker can't carry.
+    packed: BTreeMap<String, String>,
 }
 
 impl Parts {
     fn of(message: &Received) -> Self {
         let mut parts = Self::default();
         for (name, value) in &message.headers {
-            let lower = name.to_ascii_lowercase();
-            if let Some(attribute) = PREFIXES.iter().find_map(|prefix| lower.strip_prefix(prefix)) {
-                parts.attributes.insert(attribute.to_owned(), value.clone());
-            } else if lower != "content-type" {
+            if let Some(attribute) = attribute_name(name) {
+                parts.attributes.insert(attribute, value.clone());
+            } else if name == PACKED_HEADERS
+                && let Ok(packed) = serde_json::from_str(value)
+            {
+                parts.packed = packed;
+            } else if !name.eq_ignore_ascii_case("content-type") {
                 parts.headers.insert(name.clone(), value.clone());
             }
         }
@@ -48,12 +67,14 @@ impl Parts {
     }
 
     /// Debezium can't join or unpack the columns of an outbox table, so it sends them as headers with their names; see
-    /// `docs/debezium.md`.
-    fn join_columns(&mut self) {
-        let Some(version) = self.headers.remove("event_version") else { return };
-        if let Some(kind) = self.attributes.get_mut("type") {
-            *kind = format!("{kind}.v{version}");
-        }
+    /// `docs/debezium.md`. Returns whether the message has this form.
+    fn join_columns(&mut self) -> bool {
+        let version = self.headers.get("event_version").and_then(|version| version.parse::<u16>().ok());
+        // If the type has a version, the header is the producer's own.
+        let kind = self.attributes.get_mut("type").filter(|kind| kind.parse::<EventName>().is_err());
+        let (Some(kind), Some(version)) = (kind, version) else { return false };
+        *kind = format!("{kind}.v{version}");
+        self.headers.remove("event_version");
         let mut column = |name: &str| self.headers.remove(name).filter(|value| !value.is_empty());
         let subject = column("aggregate_type").zip(column("aggregate_id"));
         let attributes = [
@@ -67,35 +88,118 @@ impl Parts {
         column("id");
         let attributes = attributes.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
         self.attributes.extend(attributes);
-        self.headers.extend(headers.unwrap_or_else(BTreeMap::<String, String>::new));
+        self.packed = headers.unwrap_or_default();
+        if self.attributes.contains_key("source") {
+            self.headers.insert(RELAYED_BY.to_owned(), "debezium".to_owned());
+        }
+        true
     }
 
     /// The attribute, which is then no longer among the others.
     fn take(&mut self, name: &str) -> Option<String> {
         self.attributes.remove(name).filter(|value| !value.is_empty())
     }
+
+    /// Takes an attribute if it can be converted. Otherwise it stays, and becomes a header.
+    fn take_as<T>(&mut self, name: &str, convert: impl FnOnce(&str) -> Option<T>) -> Option<T> {
+        let value = self.take(name)?;
+        let converted = convert(&value);
+        if converted.is_none() {
+            self.attributes.insert(name.to_owned(), value);
+        }
+        converted
+    }
+
+    /// Gives the event its headers, and the remaining attributes as `ce_NAME`.
+    fn move_into(mut self, envelope: &mut Envelope) {
+        let repeated = self.packed.keys().filter_map(|name| attribute_name(name));
+        // The source belongs to the identity of the event.
+        for name in repeated.filter(|name| name != "source") {
+            self.attributes.remove(&name);
+        }
+        self.attributes.remove("specversion");
+        self.attributes.remove("datacontenttype");
+        if !self.headers.contains_key(TRACEPARENT) && self.attributes.contains_key(TRACEPARENT) {
+            for name in [TRACEPARENT, TRACESTATE] {
+                self.headers.extend(self.attributes.get(name).map(|value| (name.to_owned(), value.clone())));
+            }
+        }
+        envelope.headers = self.headers;
+        envelope
+            .headers
+            .extend(self.attributes.into_iter().map(|(name, value)| (format!("ce_{name}"), value)));
+        envelope.headers.extend(self.packed.clone());
+        // The producer's own headers can fill the column. Then those that were added on the way have to go.
+        for added in ["message-id", "ce_source", RELAYED_BY] {
+            if envelope.headers.contains_key(added)
+                && !self.packed.contains_key(added)
+                && envelope.check().is_err()
+            {
+                envelope.headers.remove(added);
+            }
+        }
+    }
 }
 
 pub(super) fn event(message: &Received) -> Result<Envelope, FormatError> {
-    let mut parts = Parts::of(message);
-    let content_type = message.header("content-type").unwrap_or_default().to_ascii_lowercase();
-    if content_type.starts_with(STRUCTURED) {
-        let payload = structured(message, &mut parts)?;
-        return envelope(message, parts, payload);
-    }
-    if !parts.attributes.contains_key("type") {
-        let (Some(id), Some(event)) = (message.header("id"), message.header("eventType")) else {
-            let text = "it has no attributes of a CloudEvent; read it with `Consumer::read_with`";
-            return Err(FormatError::new(text));
-        };
+    let (mut parts, body) = (Parts::of(message), without_bom(&message.payload));
+    let content_type = message.header("content-type").unwrap_or_default().trim().to_ascii_lowercase();
+    let payload = if content_type.starts_with(STRUCTURED) {
+        structured(body, &mut parts)?
+    } else if content_type.starts_with(BATCH) {
+        return Err(FormatError::new(
+            "it is a batch of CloudEvents; let the producer send a message for each event",
+        ));
+    } else if parts.attributes.contains_key("type") {
+        match parts.join_columns().then(|| connect_payload(body)).flatten() {
+            Some(inner) => unquoted(json(inner)?),
+            None => json(body)?,
+        }
+    } else if let (Some(id), Some(event)) = (message.header("id"), message.header("eventType")) {
         let attributes =
             [("id", id), ("type", event)].map(|(name, value)| (name.to_owned(), value.to_owned()));
         parts.attributes.extend(attributes);
-        return envelope(message, parts, unquoted(json(&message.payload)?));
-    }
-    parts.join_columns();
-    let payload = json(&message.payload)?;
+        unquoted(json(connect_payload(body).unwrap_or(body))?)
+    } else if is_structured(body) {
+        structured(body, &mut parts)?
+    } else {
+        return Err(FormatError::new(
+            "it has no attributes of a CloudEvent; read it with `Consumer::read_with`",
+        ));
+    };
     envelope(message, parts, payload)
+}
+
+/// Some libraries of .NET and Windows begin a text with a byte order mark.
+fn without_bom(body: &[u8]) -> &[u8] {
+    body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body)
+}
+
+/// Whether the body is a whole CloudEvent. Many producers don't send its content type.
+fn is_structured(body: &[u8]) -> bool {
+    let members = serde_json::from_slice::<BTreeMap<String, &RawValue>>(body);
+    members.is_ok_and(|members| members.contains_key("specversion"))
+}
+
+/// The value inside `{"schema": …, "payload": …}`, which Kafka Connect writes by default.
+fn connect_payload(body: &[u8]) -> Option<&[u8]> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Wrapped<'a> {
+        #[serde(borrow)]
+        schema: BTreeMap<String, &'a RawValue>,
+        #[serde(borrow)]
+        payload: &'a RawValue,
+    }
+    let wrapped: Wrapped<'_> = serde_json::from_slice(body).ok()?;
+    // Serde also reads a struct from a list.
+    let is_object = body.trim_ascii_start().starts_with(b"{");
+    (is_object && wrapped.schema.contains_key("type")).then(|| wrapped.payload.get().as_bytes())
+}
+
+/// The payload that Kafka Connect has wrapped, if it has.
+pub(super) fn without_schema(body: &[u8]) -> Option<String> {
+    json(connect_payload(body)?).ok().map(unquoted)
 }
 
 pub(super) fn named(message: &Received, event: &EventName) -> Result<Envelope, FormatError> {
@@ -107,13 +211,14 @@ pub(super) fn named(message: &Received, event: &EventName) -> Result<Envelope, F
 }
 
 /// Reads the attributes from the payload, and returns the event's own.
-fn structured(message: &Received, parts: &mut Parts) -> Result<String, FormatError> {
+fn structured(body: &[u8], parts: &mut Parts) -> Result<String, FormatError> {
     let invalid = |reason: &str| FormatError(format!("it isn't a CloudEvent in JSON: {reason}"));
     // The parser's error could contain a part of the payload.
-    let members: BTreeMap<String, Box<RawValue>> = serde_json::from_slice(&message.payload)
+    let members: BTreeMap<String, &RawValue> = serde_json::from_slice(body)
         .map_err(|error| invalid(&format!("line {}, column {}", error.line(), error.column())))?;
     let mut data = None;
-    for (name, value) in members {
+    // In the JSON format of CloudEvents, null means that a member isn't set.
+    for (name, value) in members.into_iter().filter(|(_, value)| value.get() != "null") {
         if name == "data" {
             data = Some(value.get().to_owned());
         } else if name == "data_base64" {
@@ -133,6 +238,7 @@ fn structured(message: &Received, parts: &mut Parts) -> Result<String, FormatErr
 
 /// The payload as it was sent, if it is JSON. An empty one is `null`.
 fn json(payload: &[u8]) -> Result<String, FormatError> {
+    let payload = without_bom(payload);
     if payload.is_empty() {
         return Ok("null".to_owned());
     }
@@ -157,6 +263,11 @@ fn envelope(message: &Received, mut parts: Parts, payload: String) -> Result<Env
     let kind = parts.take("type").unwrap_or_default();
     // Events of other products have no version in their name.
     let event = kind.parse().unwrap_or_else(|_| EventName::stored(kind, 1));
+    if !fits(&event.name, MAX_EVENT_TYPE_BYTES) {
+        return Err(FormatError(format!(
+            "its type has more than {MAX_EVENT_TYPE_BYTES} bytes or contains NUL; read it with `Consumer::read_with`"
+        )));
+    }
     if event.name.is_empty() || event.version == 0 {
         return Err(FormatError(format!("{event} isn't a name of an event")));
     }
@@ -173,27 +284,29 @@ fn envelope(message: &Received, mut parts: Parts, payload: String) -> Result<Env
     };
     let mut envelope = Envelope::stored(id, event.name.into_owned(), event.version, payload);
     let time = parts.take("time").and_then(|time| DateTime::parse_from_rfc3339(&time).ok());
-    let time = time.map(|time| time.to_utc()).filter(is_storable).or(message.published_at);
+    // Not every database accepts a leap second.
+    let time = time
+        .and_then(|time| DateTime::from_timestamp_micros(time.timestamp_micros()))
+        .filter(is_storable)
+        .or(message.published_at);
     envelope.occurred_at = time.unwrap_or_else(Utc::now).trunc_subsecs(6);
-    if let Some(subject) = parts.take("subject") {
-        match subject.split_once('/') {
-            Some((kind, id)) if !kind.is_empty() && !id.is_empty() => {
-                (envelope.aggregate_type, envelope.aggregate_id) =
-                    (Some(kind.to_owned()), Some(id.to_owned()));
-            }
-            _ => drop(parts.attributes.insert("subject".to_owned(), subject)),
-        }
-    }
-    envelope.ordering_key = parts.take("partitionkey").or_else(|| message.key.clone());
-    envelope.aggregate_version = parts.take("sequence").and_then(|sequence| sequence.parse().ok());
-    envelope.correlation_id = parts.take("correlationid");
-    envelope.causation_id = parts.take("causationid").and_then(|id| id.parse().ok());
-    parts.attributes.remove("specversion");
-    parts.attributes.remove("datacontenttype");
-    envelope.headers = parts.headers;
-    envelope.headers.extend(parts.attributes.into_iter().map(|(name, value)| (format!("ce_{name}"), value)));
+    (envelope.aggregate_type, envelope.aggregate_id) = parts.take_as("subject", aggregate).unzip();
+    let key = parts.take("partitionkey").or_else(|| message.key.clone());
+    envelope.ordering_key = key.map(|key| fitted(&key, MAX_ORDERING_KEY_BYTES));
+    envelope.aggregate_version = parts.take_as("sequence", |sequence| sequence.parse().ok());
+    let correlation_id = parts.take("correlationid").or_else(|| message.correlation_id.clone());
+    envelope.correlation_id = correlation_id.map(|id| fitted(&id, MAX_CORRELATION_ID_BYTES));
+    envelope.causation_id = parts.take_as("causationid", |id| id.parse().ok());
+    parts.move_into(&mut envelope);
     envelope.check().map_err(|error| FormatError(error.to_string()))?;
     Ok(envelope)
+}
+
+/// The type and the id of an aggregate, if a subject has the form `order/42`.
+fn aggregate(subject: &str) -> Option<(String, String)> {
+    let (kind, id) = subject.split_once('/').filter(|(kind, id)| !kind.is_empty() && !id.is_empty())?;
+    (fits(kind, MAX_AGGREGATE_TYPE_BYTES) && fits(id, MAX_AGGREGATE_ID_BYTES))
+        .then(|| (kind.to_owned(), id.to_owned()))
 }
 
 /// Whether every database can store a time.

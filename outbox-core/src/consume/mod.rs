@@ -8,23 +8,33 @@
 
 mod consumer;
 mod format;
+mod identity;
+mod jump;
 mod local;
+mod offsets;
 mod received;
 mod receiver;
 mod store;
+mod text;
 mod unreadable;
 
 pub use consumer::{Consumer, ConsumerError};
 pub use format::FormatError;
+pub use identity::KnownEvents;
+pub use jump::Jump;
 pub use local::LocalPublisher;
 pub use received::{Bytes, Position, Received};
 pub use store::{InboundStore, PositionChange};
+pub use text::bytes_as_text;
 
 use crate::publish::PublishError;
 use std::{error::Error, fmt, future::Future};
 
 /// Where a subscription continues: the next offset of each partition.
 pub type Positions = std::collections::BTreeMap<String, u64>;
+
+/// A source ends a batch when its messages have this many [bytes](Received::size), so that memory is bounded.
+pub const BATCH_BYTES: usize = 8 * 1024 * 1024;
 
 /// A subscription to a message broker.
 ///
@@ -43,7 +53,7 @@ pub trait Source: Send + 'static {
     fn connect(&mut self, positions: &Positions) -> impl Future<Output = Result<(), SourceError>> + Send;
 
     /// Waits for messages, and returns at most `limit` of them: those that have arrived. Messages of a partition are in
-    /// the order of their offsets, without gaps.
+    /// the order of their offsets. See also [`BATCH_BYTES`].
     ///
     /// # Errors
     ///
@@ -59,6 +69,18 @@ pub trait Source: Send + 'static {
     /// received the same messages. Then this one stores nothing, and waits to take over.
     fn positions(&self) -> Positions {
         Positions::new()
+    }
+
+    /// Whether the broker keeps the offsets of this subscription. The consumer then notes how far it has received, gives that
+    /// to [`connect`](Self::connect), and reports it if the broker goes back.
+    fn broker_keeps_offsets(&self) -> bool {
+        false
+    }
+
+    /// Takes the places since the last call at which messages were missed, or a partition began again. Each is stored as a
+    /// dead letter before the next [`acknowledge`](Self::acknowledge).
+    fn take_jumps(&mut self) -> Vec<Jump> {
+        Vec::new()
     }
 
     /// Acknowledges all messages that were received since the last call. They are stored.

@@ -26,6 +26,9 @@ pub struct Received {
     /// All headers.
     #[serde(default)]
     pub headers: BTreeMap<String, String>,
+    /// The correlation id, if the broker has a field for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub correlation_id: Option<String>,
     /// When it was published, if the broker knows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub published_at: Option<DateTime<Utc>>,
@@ -46,7 +49,15 @@ impl Received {
     /// Creates a message without key and headers.
     pub fn new(topic: impl Into<String>, payload: impl Into<Vec<u8>>) -> Self {
         let (topic, payload) = (topic.into(), Bytes(payload.into()));
-        Self { topic, position: None, key: None, headers: BTreeMap::new(), published_at: None, payload }
+        Self {
+            topic,
+            position: None,
+            key: None,
+            headers: BTreeMap::new(),
+            correlation_id: None,
+            published_at: None,
+            payload,
+        }
     }
 
     /// Sets when it was published, in milliseconds since 1970. Ignores a time that not every database can store, because
@@ -69,6 +80,20 @@ impl Received {
     #[must_use]
     pub fn with_payload(&self, payload: impl Into<Vec<u8>>) -> Self {
         Self { payload: Bytes(payload.into()), ..self.clone() }
+    }
+
+    /// Returns a copy without the `{"schema": …, "payload": …}` that Kafka Connect puts around a payload by default. Call it
+    /// before [`as_event`](Self::as_event). Other payloads stay as they are.
+    #[must_use]
+    pub fn without_schema(&self) -> Self {
+        format::without_schema(&self.payload)
+            .map_or_else(|| self.clone(), |payload| self.with_payload(payload))
+    }
+
+    /// The bytes of payload, key and headers.
+    pub fn size(&self) -> usize {
+        let headers: usize = self.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+        self.payload.len() + self.key.as_ref().map_or(0, String::len) + headers
     }
 
     /// The header with this name, in any case.
@@ -115,8 +140,9 @@ impl From<&Outgoing> for Received {
     fn from(message: &Outgoing) -> Self {
         let mut received = Self::new(&*message.destination, &*message.payload);
         received.key.clone_from(&message.key);
-        let headers = message.prefixed_headers("ce_").map(|(name, value)| (name, value.to_owned()));
-        received.headers = headers.collect();
+        received.headers = message.portable_headers(|_, _| true);
+        let attributes = message.attributes.iter().map(|(name, value)| (format!("ce_{name}"), value.clone()));
+        received.headers.extend(attributes);
         received.headers.insert("content-type".to_owned(), message.content_type.to_owned());
         received
     }
@@ -165,6 +191,10 @@ enum StoredBytes {
 impl From<Bytes> for StoredBytes {
     fn from(bytes: Bytes) -> Self {
         match String::from_utf8(bytes.0) {
+            // JSON needs six bytes for each of these.
+            Ok(text) if text.contains(|c: char| c < ' ' && !c.is_ascii_whitespace()) => {
+                Self::Base64(BASE64_STANDARD.encode(text))
+            }
             Ok(text) => Self::Text(text),
             Err(error) => Self::Base64(BASE64_STANDARD.encode(error.as_bytes())),
         }

@@ -1,7 +1,8 @@
 //! Receives messages, stores them and acknowledges them.
 
 use super::{
-    FormatError, PositionChange, Positions, Received, Source, SourceError, store::InboundStore, unreadable,
+    FormatError, Jump, PositionChange, Positions, Received, Source, SourceError, jump, offsets::SeenOffsets,
+    store::InboundStore, unreadable,
 };
 use crate::{
     event::UNREADABLE_MESSAGE,
@@ -53,6 +54,12 @@ pub(super) struct Receiver<C, S> {
     /// Events that it doesn't handle, and has logged.
     pub(super) reported: Versions,
     pub(super) max_unfinished: u32,
+    /// The setting of the consumer.
+    pub(super) max_message_bytes: usize,
+    /// The same, or less if the database accepts less.
+    pub(super) max_row_bytes: usize,
+    /// Empty unless the broker keeps the offsets.
+    pub(super) seen: SeenOffsets,
     /// Whether events without a handler are stored.
     pub(super) keeps_unhandled: bool,
     pub(super) health: RelayHealth,
@@ -99,7 +106,8 @@ impl<C: Source, S: InboundStore> Receiver<C, S> {
     /// The broker rejects the subscription, and it has never worked.
     pub(super) async fn run(mut self, mut stop: watch::Receiver<bool>) -> Result<(), SourceError> {
         let result = self.receive_until_stopped(&mut stop).await;
-        drop(timeout(DISCONNECT_TIMEOUT, self.source.disconnect()).await);
+        let end = async { tokio::join!(self.seen.write(&self.store), self.source.disconnect()) };
+        drop(timeout(DISCONNECT_TIMEOUT, end).await);
         result
     }
 
@@ -162,8 +170,14 @@ impl<C: Source, S: InboundStore> Receiver<C, S> {
         self.wait_for_room(stop).await?;
         let (store, name) = (self.store.clone(), self.source.name().to_owned());
         self.positions = self.until_stored(stop, "read positions", || store.positions(&name)).await?;
+        let accepted = self.until_stored(stop, "read limits", || store.max_payload_bytes()).await?;
+        self.max_row_bytes = accepted.min(self.max_message_bytes);
+        if self.source.broker_keeps_offsets() {
+            self.seen.load(self.positions.clone());
+        }
         or_stop(stop, self.source.connect(&self.positions)).await??;
-        Ok(())
+        // A new subscription stores where it begins, so that it notices messages that are deleted while it is away.
+        self.store_and_acknowledge(stop, &[]).await
     }
 
     async fn receive(&mut self, stop: &mut watch::Receiver<bool>) -> Result<Infallible, End> {
@@ -173,15 +187,13 @@ impl<C: Source, S: InboundStore> Receiver<C, S> {
             let limit = BATCH.min(self.room as usize);
             let received = or_stop(stop, timeout(BEHIND_INTERVAL, self.source.receive(limit))).await?;
             let messages = received.unwrap_or_else(|_| Ok(Vec::new()))?;
-            if !messages.is_empty() {
-                has_received = true;
-                self.store(stop, &messages).await?;
-                or_stop(stop, self.source.acknowledge()).await??;
-            }
+            has_received |= !messages.is_empty();
+            self.store_and_acknowledge(stop, &messages).await?;
             if asked.elapsed() >= BEHIND_INTERVAL {
                 let behind = or_stop(stop, self.source.behind()).await??;
                 let subscription = self.source.name();
                 self.observers.notify(&Observed::Behind { subscription, messages: behind });
+                self.store_and_acknowledge(stop, &[]).await?;
                 if behind > 0 && was_behind && !has_received {
                     let error = format!("{behind} messages are waiting, and the broker delivers none");
                     return Err(SourceError::unavailable(error).into());
@@ -212,16 +224,74 @@ impl<C: Source, S: InboundStore> Receiver<C, S> {
         Ok(())
     }
 
-    /// Stores messages, and tries again until it works.
-    async fn store(&mut self, stop: &mut watch::Receiver<bool>, received: &[Received]) -> Result<(), End> {
-        let started = Instant::now();
+    /// Stores messages, jumps and positions, whichever there are.
+    async fn store_and_acknowledge(
+        &mut self,
+        stop: &mut watch::Receiver<bool>,
+        received: &[Received],
+    ) -> Result<(), End> {
+        let jumps = jump::joined(self.source.take_jumps());
+        self.report_jumps(stop, &jumps).await?;
+        if received.is_empty() {
+            self.store_events(stop, Vec::new()).await?;
+        }
+        let mut rest = received;
+        // Messages at offsets that were received before are stored apart, to find out whether they are copies.
+        while let [first, ..] = rest {
+            let passed = self.seen.passed(first);
+            let run;
+            (run, rest) =
+                rest.split_at(rest.iter().take_while(|next| self.seen.passed(next) == passed).count());
+            let stored = self.store(stop, run).await?;
+            if let (Some((partition, next)), Some(place)) = (passed, &first.position) {
+                if stored == 0 {
+                    continue;
+                }
+                self.report_jumps(stop, &[Jump::new(partition, next, place.offset)]).await?;
+            }
+            if self.source.broker_keeps_offsets() {
+                run.iter()
+                    .flat_map(|message| &message.position)
+                    .for_each(|place| self.seen.move_behind(place));
+            }
+        }
+        if !received.is_empty() || !jumps.is_empty() {
+            or_stop(stop, self.source.acknowledge()).await??;
+        }
+        if self.seen.is_due() {
+            or_stop(stop, self.seen.write(&self.store)).await?;
+        }
+        Ok(())
+    }
+
+    /// Stores the reports before the positions move, so that a crash can repeat one but not lose it.
+    async fn report_jumps(&mut self, stop: &mut watch::Receiver<bool>, jumps: &[Jump]) -> Result<(), End> {
+        for jump in jumps {
+            let report = [jump.envelope(self.source.name())];
+            // If another instance has moved the positions, it has received what this one has missed.
+            let (mut unmoved, own) = (self.positions.clone(), self.source.positions());
+            unmoved.retain(|partition, _| own.contains_key(partition));
+            self.store_at(stop, &report, unmoved, false).await?;
+            let subscription = self.source.name();
+            tracing::error!(subscription, "{jump}");
+            self.observers.notify(&Observed::Jumped {
+                subscription,
+                partition: &jump.partition,
+                missed: jump.missed,
+            });
+            wake_relays();
+        }
+        Ok(())
+    }
+
+    /// Stores messages, and tries again until it works. Returns the number of new rows.
+    async fn store(&mut self, stop: &mut watch::Receiver<bool>, received: &[Received]) -> Result<u64, End> {
+        let (started, limit) = (Instant::now(), self.max_row_bytes);
         let (mut events, mut relays) = (Vec::with_capacity(received.len()), None);
         for message in received {
             // Those that can't be read have a row as well.
-            let Some(event) = (self.reader)(message).unwrap_or_else(|_| Some(unreadable::envelope(message)))
-            else {
-                continue;
-            };
+            let unreadable = || unreadable::envelope(message, limit);
+            let Some(event) = (self.reader)(message).unwrap_or_else(|_| Some(unreadable())) else { continue };
             match self.handled.get(&*event.event_type) {
                 Some(versions) if versions.contains(&event.event_version) => {}
                 Some(_) => self.report(
@@ -242,7 +312,7 @@ impl<C: Source, S: InboundStore> Receiver<C, S> {
                     }
                 }
             }
-            events.push((event, message));
+            events.push((if event.payload.len() > limit { unreadable() } else { event }, message));
         }
         let skipped = (received.len() - events.len()) as u64;
         let stored = self.store_events(stop, events).await?;
@@ -252,13 +322,14 @@ impl<C: Source, S: InboundStore> Receiver<C, S> {
         self.room = self.room.saturating_sub(u32::try_from(stored).unwrap_or(u32::MAX));
         let subscription = self.source.name();
         self.observers.notify(&Observed::Received { subscription, stored, skipped, took: started.elapsed() });
-        Ok(())
+        Ok(stored)
     }
 
     /// Names the events that are handled, so that a misspelled one is noticed.
     fn skipped(&self) -> String {
-        let own = UNREADABLE_MESSAGE.event_name().name;
-        let handled = self.handled.keys().map(String::as_str).filter(|name| *name != own);
+        let own = [UNREADABLE_MESSAGE.event_name(), Jump::MISSED, Jump::REWOUND];
+        let handled =
+            self.handled.keys().map(String::as_str).filter(|name| own.iter().all(|own| own.name != *name));
         let handled = handled.take(10).collect::<Vec<_>>().join(", ");
         format!(
             "no relay handles this event; all messages with it are skipped. This consumer handles {handled}"
@@ -296,7 +367,9 @@ impl<C: Source, S: InboundStore> Receiver<C, S> {
     ) -> Result<u64, End> {
         let (events, received): (Vec<_>, Vec<_>) = events.into_iter().unzip();
         let next = self.source.positions();
-        if events.is_empty() && next.is_empty() {
+        if events.is_empty()
+            && next.iter().all(|(partition, next)| self.positions.get(partition) == Some(next))
+        {
             return Ok(0);
         }
         if let Some(stored) = self.store_at(stop, &events, next.clone(), true).await? {
@@ -309,7 +382,9 @@ impl<C: Source, S: InboundStore> Receiver<C, S> {
             let mut new = self.store_at(stop, std::slice::from_ref(event), behind.clone(), true).await?;
             if new.is_none() {
                 // Some temporary errors look like a rejection, so this message isn't given up.
-                new = self.store_at(stop, &[unreadable::envelope(received)], behind, false).await?;
+                new = self
+                    .store_at(stop, &[unreadable::envelope(received, self.max_row_bytes)], behind, false)
+                    .await?;
             }
             stored += new.unwrap_or_default();
         }

@@ -18,7 +18,7 @@ pub struct PositionChange {
 
 /// The storage side of a consumer: tables like those of an outbox, for received events. Clones share the connection.
 pub trait InboundStore: OutboxStore + Clone {
-    /// Stores events and positions in one transaction. Leaves out events whose id is already stored, and returns the
+    /// Stores events and positions in one transaction. Leaves out [copies](super::KnownEvents), and returns the
     /// number of the others.
     ///
     /// Returns `None` and stores nothing if a stored position isn't the expected one. Then another instance has received the
@@ -40,6 +40,15 @@ pub trait InboundStore: OutboxStore + Clone {
     ///
     /// The database's error.
     fn positions(&self, subscription: &str) -> impl Future<Output = Result<Positions, StoreError>> + Send;
+
+    /// The size of the largest payload that the database accepts.
+    ///
+    /// # Errors
+    ///
+    /// The database's error.
+    fn max_payload_bytes(&self) -> impl Future<Output = Result<usize, StoreError>> + Send {
+        async { Ok(usize::MAX) }
+    }
 
     /// Counts unfinished rows, up to a limit.
     ///

@@ -52,3 +52,9 @@ impl EventInfo {
 
 /// A message from a broker that can't be read. All consumers handle it, and nothing else does.
 pub(crate) const UNREADABLE_MESSAGE: EventInfo = EventInfo::untyped("outbox.unreadable-message");
+
+/// The report of a consumer about messages that the broker deleted before they were received.
+pub(crate) const MISSED_MESSAGES: EventInfo = EventInfo::untyped("outbox.missed-messages");
+
+/// The report of a consumer about a partition that went back to offsets that were already received.
+pub(crate) const REWOUND_PARTITION: EventInfo = EventInfo::untyped("outbox.rewound-partition");

@@ -31,7 +31,7 @@ pub use upcast::{Chain, JsonUpcast, upcast_json};
 pub(crate) use decode::safe_message;
 pub(crate) use depth::depth;
 pub(crate) use encode::encode;
-pub(crate) use info::{EventInfo, UNREADABLE_MESSAGE};
+pub(crate) use info::{EventInfo, MISSED_MESSAGES, REWOUND_PARTITION, UNREADABLE_MESSAGE};
 pub(crate) use selection::EventSelection;
 
 use schemars::JsonSchema;

@@ -99,6 +99,15 @@ pub enum Observed<'a> {
         /// The store's error.
         error: &'a StoreError,
     },
+    /// A partition didn't continue where a consumer had stopped. A dead letter has the details.
+    Jumped {
+        /// The name of the subscription.
+        subscription: &'a str,
+        /// The partition or stream.
+        partition: &'a str,
+        /// How many messages the broker deleted before they were received. 0 if the partition went back.
+        missed: u64,
+    },
 }
 
 /// The stored result of an attempt.

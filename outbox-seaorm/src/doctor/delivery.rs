@@ -11,6 +11,7 @@ use crate::{
 use chrono::{DateTime, Utc};
 use outbox_core::{
     ErrorClass, EventName, OutboxOperator, RowId,
+    consume::Jump,
     operate::{BlockCause, BlockedKey, EventSignals, HandlerFailures, Signals},
     spi::Pause,
 };
@@ -178,6 +179,9 @@ fn unroutable(cx: &Context<'_>, signals: &Signals) -> Vec<Finding> {
 
 fn dead_letters(cx: &Context<'_>, signals: &Signals) -> Vec<Finding> {
     let of_event = |event: &EventSignals| {
+        if let Some(finding) = jumps(cx, event) {
+            return vec![finding];
+        }
         let name = event.event_name().to_string();
         let since = event.dead_since.map(time).unwrap_or_default();
         let of_class = |(class, n): (&ErrorClass, &u64)| {
@@ -199,6 +203,37 @@ fn dead_letters(cx: &Context<'_>, signals: &Signals) -> Vec<Finding> {
         event.dead.iter().map(of_class).collect::<Vec<_>>()
     };
     signals.events.iter().flat_map(of_event).collect()
+}
+
+/// Dead letters that are reports of a consumer. A replay doesn't help with them.
+fn jumps(cx: &Context<'_>, event: &EventSignals) -> Option<Finding> {
+    let (name, since) = (event.event_name(), time(event.dead_since?));
+    let what = |what: &str| format!("{what}; reports: {}, the oldest since {since}", event.dead_letters());
+    let fix = |action: &str| {
+        let list = cx.commands.outbox(&format!("list --replayable --event {name}"));
+        format!(
+            "list the reports with `{list}`, {action}, then run `{}`",
+            cx.commands.outbox("skip ID --reason '…'")
+        )
+    };
+    let finding = if name == Jump::MISSED {
+        Finding::error(
+            "messages-missed",
+            what("the broker deleted messages before the consumer received them"),
+            "their events were never handled",
+            fix("let the producer send the messages again"),
+        )
+    } else if name == Jump::REWOUND {
+        Finding::warning(
+            "partition-rewound",
+            what("a partition or stream went back to offsets that the consumer had received"),
+            "after a reset of offsets, events were handled again; if it was created again, its last messages may be lost",
+            fix("check for repeated effects or lost messages"),
+        )
+    } else {
+        return None;
+    };
+    Some(finding.about(name))
 }
 
 fn failing(cx: &Context<'_>, signals: &Signals) -> Vec<Finding> {

@@ -37,6 +37,8 @@ pub(crate) struct Dialect {
     pub(crate) insert_row: &'static str,
     /// The clause that makes this INSERT skip messages whose id is already stored.
     pub(crate) insert_once: &'static str,
+    /// Reads the size of the largest statement, if the server closes the connection after a larger one.
+    pub(crate) max_statement_bytes: Option<&'static str>,
     /// Locks the keys of ordered rows.
     pub(crate) lock_keys: &'static str,
     /// Claims rows without an ordering key, on backends that can do it in one statement.

@@ -12,6 +12,7 @@ pub(super) const DIALECT: Dialect = Dialect {
         :ordering_key, :ordered, :payload, :payload_bytes, :headers, :correlation_id, :causation_id, :occurred_at:times)",
     // The caller handles the error of a duplicate: a failed statement doesn't abort the transaction.
     insert_once: "",
+    max_statement_bytes: Some("SELECT CAST(@@max_allowed_packet AS SIGNED)"),
     lock_keys: "INSERT INTO {keys} (ordering_key) VALUES :keys
         ON DUPLICATE KEY UPDATE locked_at = UTC_TIMESTAMP(6)",
     claim: None,

@@ -38,6 +38,7 @@ pub(super) const DIALECT: Dialect = Dialect {
     insert_row: "(:message_id, :event_type, :event_version, :aggregate_type, :aggregate_id, :aggregate_version, \
         :ordering_key, :ordered, CAST(:payload AS json), :payload_bytes, CAST(:headers AS json), :correlation_id, :causation_id, :occurred_at:times)",
     insert_once: "ON CONFLICT (message_id, replay) DO NOTHING",
+    max_statement_bytes: None,
     lock_keys: "INSERT INTO {keys} (ordering_key) VALUES :keys
         ON CONFLICT (ordering_key) DO UPDATE SET locked_at = statement_timestamp()",
     // The claim doesn't wait for the disk. If the server crashes before it is written, the rows are claimed again, like

@@ -11,6 +11,7 @@ pub(super) const DIALECT: Dialect = Dialect {
     insert_row: "(:message_id, :event_type, :event_version, :aggregate_type, :aggregate_id, :aggregate_version, \
         :ordering_key, :ordered, :payload, :payload_bytes, :headers, :correlation_id, :causation_id, :occurred_at:times)",
     insert_once: "ON CONFLICT (message_id, replay) DO NOTHING",
+    max_statement_bytes: None,
     lock_keys: "INSERT INTO {keys} (ordering_key) VALUES :keys
         ON CONFLICT (ordering_key) DO UPDATE SET locked_at = strftime('%Y-%m-%dT%H:%M:%f000+00:00', 'now')",
     claim: None,

@@ -4,17 +4,19 @@ use super::{SeaOrmStore, conflict::retried, convert::store_error};
 use crate::{
     save::{
         SaveError,
-        insert::{KeyLocks, insert, stored_ids},
+        insert::{KeyLocks, insert},
     },
-    sql::{Fault, fault, is_stored_already, template::Params},
+    sql::{
+        Fault, fault, is_stored_already,
+        template::{Param, Params},
+    },
 };
 use outbox_core::{
     Envelope, StoreError,
-    consume::{InboundStore, PositionChange, Positions},
+    consume::{InboundStore, KnownEvents, PositionChange, Positions},
     spi::StoreErrorKind,
 };
 use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr, QueryResult};
-use std::collections::BTreeSet;
 
 /// Fails if there is one.
 const FIRST_POSITION: &str = "INSERT INTO {control} (kind, name, value, updated_at)
@@ -25,6 +27,14 @@ const MOVE_POSITION: &str = "UPDATE {control} SET value = {json :next}, updated_
     WHERE kind = 'position' AND name = :name AND {text value} = :last";
 
 const POSITIONS: &str = "SELECT name, {text value} AS value FROM {control} WHERE kind = 'position'";
+
+const KNOWN: &str = "SELECT message_id, {text headers} AS headers FROM {outbox} WHERE message_id IN (:ids)";
+
+/// Ids in one statement. MariaDB turns a list of 1,000 into a join.
+const MAX_IDS: usize = 500;
+
+/// Room in a statement for the headers and the other columns of a row.
+const OTHER_BYTES: usize = 128 * 1024;
 
 const UNFINISHED: &str = "SELECT COUNT(*) AS n FROM (
         SELECT id FROM {outbox} WHERE finished_at IS NULL LIMIT :limit) AS unfinished";
@@ -43,6 +53,14 @@ impl InboundStore for SeaOrmStore {
         let rows = self.db.query_all_raw(self.statement(POSITIONS, &Params::default())).await;
         let positions = rows.and_then(|rows| read(&rows, subscription));
         positions.map_err(|error| store_error("read the positions of a consumer", error))
+    }
+
+    async fn max_payload_bytes(&self) -> Result<usize, StoreError> {
+        let Some(sql) = self.dialect.max_statement_bytes else { return Ok(usize::MAX) };
+        let row = self.db.query_one_raw(self.statement(sql, &Params::default())).await;
+        let bytes = row.and_then(|row| row.map_or(Ok(i64::MAX), |row| row.try_get_by_index(0)));
+        let bytes = bytes.map_err(|error| store_error("read the size limit of statements", error))?;
+        Ok(usize::try_from(bytes).unwrap_or(usize::MAX).saturating_sub(OTHER_BYTES))
     }
 
     async fn unfinished(&self, limit: u32) -> Result<u32, StoreError> {
@@ -69,14 +87,26 @@ impl SeaOrmStore {
             tx.rollback().await?;
             return Ok(None);
         }
-        let ids: Vec<_> = events.iter().map(|event| event.message_id).collect();
-        let mut known: BTreeSet<_> = stored_ids(&tx, tables, &ids).await?;
-        let new: Vec<_> = events.iter().filter(|event| known.insert(event.message_id)).cloned().collect();
+        let new = self.known(&tx, events).await.map_err(SaveError::of_outbox)?.without_copies(events);
         if !new.is_empty() {
             insert(&tx, tables, &new, KeyLocks::All).await?;
         }
         tx.commit().await?;
         Ok(Some(new.len() as u64))
+    }
+
+    /// Reads the rows of which these events could be copies.
+    async fn known(&self, tx: &DatabaseTransaction, events: &[Envelope]) -> Result<KnownEvents, DbErr> {
+        let mut known = KnownEvents::default();
+        for ids in KnownEvents::ids_of(events).chunks(MAX_IDS) {
+            let ids = Param::Values(ids.iter().map(|id| id.as_uuid().into()).collect());
+            for row in tx.query_all_raw(self.statement(KNOWN, &Params::default().with("ids", ids))).await? {
+                let (id, headers): (uuid::Uuid, String) =
+                    (row.try_get("", "message_id")?, row.try_get("", "headers")?);
+                known.add(id.into(), &serde_json::from_str(&headers).unwrap_or_default());
+            }
+        }
+        Ok(known)
     }
 
     /// Returns whether all positions were the expected ones.

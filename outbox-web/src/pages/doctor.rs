@@ -73,7 +73,7 @@ fn button(cx: &Context, finding: &Finding) -> Option<(&'static str, String)> {
     };
     let ids: Vec<_> = rows.iter().map(ToString::to_string).collect();
     Some(match finding.code {
-        "dead-letters" => {
+        "dead-letters" | "messages-missed" | "partition-rewound" => {
             let class = class.map(|class| ("class", class.as_str()));
             (
                 "Show dead letters",

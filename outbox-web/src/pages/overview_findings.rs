@@ -10,7 +10,10 @@ use crate::{
     shared::Snapshot,
     text::{at_least, counted},
 };
-use outbox_core::operate::{BlockCause, EventSignals, HandlerFailures, Pause, PauseEntry};
+use outbox_core::{
+    consume::Jump,
+    operate::{BlockCause, EventSignals, HandlerFailures, Pause, PauseEntry},
+};
 use std::time::Duration;
 
 /// Events that have been due for this long are late.
@@ -95,6 +98,11 @@ fn dead(event: &EventSignals, snapshot: &Snapshot) -> Attention {
         text.push(format!("The last one failed {}.", ago(last, snapshot.now())));
     }
     let name = event.event_name();
+    if name == Jump::MISSED {
+        text = vec!["The broker deleted messages before the consumer received them.".to_owned()];
+    } else if name == Jump::REWOUND {
+        text = vec!["A partition or stream went back, so events may be repeated or lost.".to_owned()];
+    }
     let behind = snapshot.keys.iter().filter(|key| key.cause == BlockCause::Dead && key.event == name);
     let (behind, is_counted) =
         behind.fold((0, true), |(n, all), key| (n + key.followers, all && key.is_counted()));

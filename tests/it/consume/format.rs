@@ -3,7 +3,7 @@
 use chrono::{DateTime, Utc};
 use outbox_core::{
     Envelope, EventName, MessageId,
-    consume::{Position, Received},
+    consume::{KnownEvents, Position, Received},
 };
 
 type Headers<'a> = &'a [(&'a str, &'a str)];
@@ -152,4 +152,27 @@ fn what_cannot_be_read_is_an_error_without_the_payload() {
     let stored = serde_json::to_string(&received).unwrap();
     assert_eq!(serde_json::from_str::<Received>(&stored).unwrap(), received);
     assert!(!format!("{:?}", message(&[], "secret")).contains("secret"));
+}
+
+#[test]
+fn the_schema_of_kafka_connect_is_removed_only_from_debezium_or_on_request() {
+    let wrapped = r#"{"schema":{"type":"struct"},"payload":{"id":1}}"#;
+    let payload = |headers| message(headers, wrapped).event().unwrap().payload;
+    assert_eq!(payload(&[("ce_type", "a.b"), ("event_version", "2")]), r#"{"id":1}"#);
+    assert_eq!(payload(&[("ce_type", "a.b.v1"), ("event_version", "2")]), wrapped);
+    assert_eq!(*message(&[], wrapped).without_schema().payload, *br#"{"id":1}"#);
+}
+
+/// Both run while a service changes from one to the other.
+#[test]
+fn debezium_and_a_relay_send_the_same_event_with_any_source() {
+    let id = ("ce_id", "0c8e4a9e-3a0b-4d5e-9f33-0d8ad0e6f1a2");
+    let debezium = message(&[id, ("ce_source", "/shop"), ("ce_type", "a.b"), ("event_version", "1")], "{}");
+    let relay = message(&[id, ("ce_source", "/a"), ("ce_type", "a.b.v1")], "{}");
+    for both in [[&debezium, &relay], [&relay, &debezium]] {
+        assert_eq!(
+            KnownEvents::default().without_copies(&both.map(|message| message.event().unwrap())).len(),
+            1
+        );
+    }
 }

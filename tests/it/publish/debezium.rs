@@ -121,6 +121,7 @@ fn assert_published(rows: &[OutboxRow], messages: &[Received]) {
         assert_eq!(attributes.map(|name| message.header(name).unwrap()), expected);
         let mut read = message.event().unwrap();
         assert_eq!(read.headers.remove("ce_source").as_deref(), Some("/shop"));
+        assert_eq!(read.headers.remove("outbox-relayed-by").as_deref(), Some("debezium"));
         assert!(read == *stored, "{read:?} isn't {stored:?}");
     }
 }

@@ -49,6 +49,7 @@ for_each_store! {
     control::a_pause_is_listed_with_its_author_until_it_is_resumed,
     control::a_relay_is_listed_until_its_announcement_expires,
     control::claims_return_the_version_of_the_announcements,
+    inbound::the_same_id_from_another_source_is_another_event,
     inbound::a_received_event_is_stored_once,
     inbound::positions_are_stored_with_the_events,
     inbound::a_message_belongs_to_the_instance_that_moves_the_position,

@@ -84,3 +84,15 @@ pub async fn unfinished_rows_are_counted_up_to_a_limit(subject: &impl Subject) {
     assert_eq!(subject.store().unfinished(100).await.unwrap(), 4);
     assert_eq!(subject.store().unfinished(3).await.unwrap(), 3);
 }
+
+/// A CloudEvent is identified by its source and its id.
+pub async fn the_same_id_from_another_source_is_another_event(subject: &impl Subject) {
+    let (store, none, event) = (subject.store(), PositionChange::default(), placed(1));
+    let [a, b, c] = ["/a", "/b", "/c"].map(|source| event.clone().with_header("ce_source", source));
+    assert_eq!(
+        store.store_received("mail", &[a.clone(), b.clone(), b.clone()], &none).await.unwrap(),
+        Some(2)
+    );
+    assert_eq!(store.store_received("mail", &[c, b, a, event.clone()], &none).await.unwrap(), Some(1));
+    assert_eq!(subject.row(&event).await.envelope.headers["ce_source"], "/a", "the first one keeps the id");
+}

@@ -157,6 +157,10 @@ impl Instruments {
                     self.received.add(messages, &[subscription, KeyValue::new("result", result)]);
                 }
             }
+            Observed::Jumped { subscription, missed, .. } => {
+                let subscription = KeyValue::new("subscription", subscription.to_owned());
+                self.received.add(missed, &[subscription, KeyValue::new("result", "missed")]);
+            }
             Observed::Behind { subscription, messages } => {
                 self.behind.record(messages, &[KeyValue::new("subscription", subscription.to_owned())]);
             }

@@ -2,11 +2,12 @@
 
 use super::MemoryStore;
 use crate::{
-    consume::{InboundStore, PositionChange, Positions},
+    consume::{InboundStore, KnownEvents, PositionChange, Positions},
     raise::Envelope,
     row::OutboxRow,
     store::{StoreError, StoreErrorKind},
 };
+use std::collections::BTreeSet;
 
 impl InboundStore for MemoryStore {
     async fn store_received(
@@ -24,11 +25,13 @@ impl InboundStore for MemoryStore {
             return Ok(None);
         }
         current.extend(positions.to.clone());
-        for event in events {
-            if tables.of_message(event.message_id).next().is_none() {
-                tables.insert(|id| OutboxRow::pending(id, event.clone(), now));
-                stored += 1;
-            }
+        let (ids, mut known) = (BTreeSet::from_iter(KnownEvents::ids_of(events)), KnownEvents::default());
+        for row in tables.rows.values().filter(|row| ids.contains(&row.envelope.message_id)) {
+            known.add(row.envelope.message_id, &row.envelope.headers);
+        }
+        for event in known.without_copies(events) {
+            tables.insert(|id| OutboxRow::pending(id, event, now));
+            stored += 1;
         }
         Ok(Some(stored))
     }

@@ -1,0 +1,54 @@
+//! Recognises copies of received events.
+//!
+//! A CloudEvent is identified by its source and its id. An id that is a UUID becomes the message id, so that operators can
+//! follow an event from service to service. If an event of another source has taken it, the id is derived from both.
+
+use super::format::{RELAYED_BY, id_of};
+use crate::{event::MessageId, raise::Envelope};
+use std::collections::{BTreeMap, btree_map::Entry};
+
+/// Without a source, the id alone decides. That of Debezium doesn't count: it is a setting of the connector, and a relay
+/// publishes the same event with another one.
+fn source(headers: &BTreeMap<String, String>) -> Option<&String> {
+    headers.get("ce_source").filter(|_| !headers.contains_key(RELAYED_BY))
+}
+
+/// Finds the new events of a batch, for implementations of [`InboundStore`](super::InboundStore).
+#[derive(Debug, Default)]
+pub struct KnownEvents(BTreeMap<MessageId, Option<String>>);
+
+impl KnownEvents {
+    /// The ids under which these events could be stored.
+    pub fn ids_of(events: &[Envelope]) -> Vec<MessageId> {
+        events.iter().flat_map(|event| [Some(event.message_id), derived_id(event)]).flatten().collect()
+    }
+
+    /// Adds a stored row that has one of these ids.
+    pub fn add(&mut self, id: MessageId, headers: &BTreeMap<String, String>) {
+        self.0.insert(id, source(headers).cloned());
+    }
+
+    /// The events that aren't copies, with the ids under which they have to be stored.
+    pub fn without_copies(mut self, events: &[Envelope]) -> Vec<Envelope> {
+        let new = |event: &Envelope| {
+            let (source, derived) = (source(&event.headers), derived_id(event));
+            let is_taken =
+                matches!(self.0.get(&event.message_id), Some(Some(other)) if Some(other) != source);
+            // The row that had taken the id may have been purged since.
+            let id = derived.filter(|id| is_taken || self.0.contains_key(id)).unwrap_or(event.message_id);
+            let Entry::Vacant(free) = self.0.entry(id) else { return None };
+            free.insert(source.cloned());
+            let mut new = event.clone();
+            if id != event.message_id {
+                new.message_id = id;
+                new.headers.entry("ce_id".to_owned()).or_insert_with(|| event.message_id.to_string());
+            }
+            Some(new)
+        };
+        events.iter().filter_map(new).collect()
+    }
+}
+
+fn derived_id(event: &Envelope) -> Option<MessageId> {
+    source(&event.headers).map(|source| id_of(&[source, &event.message_id.to_string()]))
+}

@@ -1,0 +1,99 @@
+//! Reports partitions that didn't continue where the consumer had stopped.
+//!
+//! A report is stored as an event of its own, whose handler fails. So it becomes a dead letter: it raises the same alerts,
+//! shows in the same tools, and stays until an operator skips it.
+
+use super::FormatError;
+use crate::{
+    event::{EventName, MISSED_MESSAGES, MessageId, REWOUND_PARTITION},
+    handler::{Call, ErasedHandler, HandlerError},
+    raise::Envelope,
+    router::Router,
+};
+use chrono::{SubsecRound, Utc};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// A partition didn't continue at the next offset; see [`Source::take_jumps`](super::Source::take_jumps).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Jump {
+    /// The partition or stream.
+    pub partition: String,
+    /// The offset that was expected.
+    pub from: u64,
+    /// The offset at which it continued.
+    pub to: u64,
+    /// How many offsets between them were never received. 0 if it went back.
+    pub missed: u64,
+}
+
+impl Jump {
+    /// The event of dead letters that report missed messages.
+    pub const MISSED: EventName = EventName::new(MISSED_MESSAGES.event_type, 1);
+    /// The event of dead letters that report a partition that went back.
+    pub const REWOUND: EventName = EventName::new(REWOUND_PARTITION.event_type, 1);
+
+    /// Creates a jump from the expected offset to another one.
+    pub fn new(partition: impl Into<String>, from: u64, to: u64) -> Self {
+        Self { partition: partition.into(), from, to, missed: to.saturating_sub(from) }
+    }
+
+    /// The row of the report.
+    pub(super) fn envelope(&self, subscription: &str) -> Envelope {
+        let event = if self.missed > 0 { Self::MISSED } else { Self::REWOUND };
+        let payload = serde_json::json!(self).to_string();
+        let mut envelope =
+            Envelope::stored(MessageId::new(), event.name.into_owned(), event.version, payload);
+        envelope.occurred_at = Utc::now().trunc_subsecs(6);
+        envelope.with_header("subscription", subscription)
+    }
+}
+
+impl fmt::Display for Jump {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { partition, from, to, missed } = self;
+        if *missed > 0 {
+            write!(
+                f,
+                "the broker deleted {missed} messages of {partition:?} before they were received, at offsets {from} to {}; \
+                 let the producer send them again, and let the broker keep more",
+                to.saturating_sub(1)
+            )
+        } else {
+            write!(
+                f,
+                "{partition:?} went back from offset {from} to {to}, and its messages are handled as new ones; if its offsets \
+                 were reset, check for repeated effects; if it was created again or restored, check for lost messages"
+            )
+        }
+    }
+}
+
+/// Joins the gaps of a partition, so that a batch with many of them has one report.
+pub(super) fn joined(mut jumps: Vec<Jump>) -> Vec<Jump> {
+    jumps.dedup_by(|next, first| {
+        let joins = next.partition == first.partition && next.missed > 0 && first.missed > 0;
+        if joins {
+            (first.to, first.missed) = (next.to, first.missed + next.missed);
+        }
+        joins
+    });
+    jumps
+}
+
+/// Adds the handlers that turn reports into dead letters.
+pub(super) fn with_handlers(router: Router) -> Router {
+    let fail = || -> Box<ErasedHandler> {
+        Box::new(|call: &Call| {
+            let jump = serde_json::from_str::<Jump>(call.context().payload());
+            let text = jump.map_or_else(|_| "its row isn't a report".to_owned(), |jump| jump.to_string());
+            Err(HandlerError::terminal(FormatError::new(format!("{text}. Then skip this dead letter"))))
+        })
+    };
+    router.with_untyped("outbox.report-missed", MISSED_MESSAGES, fail()).with_untyped(
+        "outbox.report-rewound",
+        REWOUND_PARTITION,
+        fail(),
+    )
+}

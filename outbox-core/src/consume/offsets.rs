@@ -1,0 +1,78 @@
+//! Remembers how far the partitions were received, for brokers that keep the position themselves.
+//!
+//! These offsets never decide which messages are stored: they only show that the broker has gone back. So they can be
+//! written late, outside the transactions of the messages.
+
+use super::{InboundStore, Position, PositionChange, Positions, Received, text::fitted};
+use crate::store::{STORE_TIMEOUT, with_time_limit};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The shortest time between two writes.
+const WRITE_INTERVAL: Duration = Duration::from_secs(10);
+/// The size of the column for the names of a subscription and a partition, without the slash between them.
+const MAX_NAME_BYTES: usize = 199;
+
+pub(super) struct SeenOffsets {
+    subscription: String,
+    next: Positions,
+    unwritten: Positions,
+    written_at: Option<Instant>,
+}
+
+impl SeenOffsets {
+    pub(super) fn new(subscription: &str) -> Self {
+        let (next, unwritten) = Default::default();
+        Self { subscription: subscription.to_owned(), next, unwritten, written_at: None }
+    }
+
+    fn key(&self, place: &Position) -> String {
+        fitted(&place.partition, MAX_NAME_BYTES.saturating_sub(self.subscription.len()))
+    }
+
+    /// Takes over the stored offsets, which include those of other instances.
+    pub(super) fn load(&mut self, stored: Positions) {
+        self.next = stored;
+        self.next.extend(self.unwritten.clone());
+    }
+
+    /// The partition of a message and its next offset, if the offset of the message was received before.
+    pub(super) fn passed<'a>(&self, message: &'a Received) -> Option<(&'a str, u64)> {
+        let place = message.position.as_ref()?;
+        let next = *self.next.get(&self.key(place))?;
+        (place.offset < next).then_some((&place.partition, next))
+    }
+
+    /// Moves a partition behind a message, in any direction.
+    pub(super) fn move_behind(&mut self, place: &Position) {
+        self.next.insert(self.key(place), place.offset + 1);
+        self.unwritten.insert(self.key(place), place.offset + 1);
+    }
+
+    pub(super) fn is_due(&self) -> bool {
+        self.written_at.is_none_or(|at| at.elapsed() >= WRITE_INTERVAL)
+    }
+
+    /// Writes the changed offsets. After a failure, the next call tries again.
+    pub(super) async fn write(&mut self, store: &impl InboundStore) {
+        if self.unwritten.is_empty() {
+            return;
+        }
+        self.written_at = Some(Instant::now());
+        let write = async {
+            let from = store.positions(&self.subscription).await?;
+            let change = PositionChange { from, to: self.unwritten.clone() };
+            Ok(store.store_received(&self.subscription, &[], &change).await?.map(|_| change.from))
+        };
+        match with_time_limit(STORE_TIMEOUT, write).await {
+            Ok(Some(stored)) => {
+                self.load(stored);
+                self.unwritten.clear();
+            }
+            Ok(None) => {}
+            Err(error) => {
+                tracing::warn!(subscription = self.subscription, %error, "can't store the received offsets");
+            }
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! Turns what other programs send into texts that fit the columns. Different values stay different.
+
+use std::fmt::Write;
+use xxhash_rust::xxh3::xxh3_128;
+
+/// A key or a header as text: itself if it is UTF-8, otherwise `0x` and its bytes in hexadecimal.
+pub fn bytes_as_text(bytes: &[u8]) -> String {
+    std::str::from_utf8(bytes).map_or_else(|_| hexadecimal(bytes), str::to_owned)
+}
+
+fn hexadecimal(bytes: &[u8]) -> String {
+    bytes.iter().fold("0x".to_owned(), |mut text, byte| {
+        let _ = write!(text, "{byte:02x}");
+        text
+    })
+}
+
+/// Whether a column of this size can store the text.
+pub(super) fn fits(text: &str, limit: usize) -> bool {
+    text.len() <= limit && !text.contains('\0')
+}
+
+/// A text that [fits]: hexadecimal if it contains NUL, and its beginning with a hash if it is too long. Ordering keys are
+/// stored in this form, so it must never change.
+pub(super) fn fitted(text: &str, limit: usize) -> String {
+    let text = if text.contains('\0') { hexadecimal(text.as_bytes()) } else { text.to_owned() };
+    if text.len() <= limit {
+        return text;
+    }
+    let hash = format!("#{:032x}", xxh3_128(text.as_bytes()));
+    format!("{}{hash}", &text[..text.floor_char_boundary(limit.saturating_sub(hash.len()))])
+}
