@@ -4,12 +4,18 @@
 //! confirmations that got lost with the connection would only be missed after a timeout. So each connection is used
 //! once: when it is lost, all its messages fail at once, and the next message opens another one.
 
+use crate::{message::unescaped, wildcards::SafeWildcards};
 use async_nats::{
     ConnectErrorKind, ConnectOptions, Event, ServerAddr,
     jetstream::{Context, context::ContextBuilder},
 };
-use outbox_core::publish::PUBLISH_TIMEOUT;
-use std::{fmt::Display, future::Future, time::Duration};
+use outbox_core::publish::{PUBLISH_TIMEOUT, PublishError};
+use std::{
+    collections::BTreeMap,
+    fmt::Display,
+    future::Future,
+    time::{Duration, Instant},
+};
 use tokio::sync::watch;
 
 /// The client gives up a connection after three pings without an answer. That must be shorter than `PUBLISH_TIMEOUT`.
@@ -18,6 +24,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(4);
 pub(crate) struct Connection {
     context: Context,
     status: watch::Receiver<Status>,
+    pub(crate) safe: SafeWildcards,
 }
 
 #[derive(Default)]
@@ -25,6 +32,8 @@ struct Status {
     is_lost: bool,
     /// The last error that the server reported. NATS doesn't answer messages that it doesn't allow.
     error: Option<String>,
+    /// Subjects of the JetStream API that the login may not use, each with the time of the last refusal.
+    denied: BTreeMap<String, Instant>,
 }
 
 impl Connection {
@@ -34,7 +43,14 @@ impl Connection {
         let listen = move |event| {
             sender.send_modify(|status| match event {
                 Event::Disconnected | Event::Closed => status.is_lost = true,
-                Event::ServerError(error) => status.error = Some(error.to_string()),
+                Event::ServerError(error) => {
+                    let text = error.to_string();
+                    if let Some((_, api)) = text.to_ascii_uppercase().split_once("$JS.API.") {
+                        status.denied.retain(|_, at| at.elapsed() < PUBLISH_TIMEOUT);
+                        status.denied.insert(api.to_owned(), Instant::now());
+                    }
+                    status.error = Some(text);
+                }
                 _ => {}
             });
             async {}
@@ -52,7 +68,7 @@ impl Connection {
         })?;
         let context =
             ContextBuilder::new().timeout(PUBLISH_TIMEOUT).backpressure_on_inflight(true).build(client);
-        Ok(Self { context, status })
+        Ok(Self { context, status, safe: SafeWildcards::default() })
     }
 
     pub(crate) fn context(&self) -> &Context {
@@ -73,12 +89,47 @@ impl Connection {
         }
     }
 
+    /// Waits for a request to the subject `$JS.API.{api}`.
+    ///
+    /// # Errors
+    ///
+    /// [`PublishError::Rejected`] if the login may not ask; the server then never answers. Or the connection is lost.
+    pub(crate) async fn ask<T>(
+        &self,
+        api: &str,
+        request: impl Future<Output = T>,
+    ) -> Result<T, PublishError> {
+        let (mut status, asked) = (self.status.clone(), Instant::now());
+        let is_denied = |status: &Status| {
+            status
+                .denied
+                .iter()
+                .any(|(subject, at)| *at >= asked && subject.starts_with(&api.to_ascii_uppercase()))
+        };
+        tokio::select! {
+            biased;
+            done = self.while_open(request) => done.ok_or_else(|| PublishError::unavailable("the connection to NATS was lost")),
+            Ok(_) = status.wait_for(is_denied) => {
+                Err(PublishError::rejected(format!("the login may not publish to $JS.API.{api}; give it the permission")))
+            }
+        }
+    }
+
     /// Adds the last error of the server, which is often the reason.
     pub(crate) fn explain(&self, error: &impl Display) -> String {
         match &self.status.borrow().error {
             Some(reported) => format!("{error}; the server reported: {reported}"),
             None => error.to_string(),
         }
+    }
+}
+
+/// Adds the login of the first address that has one: `user:password@host` or `token@host`. The client ignores it there.
+pub(crate) fn with_login(options: ConnectOptions, servers: &[ServerAddr]) -> ConnectOptions {
+    match servers.iter().find_map(|server| Some((server.username()?, server.password()))) {
+        Some((user, Some(password))) => options.user_and_password(unescaped(user), unescaped(password)),
+        Some((token, None)) => options.token(unescaped(token)),
+        None => options,
     }
 }
 

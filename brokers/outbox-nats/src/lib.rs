@@ -1,9 +1,12 @@
 #![doc = include_str!("../README.md")]
 
 mod connection;
+mod cursor;
 mod message;
+mod stored;
 mod streams;
 mod subscription;
+mod wildcards;
 
 pub use async_nats::ConnectOptions;
 pub use subscription::Subscription;
@@ -37,7 +40,8 @@ pub struct Nats {
 }
 
 impl Nats {
-    /// Creates a client of a server, or of several that are separated by commas: `nats://127.0.0.1:4222`.
+    /// Creates a client of a server, or of several that are separated by commas: `nats://127.0.0.1:4222`. An address can
+    /// have a login, which is used for all servers: `nats://user:password@host` or `nats://token@host`.
     ///
     /// It connects when it is first used, so a service can start while the server is down.
     ///
@@ -57,13 +61,14 @@ impl Nats {
     ///
     /// If an address is invalid.
     pub fn with_options(servers: &str, options: ConnectOptions) -> Result<Self, PublishError> {
-        let servers: Result<_, _> = servers.split(',').map(|server| server.trim().parse()).collect();
+        let servers: Result<Arc<[_]>, _> = servers.split(',').map(|server| server.trim().parse()).collect();
         let servers = servers.map_err(|error| {
             let text = format!(
                 "an address of a NATS server is invalid: {error}; write it like nats://127.0.0.1:4222"
             );
             PublishError::rejected(text)
         })?;
+        let options = connection::with_login(options, &servers);
         let (connection, connecting) = (Arc::default(), Arc::default());
         Ok(Self { servers, options, declares: false, lossy: BTreeSet::new(), connection, connecting })
     }
@@ -78,7 +83,7 @@ impl Nats {
     }
 
     /// Accepts a stream that can lose messages, for example because it is kept in memory or drops old messages when it
-    /// is full. Without this, a relay doesn't start.
+    /// is full. Without this, a relay doesn't publish to it, and a consumer reports the messages that it has missed.
     #[must_use]
     pub fn accept_loss(mut self, stream: &str) -> Self {
         self.lossy.insert(stream.to_owned());
@@ -88,7 +93,9 @@ impl Nats {
     /// Subscribes a [`Consumer`](outbox_core::consume::Consumer) to all messages of a stream. `name` stands for the service:
     /// its instances share it, and one of them receives at a time.
     pub fn subscribe(&self, name: &str, stream: &str) -> Subscription {
-        Subscription::new(self.clone(), name, stream)
+        // A message with malformed headers ends the connection, so it isn't shared with publications.
+        let separate = Self { connection: Arc::default(), connecting: Arc::default(), ..self.clone() };
+        Subscription::new(separate, name, stream)
     }
 
     fn open_connection(&self) -> Option<Arc<Connection>> {
@@ -136,8 +143,14 @@ impl Nats {
         let Some(answer) = connection.while_open(confirmed).await else {
             return Err(PublishError::unavailable("the connection to NATS was lost before the confirmation"));
         };
-        // A duplicate is confirmed as well.
-        let Err(error) = answer else { return Ok(()) };
+        let error = match answer {
+            // A cluster gives this answer for the duplicate of a message that it hasn't stored yet, or has refused.
+            Ok(confirmation) if confirmation.sequence == 0 => {
+                return Err(PublishError::unavailable("NATS knows the message, but hasn't stored it yet"));
+            }
+            Ok(_) => return Ok(()),
+            Err(error) => error,
+        };
         Err(match error.kind() {
             PublishErrorKind::MaxPayloadExceeded => {
                 PublishError::too_large(bytes, connection.context().client().max_payload())
@@ -177,11 +190,14 @@ impl Publisher for Nats {
         let connection = self.connection().await?;
         let mut problems = Vec::new();
         for subject in destinations {
-            let found = streams::check(connection.context(), subject, self.declares, &self.lossy).await;
-            problems.extend(found.map_err(PublishError::unavailable)?);
+            problems.extend(streams::check(&connection, subject, self.declares, &self.lossy).await?);
         }
         streams::add_remedies(&mut problems);
         Ok(problems)
+    }
+
+    fn is_valid_destination(&self, name: &str) -> bool {
+        message::is_subject(name)
     }
 }
 

@@ -4,8 +4,14 @@ use async_nats::{
     HeaderMap, HeaderName, HeaderValue,
     jetstream::{self, context::PublishError, message::PublishMessage},
 };
-use outbox_core::publish::Outgoing;
-use std::{error::Error, fmt::Write};
+use outbox_core::publish::{Outgoing, PACKED_HEADERS};
+use std::{collections::BTreeMap, error::Error, fmt::Write};
+
+/// The prefix of headers that the server obeys, such as `Nats-Rollup`. Some versions also find it inside names and values.
+const RESERVED: &str = "Nats-";
+
+/// The server closes the connection after a protocol line of more than 4,096 bytes.
+const MAX_SUBJECT_BYTES: usize = 3_900;
 
 /// Whether messages can be published to a subject.
 pub(crate) fn is_subject(subject: &str) -> bool {
@@ -13,7 +19,7 @@ pub(crate) fn is_subject(subject: &str) -> bool {
         !token.is_empty()
             && !token.contains(|c: char| c.is_whitespace() || c.is_control() || matches!(c, '*' | '>'))
     };
-    subject.split('.').all(is_token)
+    subject.len() <= MAX_SUBJECT_BYTES && subject.split('.').all(is_token)
 }
 
 /// The headers follow the NATS binding of CloudEvents. `Nats-Msg-Id` makes the server recognise duplicates.
@@ -24,8 +30,15 @@ pub(crate) fn encode(message: Outgoing) -> PublishMessage {
             headers.insert(name, value);
         }
     };
-    for (name, value) in &message.headers {
-        insert(&escaped(name, |c| c.is_ascii_graphic() && c != ':'), &escaped(value, |c| !c.is_control()));
+    let value_of = |value: &str| escaped(value, |c| !c.is_control());
+    // Clients trim values.
+    let is_carried = |name: &str, value: &str| !name.is_empty() && value_of(value.trim()) == value;
+    for (name, value) in message.portable_headers(is_carried) {
+        if name == PACKED_HEADERS {
+            insert(&name, &value.replace(RESERVED, "\\u004eats-"));
+        } else if !name.is_empty() {
+            insert(&escaped(&name, |c| c.is_ascii_graphic() && !matches!(c, ':' | '%')), &value_of(&value));
+        }
     }
     for (name, value) in &message.attributes {
         let is_plain = |c: char| c.is_ascii_graphic() && !matches!(c, '"' | '%');
@@ -38,11 +51,11 @@ pub(crate) fn encode(message: Outgoing) -> PublishMessage {
     );
     PublishMessage::build()
         .headers(headers)
-        .message_id(message.message_id.to_string())
+        .message_id(message.deduplication_id().to_string())
         .payload(message.payload.into())
 }
 
-/// Replaces other characters by their percent-encoding.
+/// Replaces other characters by their percent-encoding, and hides [`RESERVED`] in the same way.
 fn escaped(text: &str, is_plain: impl Fn(char) -> bool) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
@@ -54,11 +67,11 @@ fn escaped(text: &str, is_plain: impl Fn(char) -> bool) -> String {
             }
         }
     }
-    escaped
+    if escaped.contains(RESERVED) { escaped.replace(RESERVED, "%4Eats-") } else { escaped }
 }
 
 /// The reverse of [`escaped`].
-fn unescaped(text: &str) -> String {
+pub(crate) fn unescaped(text: &str) -> String {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let [first, after @ ..] = rest {
@@ -74,10 +87,18 @@ fn unescaped(text: &str) -> String {
     String::from_utf8(bytes).unwrap_or_else(|_| text.to_owned())
 }
 
-/// The headers without those of the server.
-pub(crate) fn headers(headers: &HeaderMap) -> impl Iterator<Item = (String, String)> {
-    let headers = headers.iter().filter(|(name, _)| !name.to_string().starts_with("Nats-"));
-    headers.filter_map(|(name, values)| Some((unescaped(name.as_ref()), unescaped(values.first()?.as_str()))))
+/// The headers without those of the server. The first one of a name counts.
+pub(crate) fn decode(headers: &[(String, String)]) -> BTreeMap<String, String> {
+    let get = |wanted: &str| headers.iter().find(|(name, _)| name == wanted).map(|(_, value)| value);
+    // Older versions of this crate send the message id twice. They escape control characters, and don't pack headers.
+    let is_older = get("Nats-Msg-Id").is_some_and(|id| Some(id) == get("ce-id"));
+    let decode = |(name, value): &(String, String)| {
+        let plain = unescaped(value);
+        let is_attribute = name.get(..3).is_some_and(|prefix| prefix.eq_ignore_ascii_case("ce-"));
+        let is_escaped = is_attribute || (is_older && escaped(&plain, |c| !c.is_control()) == *value);
+        (unescaped(name), if is_escaped { plain } else { value.clone() })
+    };
+    headers.iter().rev().filter(|(name, _)| !name.starts_with(RESERVED)).map(decode).collect()
 }
 
 /// The answer of the stream, if there is one.

@@ -1,11 +1,12 @@
 //! Finds streams that are missing or could lose messages.
 
+use crate::connection::Connection;
 use async_nats::jetstream::{
     self, Context, ErrorCode,
     context::{GetStreamByNameError, GetStreamByNameErrorKind, RequestError, RequestErrorKind},
-    stream::{Config, DiscardPolicy, RetentionPolicy, StorageType},
+    stream::{Config, DiscardPolicy, PersistenceMode, RetentionPolicy, StorageType},
 };
-use outbox_core::publish::DestinationProblem;
+use outbox_core::publish::{DestinationProblem, PublishError};
 use std::{
     collections::{BTreeMap, BTreeSet},
     error::Error,
@@ -36,13 +37,14 @@ pub(crate) fn add_remedies(problems: &mut [DestinationProblem]) {
 ///
 /// # Errors
 ///
-/// If the server doesn't answer.
+/// If the server doesn't answer, or the login may not ask.
 pub(crate) async fn check(
-    context: &Context,
+    connection: &Connection,
     subject: &str,
     declares: bool,
     lossy: &BTreeSet<String>,
-) -> Result<Option<DestinationProblem>, String> {
+) -> Result<Option<DestinationProblem>, PublishError> {
+    let context = connection.context();
     let problem = |problem: String, remedy: &str| {
         Ok(Some(DestinationProblem { destination: subject.to_owned(), problem, remedy: remedy.to_owned() }))
     };
@@ -52,11 +54,14 @@ pub(crate) async fn check(
             "use names with dots between them, without wildcards",
         );
     }
-    let name = match context.stream_by_subject(subject).await {
+    if connection.safe.contains(subject) {
+        return Ok(None);
+    }
+    let name = match connection.ask("STREAM.NAMES", context.stream_by_subject(subject)).await? {
         Ok(name) => name,
         Err(error) => match error.kind() {
             GetStreamByNameErrorKind::NotFound if declares => {
-                match context.create_stream(declared(subject)).await {
+                match connection.ask("STREAM.CREATE", context.create_stream(declared(subject))).await? {
                     Ok(_) => return Ok(None),
                     Err(error) => {
                         let name = declared(subject).name;
@@ -71,14 +76,19 @@ pub(crate) async fn check(
                 let remedy = "start it with `nats-server --jetstream`, and enable JetStream for the account";
                 return problem("the server has no JetStream".to_owned(), remedy);
             }
-            _ => return Err(format!("JetStream doesn't answer: {error}")),
+            _ => return Err(PublishError::unavailable(format!("JetStream doesn't answer: {error}"))),
         },
     };
     if lossy.contains(&name) {
         return Ok(None);
     }
-    let stream = context.get_stream(&name).await.map_err(|error| error.to_string())?;
-    Ok(loss(&stream.cached_info().config).map(|(reason, remedy)| DestinationProblem {
+    let stream = connection.ask(&format!("STREAM.INFO.{name}"), context.get_stream(&name)).await?;
+    let config = stream.map_err(PublishError::unavailable)?.cached_info().config.clone();
+    let loss = loss(&config);
+    if loss.is_none() {
+        connection.safe.add(config.subjects);
+    }
+    Ok(loss.map(|(reason, remedy)| DestinationProblem {
         destination: subject.to_owned(),
         problem: format!("its stream {name:?} can lose messages: {reason}"),
         remedy: format!("{remedy}, or call `.accept_loss({name:?})`"),
@@ -114,10 +124,33 @@ fn loss(config: &Config) -> Option<(&'static str, &'static str)> {
         Some(("it is kept in memory", "use file storage"))
     } else if is_limited && config.discard == DiscardPolicy::Old {
         Some(("it drops old messages when it is full", "set `discard` to `new`"))
+    } else if config.max_messages_per_subject > 0 && !config.discard_new_per_subject {
+        Some((
+            "`max_msgs_per_subject` drops the old messages of a subject",
+            "set `discard_new_per_subject` to true",
+        ))
+    } else if config.persist_mode == Some(PersistenceMode::Async) {
+        Some(("it confirms messages before it writes them", "create it with the `persist_mode` `default`"))
     } else if config.retention == RetentionPolicy::Interest {
         Some(("it drops messages while it has no consumers", "set `retention` to `limits`"))
     } else {
         None
+    }
+}
+
+/// Why a subscription can't read a stream, with the remedy.
+pub(crate) fn unreadable(config: &Config, accepts_loss: bool) -> Option<String> {
+    let name = &config.name;
+    let remedy = "subscribe to a stream with the `retention` `limits`";
+    match config.retention {
+        RetentionPolicy::WorkQueue => Some(format!(
+            "stream {name:?} has the `retention` `workqueue`, which a subscription can't read in order; {remedy}"
+        )),
+        RetentionPolicy::Interest if !accepts_loss => Some(format!(
+            "stream {name:?} has the `retention` `interest`, so it drops messages while this service is away; {remedy}, \
+             or call `.accept_loss({name:?})`"
+        )),
+        _ => None,
     }
 }
 

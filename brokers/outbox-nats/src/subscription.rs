@@ -3,53 +3,94 @@
 //! The position in the stream is stored with the messages, in the consumer's database. So the server needs no durable
 //! consumer, and a message is neither lost nor repeated when an instance stops between storing and acknowledging.
 
-use crate::{Nats, connection::Connection, message, streams::declared};
-use async_nats::jetstream::{
-    ErrorCode, Message,
-    consumer::{DeliverPolicy, pull},
-    context::{CreateStreamErrorKind, GetStreamErrorKind},
-    stream::Stream,
+use crate::{
+    Nats,
+    connection::Connection,
+    cursor::{Cursor, nanoseconds},
+    stored::{self, Stored},
+    streams::{declared, unreadable},
+};
+use async_nats::{
+    datetime,
+    jetstream::{
+        ErrorCode,
+        consumer::{AckPolicy, DeliverPolicy, PullConsumer, pull},
+        context::{CreateStreamErrorKind, GetStreamErrorKind},
+        stream::{ConsumerErrorKind, Stream},
+    },
 };
 use futures_util::{FutureExt, StreamExt};
-use outbox_core::consume::{Position, Positions, Received, Source, SourceError};
-use std::{fmt, sync::Arc};
+use outbox_core::consume::{BATCH_BYTES, Jump, Position, Positions, Received, Source, SourceError};
+use std::{collections::VecDeque, fmt, sync::Arc, time::Duration};
+
+/// Messages in one request.
+const PULLED: usize = 500;
+/// A lost consumer is noticed after twice this time.
+const HEARTBEAT: Duration = Duration::from_secs(4);
+/// The server deletes a consumer that hasn't asked for messages for this long.
+const INACTIVE: Duration = Duration::from_secs(30);
+/// The server of the consumer may be gone.
+const DELETE_TIMEOUT: Duration = Duration::from_secs(2);
+/// After this many failures at one position, the next message is the likely cause.
+const SUSPICIOUS_FAILURES: u32 = 2;
 
 /// A subscription to a stream; see [`Nats::subscribe`].
 pub struct Subscription {
     nats: Nats,
     name: String,
     stream: String,
-    open: Option<Open>,
+    open: Option<Box<Open>>,
+    /// Failures since the last message.
+    failures: u32,
 }
 
 struct Open {
     connection: Arc<Connection>,
     stream: Stream,
-    messages: pull::Ordered,
-    /// The stream, and when it was created. If it is created again, its numbers begin at 1 again.
-    partition: String,
-    /// The number of the next message.
-    next: u64,
+    cursor: Cursor,
+    start: Start,
+    /// These come before the delivered messages.
+    fetched: VecDeque<Stored>,
+    /// The name of the server's temporary consumer.
+    consumer: String,
+    messages: pull::Stream,
+    /// How many messages it has delivered, and whether it had more then.
+    deliveries: u64,
+    has_more: bool,
+    /// The number behind the last message, before that consumer was created.
+    end: u64,
+    /// An error that came behind some messages.
+    failure: Option<SourceError>,
+    /// Whether the last wait for messages ended without one.
+    is_idle: bool,
+}
+
+/// Where reading began.
+#[derive(Clone, Copy, PartialEq)]
+enum Start {
+    /// At the last received message, to see whether it is still the same.
+    Anchor,
+    /// At the anchor, but it was another message.
+    Replaced,
+    /// At the first message that is newer than all received ones.
+    Time,
 }
 
 impl Subscription {
     pub(crate) fn new(nats: Nats, name: &str, stream: &str) -> Self {
-        Self { nats, name: name.to_owned(), stream: stream.to_owned(), open: None }
+        Self { nats, name: name.to_owned(), stream: stream.to_owned(), open: None, failures: 0 }
     }
 
     fn open(&mut self) -> Result<&mut Open, SourceError> {
-        self.open.as_mut().ok_or_else(|| SourceError::unavailable("not connected"))
-    }
-}
-
-impl Source for Subscription {
-    fn name(&self) -> &str {
-        &self.name
+        self.open.as_deref_mut().ok_or_else(|| SourceError::unavailable("not connected"))
     }
 
-    async fn connect(&mut self, positions: &Positions) -> Result<(), SourceError> {
-        self.open = None;
-        let connection = self.nats.connection().await?;
+    fn accepts_loss(&self) -> bool {
+        self.nats.lossy.contains(&self.stream)
+    }
+
+    /// Finds or creates the stream, and rejects one that would lose messages.
+    async fn find(&self, connection: &Connection) -> Result<Stream, SourceError> {
         if self.nats.declares {
             let created = connection.context().get_or_create_stream(declared(&self.stream)).await;
             created.map_err(|error| {
@@ -60,54 +101,162 @@ impl Source for Subscription {
                 }
             })?;
         }
-        let stream = find(&connection, &self.stream).await?;
+        let stream = find(connection, &self.stream).await?;
+        let problem = unreadable(&stream.cached_info().config, self.accepts_loss());
+        problem.map_or(Ok(stream), |problem| Err(SourceError::rejected(problem)))
+    }
+}
+
+impl Open {
+    async fn new(
+        connection: Arc<Connection>,
+        stream: Stream,
+        mut cursor: Cursor,
+        is_replaced: bool,
+        is_stuck: bool,
+    ) -> Result<Self, SourceError> {
         let info = stream.cached_info();
-        let partition = format!("{}@{}", self.stream, info.created.unix_timestamp_nanos());
-        let next = positions.get(&partition).copied();
-        let deliver_policy = next
-            .map_or(DeliverPolicy::All, |start_sequence| DeliverPolicy::ByStartSequence { start_sequence });
-        let config = pull::OrderedConfig { deliver_policy, ..pull::OrderedConfig::default() };
-        let consumer = stream.create_consumer(config).await.map_err(SourceError::unavailable)?;
-        // Messages at the end can have been deleted.
-        let is_at_end = consumer.cached_info().num_pending == 0;
-        let next = if is_at_end { info.state.last_sequence + 1 } else { next.unwrap_or(1) };
-        let messages = consumer.messages().await.map_err(SourceError::unavailable)?;
-        self.open = Some(Open { connection, stream, messages, partition, next });
+        let end = info.state.last_sequence + 1;
+        let is_all_new = info.state.messages == 0 || nanoseconds(info.state.first_timestamp) > cursor.time;
+        let (start, first, mut policy) = if is_all_new {
+            (Start::Time, 1, DeliverPolicy::All)
+        } else if is_replaced || end < cursor.next {
+            let start_time =
+                datetime::from_nanos(i128::from(cursor.time) + 1).map_err(SourceError::unavailable)?;
+            (Start::Time, 1, DeliverPolicy::ByStartTime { start_time })
+        } else {
+            let start_sequence = cursor.next.saturating_sub(1).max(1);
+            (Start::Anchor, start_sequence, DeliverPolicy::ByStartSequence { start_sequence })
+        };
+        let mut fetched = VecDeque::new();
+        if is_stuck {
+            let is_wanted = |stored: &Stored| {
+                start == Start::Anchor || !cursor.has_received(stored.sequence, stored.time)
+            };
+            fetched = stored::fetch(&connection, &info.config.name, first, is_wanted).await?;
+        }
+        if let Some(last) = fetched.back() {
+            policy = DeliverPolicy::ByStartSequence { start_sequence: last.sequence + 1 };
+        }
+        let consumer = create_consumer(&connection, &stream, policy).await?;
+        // The server delivers no message that is larger than the request.
+        let bytes = BATCH_BYTES + connection.context().client().max_payload();
+        let pull = consumer.stream().max_messages_per_batch(PULLED).max_bytes_per_batch(bytes);
+        let messages = pull.heartbeat(HEARTBEAT).messages().await.map_err(SourceError::unavailable)?;
+        let (has_more, consumer) =
+            (consumer.cached_info().num_pending > 0, consumer.cached_info().name.clone());
+        if !has_more && fetched.is_empty() {
+            cursor.skip_to(end);
+        }
+        let (deliveries, failure, is_idle) = (0, None, false);
+        Ok(Self {
+            connection,
+            stream,
+            cursor,
+            start,
+            fetched,
+            consumer,
+            messages,
+            deliveries,
+            has_more,
+            end,
+            failure,
+            is_idle,
+        })
+    }
+
+    async fn next_stored(&mut self) -> Result<Stored, SourceError> {
+        if let Some(stored) = self.fetched.pop_front() {
+            return Ok(stored);
+        }
+        let message = self.connection.ask("CONSUMER.MSG.NEXT", self.messages.next()).await?;
+        let message = message.ok_or_else(|| SourceError::unavailable("the stream has ended"))?;
+        let message = message.map_err(SourceError::unavailable)?;
+        let info = message.info().map_err(SourceError::unavailable)?;
+        if info.consumer_sequence != self.deliveries + 1 {
+            return Err(SourceError::unavailable("a delivery didn't arrive, and is requested again"));
+        }
+        (self.deliveries, self.has_more) = (info.consumer_sequence, info.pending > 0);
+        Ok(Stored::of(&message, info.stream_sequence, nanoseconds(info.published)))
+    }
+
+    /// The next message that wasn't received before. Cancel safe.
+    async fn next(&mut self) -> Result<Received, SourceError> {
+        if let Some(error) = self.failure.take() {
+            return Err(error);
+        }
+        loop {
+            let Stored { sequence, time, message } = self.next_stored().await?;
+            let is_new = !self.cursor.has_received(sequence, time);
+            if is_new && sequence < self.cursor.next && self.start != Start::Time {
+                self.start = Start::Replaced;
+                return Err(SourceError::unavailable(
+                    "the stream was restored, and is read from an earlier position",
+                ));
+            }
+            if is_new {
+                self.cursor.move_behind(sequence, time);
+            }
+            if !self.has_more && self.fetched.is_empty() {
+                self.cursor.skip_to(self.end);
+            }
+            if let Some(mut message) = message.filter(|_| is_new) {
+                message.position =
+                    Some(Position { partition: self.cursor.partition.clone(), offset: sequence });
+                return Ok(message);
+            }
+        }
+    }
+}
+
+impl Source for Subscription {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    async fn connect(&mut self, positions: &Positions) -> Result<(), SourceError> {
+        let is_replaced = self.open.as_ref().is_some_and(|open| open.start == Start::Replaced);
+        self.disconnect().await;
+        let connection = self.nats.connection().await?;
+        let stream = self.find(&connection).await?;
+        let cursor = Cursor::new(stream.cached_info(), positions);
+        let is_stuck = self.failures >= SUSPICIOUS_FAILURES;
+        // The login may not be allowed to fetch.
+        let open = Box::pin(Open::new(connection, stream, cursor, is_replaced, is_stuck))
+            .await
+            .inspect_err(|_| self.failures = 0)?;
+        self.open = Some(Box::new(open));
         Ok(())
     }
 
     async fn receive(&mut self, limit: usize) -> Result<Vec<Received>, SourceError> {
-        let Open { connection, messages, partition, next, .. } = self.open()?;
-        let first = connection.while_open(messages.next()).await;
-        let mut arrived = first.ok_or_else(|| SourceError::unavailable("the connection to NATS was lost"))?;
-        let mut received = Vec::new();
-        loop {
-            let message = match arrived {
-                Some(Ok(message)) => message,
-                // The messages before it aren't lost.
-                _ if !received.is_empty() => return Ok(received),
-                Some(Err(error)) => return Err(SourceError::unavailable(error)),
-                None => return Err(SourceError::unavailable("the stream has ended")),
-            };
-            let (message, sequence) = read(&message, partition)?;
-            // The client begins with the first message of the stream if it has lost its consumer before the first one.
-            if sequence < *next {
-                return Err(SourceError::unavailable("the server has lost the position in the stream"));
-            }
-            *next = sequence + 1;
-            received.push(message);
-            if received.len() >= limit {
-                return Ok(received);
-            }
-            match messages.next().now_or_never() {
-                Some(more) => arrived = more,
-                None => return Ok(received),
+        self.open()?.is_idle = true;
+        let first = self.open()?.next().await;
+        let is_replaced = self.open()?.start == Start::Replaced;
+        self.failures = if first.is_ok() { 0 } else { self.failures + u32::from(!is_replaced) };
+        let (first, open) = (first?, self.open()?);
+        open.is_idle = false;
+        let (mut bytes, mut received) = (first.size(), vec![first]);
+        while received.len() < limit && bytes < BATCH_BYTES && open.failure.is_none() {
+            match open.next().now_or_never() {
+                Some(Ok(message)) => {
+                    bytes += message.size();
+                    received.push(message);
+                }
+                Some(Err(error)) => open.failure = Some(error),
+                None => break,
             }
         }
+        Ok(received)
     }
 
     fn positions(&self) -> Positions {
-        self.open.iter().map(|open| (open.partition.clone(), open.next)).collect()
+        self.open.as_ref().map(|open| open.cursor.positions()).unwrap_or_default()
+    }
+
+    fn take_jumps(&mut self) -> Vec<Jump> {
+        let jumps = self.open.as_mut().map(|open| std::mem::take(&mut open.cursor.jumps));
+        jumps.filter(|_| !self.accepts_loss()).unwrap_or_default()
     }
 
     /// The stored position is enough.
@@ -116,20 +265,61 @@ impl Source for Subscription {
     }
 
     async fn disconnect(&mut self) {
-        self.open = None;
+        if let Some(Open { connection, stream, consumer, .. }) = self.open.take().map(|open| *open) {
+            // It counts against `max_consumers` until it expires.
+            let delete = connection.ask("CONSUMER.DELETE", stream.delete_consumer(&consumer));
+            drop(tokio::time::timeout(DELETE_TIMEOUT, delete).await);
+        }
     }
 
     async fn behind(&mut self) -> Result<u64, SourceError> {
-        let Open { connection, stream, next, .. } = self.open()?;
-        let info = connection.while_open(stream.get_info()).await;
-        let info = info.ok_or_else(|| SourceError::unavailable("the connection to NATS was lost"))?;
+        let Open { connection, stream, cursor, is_idle, .. } = self.open()?;
+        let info = connection.ask("STREAM.INFO", stream.get_info()).await?;
         let state = info.map_err(SourceError::unavailable)?.state;
-        Ok((state.last_sequence + 1).saturating_sub(*next).min(state.messages))
+        // Otherwise the deleted messages can be on their way.
+        if *is_idle {
+            cursor.skip_to(state.first_sequence);
+        }
+        Ok((state.last_sequence + 1).saturating_sub(cursor.next).min(state.messages))
     }
 }
 
+/// Creates a temporary consumer. The client's ordered consumer would continue by number in a stream that was created again.
+async fn create_consumer(
+    connection: &Connection,
+    stream: &Stream,
+    deliver_policy: DeliverPolicy,
+) -> Result<PullConsumer, SourceError> {
+    let create = |config| connection.ask("CONSUMER.CREATE", stream.create_consumer(config));
+    let plain = pull::Config {
+        deliver_policy,
+        ack_policy: AckPolicy::None,
+        memory_storage: true,
+        ..pull::Config::default()
+    };
+    let created = match create(pull::Config {
+        inactive_threshold: INACTIVE,
+        num_replicas: 1,
+        ..plain.clone()
+    })
+    .await?
+    {
+        // The stream's `consumer_limits` can forbid these two.
+        Err(error) if matches!(error.kind(), ConsumerErrorKind::JetStream(_)) => create(plain).await?,
+        created => created,
+    };
+    created.map_err(|error| match error.kind() {
+        ConsumerErrorKind::JetStream(answer) if answer.error_code() == ErrorCode::MAXIMUM_CONSUMERS_LIMIT => {
+            SourceError::unavailable(format!(
+                "{answer}; raise `max_consumers`, each instance of the service needs one"
+            ))
+        }
+        _ => SourceError::unavailable(error),
+    })
+}
+
 async fn find(connection: &Connection, name: &str) -> Result<Stream, SourceError> {
-    let error = match connection.context().get_stream(name).await {
+    let error = match connection.ask("STREAM.INFO", connection.context().get_stream(name)).await? {
         Ok(stream) => return Ok(stream),
         Err(error) => error,
     };
@@ -142,16 +332,6 @@ async fn find(connection: &Connection, name: &str) -> Result<Stream, SourceError
         }
         _ => SourceError::unavailable(connection.explain(&error)),
     })
-}
-
-/// Returns the message and its number.
-fn read(message: &Message, partition: &str) -> Result<(Received, u64), SourceError> {
-    let info = message.info().map_err(SourceError::unavailable)?;
-    let published = i64::try_from(info.published.unix_timestamp_nanos() / 1_000_000).unwrap_or_default();
-    let mut received = Received::new(message.subject.as_str(), message.payload.to_vec()).published(published);
-    received.position = Some(Position { partition: partition.to_owned(), offset: info.stream_sequence });
-    received.headers = message.headers.iter().flat_map(message::headers).collect();
-    Ok((received, info.stream_sequence))
 }
 
 impl fmt::Debug for Subscription {

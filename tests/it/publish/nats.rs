@@ -17,12 +17,12 @@ use outbox_tests::{
     wait::until,
 };
 
-fn url() -> String {
+pub(super) fn url() -> String {
     std::env::var("OUTBOX_TEST_NATS_URL").expect("OUTBOX_TEST_NATS_URL is not set; run scripts/test.sh")
 }
 
 /// A stream with the name and the subject of a test.
-async fn stream(name: &str, config: Config) -> Context {
+pub(super) async fn stream(name: &str, config: Config) -> Context {
     let context = jetstream(async_nats::connect(url()).await.unwrap());
     drop(context.delete_stream(name).await);
     let subjects = vec![name.to_owned()];
@@ -62,7 +62,7 @@ async fn a_stream_receives_cloud_events_with_the_message_id() {
     let header =
         |name: &str| message.headers.get(name).unwrap_or_else(|| panic!("{name}")).as_str().to_owned();
     let id = event.message_id.to_string();
-    assert_eq!([header("Nats-Msg-Id"), header("ce-id")], [id.clone(), id]);
+    assert_eq!(header("ce-id"), id);
     assert_eq!(header("ce-subject"), "order/%C3%84%207");
     assert_eq!([header("ce-datacontenttype"), header("tenant%20id")], ["application/json", "two%0Alines"]);
     assert_eq!(&*message.payload, event.payload.as_bytes());
@@ -73,6 +73,11 @@ async fn a_relay_does_not_start_with_a_stream_that_is_missing_or_can_lose_messag
     let full = Config { max_messages: 5, discard: DiscardPolicy::Old, ..Config::default() };
     stream("tests-full", full).await;
     stream("tests-memory", Config { storage: StorageType::Memory, ..Config::default() }).await;
+    stream(
+        "tests-subject",
+        Config { max_messages_per_subject: 1, discard: DiscardPolicy::New, ..Config::default() },
+    )
+    .await;
     let nats = Nats::new(&url()).unwrap();
     let start = |nats: &Nats, subject: &str| {
         let relay = Relay::new(MemoryStore::default(), publishing(nats.clone(), subject).build().unwrap());
@@ -85,6 +90,7 @@ async fn a_relay_does_not_start_with_a_stream_that_is_missing_or_can_lose_messag
             "its stream \"tests-full\" can lose messages: it drops old messages",
             "set `discard` to `new`",
         ),
+        ("tests-subject", "`max_msgs_per_subject`", "`discard_new_per_subject`"),
         ("tests-memory", "it is kept in memory", "use file storage"),
         ("tests.*", "it isn't a valid subject", "without wildcards"),
     ] {

@@ -1,0 +1,73 @@
+//! The messages of a stream, as they are delivered or fetched.
+
+use crate::{connection::Connection, cursor::nanoseconds, message};
+use async_nats::jetstream::{Message, stream::RawMessage};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use outbox_core::consume::{BATCH_BYTES, Received, SourceError, bytes_as_text};
+use serde_json::{Value, json};
+use std::collections::VecDeque;
+
+/// How many messages are fetched one by one, before the server delivers them again.
+const MAX_FETCHED: usize = 100;
+
+pub(crate) struct Stored {
+    pub(crate) sequence: u64,
+    /// When the stream stored it, in nanoseconds.
+    pub(crate) time: u64,
+    /// `None` for a marker that the server has written in place of deleted messages.
+    pub(crate) message: Option<Received>,
+}
+
+impl Stored {
+    fn new(sequence: u64, time: u64, subject: &str, headers: &[(String, String)], payload: Vec<u8>) -> Self {
+        let is_marker = payload.is_empty() && headers.iter().any(|(name, _)| name == "Nats-Marker-Reason");
+        let published = i64::try_from(time / 1_000_000).unwrap_or_default();
+        let mut message = Received::new(subject, payload).published(published);
+        message.headers = message::decode(headers);
+        Self { sequence, time, message: (!is_marker).then_some(message) }
+    }
+
+    pub(crate) fn of(message: &Message, sequence: u64, time: u64) -> Self {
+        let headers = message.headers.iter().flat_map(async_nats::HeaderMap::iter);
+        let headers =
+            headers.filter_map(|(name, values)| Some((name.to_string(), values.first()?.to_string())));
+        Self::new(sequence, time, &message.subject, &headers.collect::<Vec<_>>(), message.payload.to_vec())
+    }
+
+    fn of_json(raw: &RawMessage) -> Result<Self, base64::DecodeError> {
+        let block = BASE64_STANDARD.decode(raw.headers.as_deref().unwrap_or_default())?;
+        let headers = block.split(|byte| *byte == b'\n').skip(1).filter_map(|line| {
+            let mut parts = line.splitn(2, |byte| *byte == b':').map(|part| bytes_as_text(part.trim_ascii()));
+            parts.next().zip(parts.next())
+        });
+        let (headers, payload): (Vec<_>, _) = (headers.collect(), BASE64_STANDARD.decode(&raw.payload)?);
+        Ok(Self::new(raw.sequence, nanoseconds(raw.time), &raw.subject, &headers, payload))
+    }
+}
+
+/// Fetches some messages one by one, as JSON. The server stores any bytes as headers, but the client ends its connection
+/// when one is delivered that it can't parse, such as a name with a space.
+pub(crate) async fn fetch(
+    connection: &Connection,
+    stream: &str,
+    mut next: u64,
+    is_wanted: impl Fn(&Stored) -> bool,
+) -> Result<VecDeque<Stored>, SourceError> {
+    let (mut fetched, mut bytes) = (VecDeque::new(), 0);
+    while fetched.len() < MAX_FETCHED && bytes < BATCH_BYTES {
+        let (api, request) =
+            (format!("STREAM.MSG.GET.{stream}"), json!({ "seq": next, "next_by_subj": ">" }));
+        let answer = connection.ask(&api, connection.context().request(api.clone(), &request)).await?;
+        let mut answer: Value = answer.map_err(SourceError::unavailable)?;
+        // At the end of the stream, the answer is an error.
+        let Some(raw) = answer.get_mut("message") else { break };
+        let raw = serde_json::from_value(raw.take()).map_err(SourceError::unavailable)?;
+        let stored = Stored::of_json(&raw).map_err(|error| SourceError::unavailable(error.to_string()))?;
+        next = stored.sequence + 1;
+        if is_wanted(&stored) {
+            bytes += stored.message.as_ref().map_or(0, Received::size);
+            fetched.push_back(stored);
+        }
+    }
+    Ok(fetched)
+}
