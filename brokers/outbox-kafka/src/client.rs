@@ -1,8 +1,9 @@
 //! The client: its settings, and how messages are sent.
 
+use crate::context::{Callbacks, Tokens};
 use outbox_core::publish::{Outgoing, PublishError};
 use rdkafka::{
-    ClientConfig, ClientContext,
+    ClientConfig,
     admin::AdminClient,
     client::DefaultClientContext,
     config::FromClientConfigAndContext,
@@ -17,8 +18,8 @@ use std::{
     time::Duration,
 };
 
-/// Time limit of questions to the cluster.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
+/// Time limit of questions to the cluster. Shorter than that of a relay's check, so that its error has the reason.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Settings that the promises of this crate depend on.
 const FIXED: [(&str, &str); 5] = [
@@ -56,26 +57,14 @@ const DEFAULTS: [(&str, &str); 4] = [
 /// change it; the client's own default is 45 seconds.
 const SESSION_TIMEOUT: (&str, &str) = ("session.timeout.ms", "10000");
 
-/// Remembers why a connection failed, because the errors of calls don't contain it.
-#[derive(Clone, Default)]
-pub(crate) struct LastError(Arc<Mutex<Option<String>>>);
-
-impl ClientContext for LastError {
-    fn error(&self, error: KafkaError, reason: &str) {
-        // This one follows the errors of the brokers, and has no reason.
-        if error != KafkaError::Global(Code::AllBrokersDown) {
-            *lock(&self.0) = Some(reason.to_owned());
-        }
-    }
-}
-
-type Producer = FutureProducer<LastError>;
+type Producer = FutureProducer<Callbacks>;
+type Admin = AdminClient<DefaultClientContext>;
 
 /// A producer that connects when it's needed, and is replaced after a fatal error, for example when the cluster has
 /// forgotten its id.
 struct Slot {
     config: ClientConfig,
-    last_error: LastError,
+    callbacks: Callbacks,
     producer: Mutex<Option<Producer>>,
 }
 
@@ -85,7 +74,7 @@ impl Slot {
         if let Some(producer) = slot.as_ref().filter(|producer| producer.client().fatal_error().is_none()) {
             return Ok(producer.clone());
         }
-        let new = Producer::from_config_and_context(&self.config, self.last_error.clone())?;
+        let new = Producer::from_config_and_context(&self.config, self.callbacks.clone())?;
         Ok(slot.insert(new).clone())
     }
 }
@@ -94,13 +83,19 @@ pub(crate) struct Client {
     batches: Slot,
     /// Sends each message in its own batch.
     solo: Slot,
-    last_error: LastError,
+    /// Kept, because topics are checked again and again.
+    admin: Mutex<Option<Arc<Admin>>>,
+    pub(crate) callbacks: Callbacks,
     /// The settings of a consumer. Those that are only for producers have no effect.
     pub(crate) consumer: ClientConfig,
 }
 
 impl Client {
-    pub(crate) fn new(brokers: &str, settings: &[(&str, &str)]) -> Result<Self, PublishError> {
+    pub(crate) fn new(
+        brokers: &str,
+        settings: &[(&str, &str)],
+        tokens: Option<Tokens>,
+    ) -> Result<Self, PublishError> {
         let is_fixed = |name: &str| FIXED.iter().any(|(fixed, _)| *fixed == name) || ALIASES.contains(&name);
         if let Some((name, _)) = settings.iter().find(|(name, _)| is_fixed(name)) {
             let error =
@@ -113,20 +108,21 @@ impl Client {
             let error = format!("{brokers:?} isn't a list of brokers; write them as \"host:9092,host:9092\"");
             return Err(PublishError::rejected(error));
         }
-        let last_error = LastError::default();
+        let callbacks = Callbacks::new(tokens);
         let slot = |last: &[(&str, &str)]| {
             let mut config = ClientConfig::new();
             config.set("bootstrap.servers", brokers);
             for (name, value) in DEFAULTS.iter().chain(settings).chain(&FIXED).chain(last) {
                 config.set(*name, *value);
             }
-            Slot { config, last_error: last_error.clone(), producer: Mutex::default() }
+            Slot { config, callbacks: callbacks.clone(), producer: Mutex::default() }
         };
         let mut consumer = ClientConfig::new();
         for (name, value) in [("bootstrap.servers", brokers), SESSION_TIMEOUT].iter().chain(settings) {
             consumer.set(*name, *value);
         }
-        let client = Self { batches: slot(&[]), solo: slot(&SOLO), last_error, consumer };
+        let client =
+            Self { batches: slot(&[]), solo: slot(&SOLO), admin: Mutex::default(), callbacks, consumer };
         // This reports invalid settings. It doesn't connect yet.
         drop(client.batches.get().map_err(publish_error)?);
         Ok(client)
@@ -153,8 +149,7 @@ impl Client {
         match error {
             KafkaError::MetadataFetch(Code::BrokerTransportFailure | Code::OperationTimedOut)
             | KafkaError::MessageProduction(Code::MessageTimedOut) => {
-                let reason =
-                    lock(&self.last_error.0).take().unwrap_or_else(|| "no answer in time".to_owned());
+                let reason = self.callbacks.take_error().unwrap_or_else(|| "no answer in time".to_owned());
                 let brokers = self.batches.config.get("bootstrap.servers").unwrap_or_default();
                 PublishError::unavailable(format!("can't reach Apache Kafka at {brokers}: {reason}"))
             }
@@ -162,8 +157,18 @@ impl Client {
         }
     }
 
-    pub(crate) fn admin(&self) -> Result<AdminClient<DefaultClientContext>, PublishError> {
-        self.batches.config.create().map_err(publish_error)
+    pub(crate) fn admin(&self) -> Result<Arc<Admin>, PublishError> {
+        // The admin client of rdkafka never asks for a token.
+        if self.callbacks.tokens.is_some() {
+            return Err(PublishError::rejected(
+                "a client with `with_tokens` can't create topics; create them yourself",
+            ));
+        }
+        let mut admin = lock(&self.admin);
+        match &*admin {
+            Some(admin) => Ok(admin.clone()),
+            None => Ok(admin.insert(Arc::new(self.batches.config.create().map_err(publish_error)?)).clone()),
+        }
     }
 }
 
@@ -175,8 +180,15 @@ fn is_protocol(scheme: &str) -> bool {
 async fn send(producer: &Producer, message: &Outgoing) -> Result<(), KafkaError> {
     let mut headers =
         OwnedHeaders::new().insert(Header { key: "content-type", value: Some(message.content_type) });
-    for (key, value) in message.prefixed_headers("ce_") {
-        headers = headers.insert(Header { key: &key, value: Some(value) });
+    for (name, value) in &message.attributes {
+        headers = headers.insert(Header { key: &format!("ce_{name}"), value: Some(value) });
+    }
+    // The client reads a name only up to a NUL.
+    let is_carried = |name: &str, _: &str| !name.contains('\0');
+    for (key, value) in
+        message.portable_headers(is_carried).iter().filter(|(name, value)| is_carried(name, value))
+    {
+        headers = headers.insert(Header { key, value: Some(value) });
     }
     let mut record = FutureRecord::to(&message.destination).payload(&message.payload).headers(headers);
     record.key = message.key.as_ref();
@@ -184,7 +196,10 @@ async fn send(producer: &Producer, message: &Outgoing) -> Result<(), KafkaError>
 }
 
 pub(crate) fn is_too_large(result: &Result<(), KafkaError>) -> bool {
-    matches!(result, Err(KafkaError::MessageProduction(Code::MessageSizeTooLarge)))
+    matches!(
+        result,
+        Err(KafkaError::MessageProduction(Code::MessageSizeTooLarge | Code::MessageBatchTooLarge))
+    )
 }
 
 /// The size of a record without the few bytes that Kafka adds.

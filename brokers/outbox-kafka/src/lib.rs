@@ -1,14 +1,18 @@
 #![doc = include_str!("../README.md")]
 
 mod client;
+mod context;
+mod member;
+mod record;
 mod subscription;
 mod topics;
 
+pub use context::Token;
 pub use subscription::Subscription;
 
 use client::{Client, is_too_large};
 use outbox_core::publish::{DestinationProblem, Outgoing, PublishError, Publisher};
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, error::Error, sync::Arc};
 
 /// Publishes events to the topics of an Apache Kafka cluster, and receives them. Clones share the connection.
 #[derive(Clone, Debug)]
@@ -38,7 +42,29 @@ impl Kafka {
     ///
     /// If a setting is unknown or invalid, or could lose messages.
     pub fn with_settings(brokers: &str, settings: &[(&str, &str)]) -> Result<Self, PublishError> {
-        let client = Arc::new(Client::new(brokers, settings)?);
+        let client = Arc::new(Client::new(brokers, settings, None)?);
+        Ok(Self { client, declares: false, lossy: BTreeSet::new() })
+    }
+
+    /// As [`with_settings`](Self::with_settings), for a login with tokens (`OAUTHBEARER`), such as those of OIDC or
+    /// Amazon MSK. It needs the feature `tls`, and sets `security.protocol` to `SASL_SSL` unless you choose another one.
+    ///
+    /// Each connection calls `token` when it starts, before its token expires, and ten seconds after an error. The call can
+    /// come from a task of Tokio, so return a token that you keep up to date elsewhere.
+    ///
+    /// Such a client can't create topics or read their settings. So of their dangers it finds only a single replica.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`with_settings`](Self::with_settings).
+    pub fn with_tokens(
+        brokers: &str,
+        settings: &[(&str, &str)],
+        token: impl Fn() -> Result<Token, Box<dyn Error + Send + Sync>> + Send + Sync + 'static,
+    ) -> Result<Self, PublishError> {
+        let settings =
+            [&[("security.protocol", "SASL_SSL"), ("sasl.mechanism", "OAUTHBEARER")], settings].concat();
+        let client = Arc::new(Client::new(brokers, &settings, Some(Arc::new(token)))?);
         Ok(Self { client, declares: false, lossy: BTreeSet::new() })
     }
 
@@ -52,7 +78,7 @@ impl Kafka {
     }
 
     /// Accepts a topic that can lose messages, for example because it has only one replica. Without this, a relay doesn't
-    /// start.
+    /// publish to it, and a consumer reports the messages that it has missed.
     #[must_use]
     pub fn accept_loss(mut self, topic: &str) -> Self {
         self.lossy.insert(topic.to_owned());
@@ -67,7 +93,7 @@ impl Kafka {
         topics: impl IntoIterator<Item = T>,
     ) -> Subscription {
         let topics = topics.into_iter().map(Into::into).collect();
-        Subscription::new(self.client.clone(), group, topics, self.declares)
+        Subscription::new(self.clone(), group, topics)
     }
 }
 
@@ -94,5 +120,9 @@ impl Publisher for Kafka {
             topics::create(&self.client, destinations).await?;
         }
         topics::problems(&self.client, destinations, &self.lossy).await
+    }
+
+    fn is_valid_destination(&self, name: &str) -> bool {
+        topics::is_name(name)
     }
 }

@@ -1,73 +1,145 @@
 //! Receives the messages of topics.
+//!
+//! When a topic is deleted and created again, a running client continues at its old offsets. But Kafka deletes the offsets of
+//! all groups with a topic. So a subscription reads them before it returns or commits messages, and if they are gone, it joins
+//! the group again and begins with the oldest message.
 
 use crate::{
-    client::{Client, TIMEOUT},
+    Kafka,
+    client::publish_error,
+    member::{Member, Offsets, Partition, source_error},
+    record::{partition_name, read},
     topics,
 };
 use futures_util::FutureExt;
-use outbox_core::consume::{Position, Positions, Received, Source, SourceError};
+use outbox_core::consume::{BATCH_BYTES, Jump, Positions, Received, Source, SourceError};
 use rdkafka::{
-    ClientContext, Message, Offset, TopicPartitionList,
-    consumer::{BaseConsumer, CommitMode, Consumer, ConsumerContext, Rebalance, StreamConsumer},
+    Message, Offset,
+    consumer::CommitMode,
     error::{KafkaError, RDKafkaErrorCode as Code},
-    message::{BorrowedMessage, Headers},
 };
-use std::{collections::BTreeMap, fmt, sync::Arc};
-
-/// Settings that the promises of this crate depend on.
-const FIXED: [(&str, &str); 4] = [
-    // Offsets are committed when the messages are stored.
-    ("enable.auto.commit", "false"),
-    ("enable.auto.offset.store", "false"),
-    // A new group, or one whose position was deleted, begins with the oldest message.
-    ("auto.offset.reset", "earliest"),
-    ("allow.auto.create.topics", "false"),
-];
-
-/// Logs which partitions this instance receives. It gets none before the cluster has given up a crashed member.
-struct Member;
-
-impl ClientContext for Member {}
-
-impl ConsumerContext for Member {
-    fn post_rebalance(&self, _: &BaseConsumer<Self>, change: &Rebalance<'_>) {
-        match change {
-            Rebalance::Assign(partitions) => {
-                tracing::info!(partitions = partitions.count(), "Kafka assigned partitions to this consumer");
-            }
-            Rebalance::Revoke(partitions) => {
-                tracing::info!(partitions = partitions.count(), "Kafka gave partitions to another consumer");
-            }
-            Rebalance::Error(error) => tracing::warn!(%error, "Kafka couldn't assign partitions"),
-        }
-    }
-}
+use std::{collections::BTreeSet, fmt, sync::Arc};
 
 /// A member of a consumer group; see [`Kafka::subscribe`](crate::Kafka::subscribe).
 pub struct Subscription {
-    client: Arc<Client>,
+    kafka: Kafka,
     group: String,
     topics: Vec<String>,
-    /// Whether missing topics are created.
-    declares: bool,
-    consumer: Option<Arc<StreamConsumer<Member>>>,
-    /// The next offset of each partition, behind the messages that were received and not acknowledged.
-    next: BTreeMap<(String, i32), i64>,
+    member: Option<Arc<Member>>,
+    progress: Progress,
+}
+
+/// The state of one membership.
+#[derive(Default)]
+struct Progress {
+    /// How far the database says the partitions were received. It shows gaps after the group's offsets have expired.
+    stored: Positions,
+    /// Messages that have arrived, with their offsets, until they are checked.
+    arrived: Vec<(Partition, u64, Received)>,
+    /// The offsets behind the returned messages, and those of them that aren't committed.
+    next: Offsets,
+    uncommitted: Offsets,
+    /// Partitions for which the group has had an offset.
+    known: BTreeSet<Partition>,
+    /// Whether one of these offsets is gone.
+    is_stale: bool,
+    /// Whether the last wait for messages ended without one.
+    is_idle: bool,
+    jumps: Vec<Jump>,
+}
+
+impl Progress {
+    /// The next offset of a partition. `None` if the group is new to it.
+    fn expected(&self, partition: &Partition, committed: &Offsets) -> Option<u64> {
+        let stored = || self.stored.get(&partition_name(&partition.0, partition.1));
+        self.next.get(partition).max(committed.get(partition)).or_else(stored).copied()
+    }
+
+    fn move_to(&mut self, partition: Partition, next: u64) {
+        self.next.insert(partition.clone(), next);
+        self.uncommitted.insert(partition, next);
+    }
 }
 
 impl Subscription {
-    pub(crate) fn new(client: Arc<Client>, group: &str, topics: Vec<String>, declares: bool) -> Self {
-        Self { client, group: group.to_owned(), topics, declares, consumer: None, next: BTreeMap::new() }
+    pub(crate) fn new(kafka: Kafka, group: &str, topics: Vec<String>) -> Self {
+        Self { kafka, group: group.to_owned(), topics, member: None, progress: Progress::default() }
     }
 
-    fn consumer(&self) -> Result<Arc<StreamConsumer<Member>>, SourceError> {
-        self.consumer.clone().ok_or_else(|| SourceError::unavailable("not connected"))
+    fn member(&self) -> Result<Arc<Member>, SourceError> {
+        self.member.clone().ok_or_else(|| SourceError::unavailable("not connected"))
+    }
+
+    /// The offsets of the group. Fails if it has lost one.
+    async fn committed(&mut self, partitions: &[Partition]) -> Result<Offsets, SourceError> {
+        let committed = self.member()?.committed(partitions).await?;
+        let is_lost = |partition: &&Partition| {
+            self.progress.known.contains(partition) && !committed.contains_key(partition)
+        };
+        if let Some((topic, _)) = partitions.iter().find(is_lost) {
+            self.progress.is_stale = true;
+            let error = format!("topic {topic:?} or its offsets were deleted; it is read from its beginning");
+            return Err(SourceError::unavailable(error));
+        }
+        self.progress.known.extend(committed.keys().cloned());
+        Ok(committed)
+    }
+
+    /// Waits until some messages have arrived.
+    async fn wait(&mut self, limit: usize) -> Result<(), SourceError> {
+        let (member, arrived) = (self.member()?, &mut self.progress.arrived);
+        let (mut next, mut bytes, mut failed) = (Some(member.consumer.recv().await), 0, None);
+        while let Some(result) = next {
+            match result {
+                Ok(message) => {
+                    let (partition, received) =
+                        ((message.topic().to_owned(), message.partition()), read(&message));
+                    bytes += received.size();
+                    arrived.push((partition, message.offset().cast_unsigned(), received));
+                }
+                // Such an error stays, so there would be no end of it.
+                Err(error) if member.is_broken() => return Err(source_error(error)),
+                // The client reports each attempt to connect. After an outage, thousands of them can wait here.
+                Err(error) => failed = Some(error),
+            }
+            let has_room = arrived.len() < limit && bytes < BATCH_BYTES;
+            next = has_room.then(|| member.consumer.recv().now_or_never()).flatten();
+        }
+        failed.filter(|_| arrived.is_empty()).map_or(Ok(()), |error| Err(source_error(error)))
+    }
+
+    /// Notes which offsets before the first `count` arrived messages were deleted.
+    async fn check_arrived(&mut self, count: usize) -> Result<(), SourceError> {
+        let partitions = distinct(self.progress.arrived[..count].iter().map(|(partition, ..)| partition));
+        let committed = self.committed(&partitions).await?;
+        let (mut next, mut gaps) = (Offsets::new(), Vec::new());
+        for (partition, offset, _) in &self.progress.arrived[..count] {
+            let expected = next.insert(partition.clone(), offset + 1);
+            let expected = expected.or_else(|| self.progress.expected(partition, &committed));
+            gaps.extend(expected.filter(|from| from < offset).map(|from| (partition.clone(), from, *offset)));
+        }
+        // Transactions and compaction leave gaps too, but inside the log.
+        let partitions = distinct(gaps.iter().map(|(partition, ..)| partition));
+        let first = self.member()?.bounds(&partitions, Offset::Beginning).await?;
+        for (partition, from, to) in gaps {
+            self.note_missed(&partition, from, first.get(&partition).map_or(0, |first| to.min(*first)));
+        }
+        for (partition, next) in next {
+            self.progress.move_to(partition, next);
+        }
+        Ok(())
+    }
+
+    fn note_missed(&mut self, (topic, number): &Partition, from: u64, to: u64) {
+        if from < to && !self.kafka.lossy.contains(topic) {
+            self.progress.jumps.push(Jump::new(partition_name(topic, *number), from, to));
+        }
     }
 
     /// Kafka reports a missing topic only later, and without its name.
     async fn check_topics(&self) -> Result<(), SourceError> {
         for topic in &self.topics {
-            let metadata = self.client.metadata(topic).await?;
+            let metadata = self.kafka.client.metadata(topic).await?;
             let found = metadata.topics().iter().find(|found| found.name() == topic);
             match found.map(|found| found.error().map(Code::from)) {
                 Some(None) => {}
@@ -86,132 +158,97 @@ impl Source for Subscription {
         &self.group
     }
 
-    async fn connect(&mut self, _: &Positions) -> Result<(), SourceError> {
-        if self.declares {
-            topics::create(&self.client, &self.topics).await?;
+    async fn connect(&mut self, positions: &Positions) -> Result<(), SourceError> {
+        // A lost connection is restored by the client. A new member of the group would wait until the old one has expired.
+        if self.progress.is_stale || self.member.as_ref().is_some_and(|member| member.is_broken()) {
+            self.disconnect().await;
+        }
+        if self.kafka.declares {
+            topics::create(&self.kafka.client, &self.topics).await?;
         }
         self.check_topics().await?;
-        // A lost connection is restored by the client. A new member of the group would wait until the old one has expired.
-        if self.consumer.as_ref().is_some_and(|consumer| consumer.client().fatal_error().is_none()) {
-            return Ok(());
+        if self.member.is_none() {
+            let member = Member::join(&self.kafka.client, &self.group, &self.topics);
+            self.member = Some(Arc::new(member.map_err(|error| match error {
+                KafkaError::Subscription(_) => SourceError::rejected(error),
+                error => publish_error(error).into(),
+            })?));
+            self.progress = Progress { stored: positions.clone(), ..Progress::default() };
+            tracing::info!(group = self.group, "waiting for partitions");
         }
-        self.next.clear();
-        let mut config = self.client.consumer.clone();
-        config.set("group.id", &self.group);
-        for (name, value) in FIXED {
-            config.set(name, value);
-        }
-        let consumer: StreamConsumer<Member> =
-            config.create_with_context(Member).map_err(SourceError::rejected)?;
-        let topics: Vec<&str> = self.topics.iter().map(String::as_str).collect();
-        consumer.subscribe(&topics).map_err(SourceError::rejected)?;
-        tracing::info!(group = self.group, "waiting for partitions");
-        self.consumer = Some(Arc::new(consumer));
         Ok(())
     }
 
     async fn receive(&mut self, limit: usize) -> Result<Vec<Received>, SourceError> {
-        let consumer = self.consumer()?;
-        let mut arrived = consumer.recv().await;
-        let (mut received, mut failed) = (Vec::new(), None);
-        loop {
-            match arrived {
-                Ok(message) => {
-                    let partition = (message.topic().to_owned(), message.partition());
-                    self.next.insert(partition, message.offset() + 1);
-                    received.push(read(&message));
-                }
-                // The messages before it aren't lost.
-                Err(_) if !received.is_empty() => return Ok(received),
-                // Such an error stays, so there would be no end of it.
-                Err(error) if consumer.client().fatal_error().is_some() => return Err(source_error(error)),
-                // The client reports each attempt to connect. After an outage, thousands of them can wait here.
-                Err(error) => failed = Some(error),
-            }
-            if received.len() >= limit {
-                return Ok(received);
-            }
-            match consumer.recv().now_or_never() {
-                Some(more) => arrived = more,
-                None => {
-                    return match failed {
-                        Some(error) if received.is_empty() => Err(source_error(error)),
-                        _ => Ok(received),
-                    };
-                }
-            }
+        if self.progress.arrived.is_empty() {
+            self.progress.is_idle = true;
+            self.wait(limit).await?;
+            self.progress.is_idle = false;
         }
+        let count = limit.min(self.progress.arrived.len());
+        self.check_arrived(count).await?;
+        Ok(self.progress.arrived.drain(..count).map(|(.., message)| message).collect())
+    }
+
+    fn broker_keeps_offsets(&self) -> bool {
+        true
+    }
+
+    fn take_jumps(&mut self) -> Vec<Jump> {
+        std::mem::take(&mut self.progress.jumps)
     }
 
     async fn acknowledge(&mut self) -> Result<(), SourceError> {
-        let mut offsets = TopicPartitionList::new();
-        for ((topic, partition), next) in std::mem::take(&mut self.next) {
-            let added = offsets.add_partition_offset(&topic, partition, Offset::Offset(next));
-            added.map_err(SourceError::unavailable)?;
+        let partitions = distinct(self.progress.uncommitted.keys());
+        let committed = self.committed(&partitions).await?;
+        let next = std::mem::take(&mut self.progress.uncommitted);
+        // Waits only for the first offset of a partition, because only a known offset can be missed later.
+        let mode = if committed.len() == partitions.len() { CommitMode::Async } else { CommitMode::Sync };
+        // If it fails, `behind` tries again. Or the messages are received again, and ignored.
+        if self.member()?.commit(&next, mode).await.is_ok() && matches!(mode, CommitMode::Sync) {
+            self.committed(&partitions).await?;
         }
-        // Doesn't wait. If it fails, the messages are received again, and ignored.
-        match self.consumer()?.commit(&offsets, CommitMode::Async) {
-            Ok(()) | Err(KafkaError::ConsumerCommit(_)) => Ok(()),
-            Err(error) => Err(source_error(error)),
-        }
+        Ok(())
     }
 
     async fn disconnect(&mut self) {
-        if let Some(consumer) = self.consumer.take() {
+        if let Some(member) = self.member.take() {
             // Waits until the group knows that this member has left.
-            drop(tokio::task::spawn_blocking(move || drop(consumer)).await);
+            drop(tokio::task::spawn_blocking(move || drop(member)).await);
         }
     }
 
+    /// Also commits offsets that have moved without a message: past the marker of a transaction, or past deleted messages.
     async fn behind(&mut self) -> Result<u64, SourceError> {
-        let consumer = self.consumer()?;
-        let behind = tokio::task::spawn_blocking(move || behind(&consumer));
-        behind.await.map_err(SourceError::unavailable)?.map_err(source_error)
-    }
-}
-
-/// The messages behind the last received ones, or else behind the committed offsets. Markers of transactions are never
-/// delivered, but the client counts them as received.
-fn behind(consumer: &StreamConsumer<Member>) -> Result<u64, KafkaError> {
-    let committed = consumer.committed_offsets(consumer.assignment()?, TIMEOUT)?;
-    let (positions, mut behind) = (consumer.position()?, 0);
-    for partition in committed.elements() {
-        let (topic, number) = (partition.topic(), partition.partition());
-        let (first, end) = consumer.fetch_watermarks(topic, number, TIMEOUT)?;
-        let received = positions.find_partition(topic, number).map(|partition| partition.offset());
-        let next = match (received, partition.offset()) {
-            (Some(Offset::Offset(next)), _) | (_, Offset::Offset(next)) => next.max(first),
-            _ => first,
-        };
-        behind += u64::try_from(end - next).unwrap_or_default();
-    }
-    Ok(behind)
-}
-
-fn read(message: &BorrowedMessage<'_>) -> Received {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let mut received = Received::new(message.topic(), message.payload().unwrap_or_default());
-    received.position = Some(Position {
-        partition: format!("{}/{}", message.topic(), message.partition()),
-        offset: u64::try_from(message.offset()).unwrap_or_default(),
-    });
-    received.key = message.key().map(text);
-    for header in message.headers().iter().flat_map(|headers| headers.iter()) {
-        received.headers.insert(header.key.to_owned(), text(header.value.unwrap_or_default()));
-    }
-    match message.timestamp().to_millis() {
-        Some(milliseconds) => received.published(milliseconds),
-        None => received,
-    }
-}
-
-fn source_error(error: KafkaError) -> SourceError {
-    match error.rdkafka_error_code() {
-        Some(Code::TopicAuthorizationFailed | Code::GroupAuthorizationFailed | Code::InvalidGroupId) => {
-            SourceError::rejected(error)
+        let member = self.member()?;
+        let (partitions, read) = member.positions()?;
+        let committed = self.committed(&partitions).await?;
+        let first = member.bounds(&partitions, Offset::Beginning).await?;
+        let is_settled = self.progress.arrived.is_empty() && self.progress.uncommitted.is_empty();
+        let mut behind = 0;
+        for (partition, end) in member.bounds(&partitions, Offset::End).await? {
+            let first = first.get(&partition).copied().unwrap_or_default();
+            let reached = read.get(&partition).max(committed.get(&partition)).copied();
+            let next = reached.unwrap_or_default().max(first);
+            behind += end.saturating_sub(next);
+            // Deleted messages can still be in the client's buffer.
+            let is_certain = self.progress.is_idle || reached >= Some(first);
+            if is_settled && is_certain && next <= end && Some(&next) != committed.get(&partition) {
+                let expected = self.progress.expected(&partition, &committed).max(reached);
+                self.note_missed(&partition, expected.unwrap_or(first), first);
+                self.progress.move_to(partition, next);
+            }
         }
-        _ => SourceError::unavailable(error),
+        // The consumer acknowledges jumps when it has stored them.
+        if is_settled && self.progress.jumps.is_empty() {
+            self.acknowledge().await?;
+        }
+        Ok(behind)
     }
+}
+
+fn distinct<'a>(partitions: impl Iterator<Item = &'a Partition>) -> Vec<Partition> {
+    partitions.collect::<BTreeSet<_>>().into_iter().cloned().collect()
 }
 
 impl fmt::Debug for Subscription {

@@ -9,10 +9,25 @@ use rdkafka::{
 };
 use std::collections::BTreeSet;
 
+/// Whether a topic can have this name.
+pub(crate) fn is_name(name: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
+    !matches!(name, "" | "." | "..") && name.len() <= 249 && name.chars().all(is_allowed)
+}
+
 /// Creates the topics that don't exist.
 pub(crate) async fn create(client: &Client, topics: &[String]) -> Result<(), PublishError> {
+    let mut missing = Vec::new();
+    for topic in topics {
+        if client.metadata(topic).await?.topics().iter().any(|found| found.error().is_some()) {
+            missing.push(topic);
+        }
+    }
+    if missing.is_empty() {
+        return Ok(());
+    }
     // The cluster's defaults.
-    let new = topics.iter().map(|topic| NewTopic::new(topic, -1, TopicReplication::Fixed(-1)));
+    let new = missing.iter().map(|topic| NewTopic::new(topic, -1, TopicReplication::Fixed(-1)));
     let options = AdminOptions::new().operation_timeout(Some(TIMEOUT));
     let created = client.admin()?.create_topics(&new.collect::<Vec<_>>(), &options).await;
     for (topic, code) in created.map_err(publish_error)?.into_iter().filter_map(Result::err) {
@@ -29,7 +44,7 @@ pub(crate) async fn problems(
     topics: &[String],
     lossy: &BTreeSet<String>,
 ) -> Result<Vec<DestinationProblem>, PublishError> {
-    let mut problems = Vec::new();
+    let (mut problems, mut unread) = (Vec::new(), None);
     for name in topics {
         let metadata = client.metadata(name).await?;
         let topic = metadata.topics().iter().find(|topic| topic.name() == name);
@@ -46,7 +61,9 @@ pub(crate) async fn problems(
             None => {
                 let replicas =
                     topic.into_iter().flat_map(MetadataTopic::partitions).map(|part| part.replicas().len());
-                danger(metadata.brokers().len(), replicas.min(), &config(client, name).await?)
+                let (replicas, config) = (replicas.min(), config(client, name).await?);
+                unread = unread.or(config.is_empty().then_some(name));
+                danger(metadata.brokers().len(), replicas, &config)
             }
         };
         problems.extend(problem.map(|(problem, remedy)| DestinationProblem {
@@ -55,7 +72,12 @@ pub(crate) async fn problems(
             remedy: remedy.to_owned(),
         }));
     }
-    Ok(problems)
+    match unread {
+        Some(name) if problems.is_empty() => Err(PublishError::rejected(format!(
+            "this login can't read the settings of topic {name:?}; check them yourself, then call `.accept_loss({name:?})`"
+        ))),
+        _ => Ok(problems),
+    }
 }
 
 /// How a topic can lose messages, and the remedy.
@@ -97,12 +119,18 @@ fn setting<'a>(config: &'a [ConfigEntry], name: &str) -> Option<&'a str> {
 /// The largest record that a topic accepts.
 pub(crate) async fn max_message_bytes(client: &Client, topic: &str) -> Result<usize, PublishError> {
     let config = config(client, topic).await?;
-    let limit = setting(&config, "max.message.bytes").and_then(|value| value.parse().ok());
+    let limit = ["max.message.bytes", "segment.bytes"]
+        .iter()
+        .filter_map(|name| setting(&config, name)?.parse().ok())
+        .min();
     limit.ok_or_else(|| PublishError::rejected("the message is larger than the topic's `max.message.bytes`"))
 }
 
 /// The settings of a topic. None without the permission to read them.
 async fn config(client: &Client, topic: &str) -> Result<Vec<ConfigEntry>, PublishError> {
+    if client.callbacks.tokens.is_some() {
+        return Ok(Vec::new());
+    }
     let options = AdminOptions::new().request_timeout(Some(TIMEOUT));
     let topics = [ResourceSpecifier::Topic(topic)];
     match client.admin()?.describe_configs(&topics, &options).await.map_err(publish_error)?.pop() {
