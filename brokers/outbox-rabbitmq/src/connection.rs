@@ -1,37 +1,37 @@
-//! The connection and its channels.
+//! The connection of a publisher, and its channels.
 
+use crate::{returns::Returns, servers::Servers};
 use lapin::{
     Channel, ConnectionProperties, ErrorKind,
     options::ConfirmSelectOptions,
     protocol::{AMQPErrorKind, AMQPSoftError},
-    uri::{AMQPAuthority, AMQPUri},
+    runtime::default_runtime,
 };
 use outbox_core::publish::PublishError;
-use std::{collections::HashMap, fmt, time::Duration};
+use std::{collections::HashMap, fmt, sync::Arc};
 use tokio::{
     sync::{Mutex, MutexGuard},
-    time::{Instant, timeout},
+    time::Instant,
 };
 
-/// Time limit for connecting.
-const TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Seconds between heartbeats. The client notices a dead connection after twice this time, before a publish times out.
-const HEARTBEAT: u16 = 8;
+/// A channel with publisher confirms.
+pub(crate) struct Route {
+    pub(crate) channel: Channel,
+    pub(crate) returns: Returns,
+}
 
 /// A connection that is opened when it is needed.
 pub(crate) struct Connection {
-    uri: AMQPUri,
+    pub(crate) servers: Servers,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
     connection: Option<lapin::Connection>,
-    /// A channel for each exchange and routing key. A missing exchange closes the channel for all its messages. And the
-    /// client assigns returned messages to confirmations by their order only, so all messages of a channel must have the
-    /// same route.
-    channels: HashMap<String, Channel>,
+    /// A channel for each exchange and routing key. A missing exchange closes the channel for all its messages. And a
+    /// message waits for the confirmations before it, so a slow queue would delay other routes.
+    channels: HashMap<String, Arc<Route>>,
     /// The last failure to connect. Calls that have waited for this attempt share it.
     failure: Option<(Instant, String)>,
 }
@@ -43,28 +43,17 @@ impl State {
 }
 
 impl Connection {
-    pub(crate) fn new(url: &str) -> Result<Self, PublishError> {
-        // The error could contain the password.
-        let mut uri: AMQPUri = url.parse().map_err(|_| {
-            PublishError::rejected(
-                "the address of the RabbitMQ server is invalid; write it like amqp://user:password@127.0.0.1:5672/vhost",
-            )
-        })?;
-        uri.query.heartbeat.get_or_insert(HEARTBEAT);
-        Ok(Self { uri, state: Mutex::default() })
-    }
-
-    /// Another connection to the same server.
-    pub(crate) fn separate(&self) -> Self {
-        Self { uri: self.uri.clone(), state: Mutex::default() }
+    pub(crate) fn new(servers: Servers) -> Self {
+        Self { servers, state: Mutex::default() }
     }
 
     /// The channel for an exchange and a routing key.
-    pub(crate) async fn channel(&self, exchange: &str, routing_key: &str) -> Result<Channel, PublishError> {
-        let route = format!("{exchange} {routing_key}");
+    pub(crate) async fn route(&self, exchange: &str, routing_key: &str) -> Result<Arc<Route>, PublishError> {
+        let name = format!("{exchange} {routing_key}");
         let mut state = self.open().await?;
-        if let Some(channel) = state.channels.get(&route).filter(|channel| channel.status().connected()) {
-            return Ok(channel.clone());
+        let is_usable = |route: &&Arc<Route>| route.channel.status().connected() && !route.returns.is_spent();
+        if let Some(route) = state.channels.get(&name).filter(is_usable) {
+            return Ok(route.clone());
         }
         let channel = new_channel(&state).await?;
         channel.confirm_select(ConfirmSelectOptions::default()).await.map_err(PublishError::unavailable)?;
@@ -72,21 +61,14 @@ impl Connection {
         if state.channels.len() >= usize::from(state.connection().configuration().channel_max() / 2) {
             state.channels.clear();
         }
-        state.channels.insert(route, channel.clone());
-        Ok(channel)
+        let route = Arc::new(Route { channel, returns: Returns::default() });
+        state.channels.insert(name, route.clone());
+        Ok(route)
     }
 
     /// A channel for a question whose answer can close it.
     pub(crate) async fn new_channel(&self) -> Result<Channel, PublishError> {
         new_channel(&*self.open().await?).await
-    }
-
-    pub(crate) async fn close(&self) {
-        let state = std::mem::take(&mut *self.state.lock().await);
-        if let Some(connection) = state.connection {
-            // It may be lost already.
-            drop(connection.close(200, "".into()).await);
-        }
     }
 
     /// Connects unless there is a connection.
@@ -116,15 +98,11 @@ impl Connection {
     }
 
     async fn connect(&self) -> Result<lapin::Connection, String> {
-        let properties = ConnectionProperties::default().with_connection_name("outbox".into());
-        let connecting = lapin::Connection::connect_uri(self.uri.clone(), properties);
-        let error = match timeout(TIMEOUT, connecting).await {
-            Ok(Ok(connection)) => return Ok(connection),
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => "it doesn't answer".to_owned(),
+        let connect = |uri, tls| async {
+            let properties = ConnectionProperties::default().with_connection_name("outbox".into());
+            lapin::Connection::connect_uri_with_config(uri, properties, tls, default_runtime()?).await
         };
-        let AMQPAuthority { host, port, .. } = &self.uri.authority;
-        Err(format!("can't connect to RabbitMQ at {host}:{port}: {error}"))
+        self.servers.connect(connect).await
     }
 }
 
@@ -135,7 +113,7 @@ async fn new_channel(state: &State) -> Result<Channel, PublishError> {
 /// Shows no password.
 impl fmt::Debug for Connection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Connection").field("host", &self.uri.authority.host).finish_non_exhaustive()
+        f.debug_struct("Connection").field("servers", &self.servers).finish_non_exhaustive()
     }
 }
 

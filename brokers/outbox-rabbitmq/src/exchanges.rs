@@ -6,9 +6,9 @@ use crate::{
 };
 use lapin::{
     Channel, ExchangeKind,
-    options::{ExchangeDeclareOptions, QueueBindOptions, QueueDeclareOptions},
+    options::ExchangeDeclareOptions,
     protocol::AMQPSoftError,
-    types::{AMQPValue, FieldTable, ShortString},
+    types::{FieldTable, ShortString},
 };
 use outbox_core::publish::{DestinationProblem, PublishError};
 
@@ -18,6 +18,10 @@ pub(crate) async fn problem(
     exchange: &str,
     declares: bool,
 ) -> Result<Option<DestinationProblem>, PublishError> {
+    // The default exchange always exists, and can't be declared.
+    if exchange.is_empty() {
+        return Ok(None);
+    }
     let name = short("exchange", exchange)?;
     let channel = connection.new_channel().await?;
     let result = if declares { create(&channel, name).await } else { look(&channel, name).await };
@@ -30,6 +34,8 @@ pub(crate) async fn problem(
             format!("it exists with other arguments than `.declare()` uses ({error})"),
             "remove `.declare()`, or delete the existing one",
         ),
+        // Newer servers want a permission for the question too.
+        Some(AMQPSoftError::ACCESSREFUSED) if !declares => return Err(PublishError::rejected(error)),
         Some(AMQPSoftError::ACCESSREFUSED) => (
             error.to_string(),
             "give the user the permission, or remove `.declare()` and create the exchange yourself",
@@ -47,21 +53,4 @@ async fn look(channel: &Channel, exchange: ShortString) -> Result<(), lapin::Err
 async fn create(channel: &Channel, exchange: ShortString) -> Result<(), lapin::Error> {
     let durable = ExchangeDeclareOptions { durable: true, ..ExchangeDeclareOptions::default() };
     channel.exchange_declare(exchange, ExchangeKind::Topic, durable, FieldTable::default()).await
-}
-
-/// Creates an exchange, and a queue that gets all of its messages.
-pub(crate) async fn create_with_queue(
-    channel: &Channel,
-    exchange: ShortString,
-    queue: ShortString,
-) -> Result<(), lapin::Error> {
-    create(channel, exchange.clone()).await?;
-    let mut arguments = FieldTable::default();
-    arguments.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));
-    // By default, RabbitMQ 4 deletes a message that came back 20 times, for example when consumers restarted.
-    arguments.insert("x-delivery-limit".into(), AMQPValue::LongInt(i32::MAX));
-    let durable = QueueDeclareOptions { durable: true, ..QueueDeclareOptions::default() };
-    channel.queue_declare(queue.clone(), durable, arguments).await?;
-    let (options, arguments) = (QueueBindOptions::default(), FieldTable::default());
-    channel.queue_bind(queue, exchange, "#".into(), options, arguments).await
 }

@@ -2,18 +2,21 @@
 
 mod connection;
 mod exchanges;
+mod link;
+mod properties;
+mod queues;
+mod returns;
+mod servers;
 mod subscription;
 
 pub use subscription::Subscription;
 
-use connection::{Connection, soft_error, too_large_for};
+use connection::{Connection, Route, soft_error, too_large_for};
 use lapin::{
-    BasicProperties, Confirmation, ErrorKind,
-    options::BasicPublishOptions,
-    protocol::AMQPSoftError,
-    types::{AMQPValue, FieldTable, ShortString},
+    Confirmation, ErrorKind, options::BasicPublishOptions, protocol::AMQPSoftError, types::ShortString,
 };
 use outbox_core::publish::{DestinationProblem, Outgoing, PUBLISH_TIMEOUT, PublishError, Publisher};
+use servers::Servers;
 use std::{sync::Arc, time::Duration};
 
 /// Time limit for one message, shorter than that of the relay.
@@ -28,7 +31,8 @@ pub struct RabbitMq {
 }
 
 impl RabbitMq {
-    /// Creates a client of the server at an address such as `amqp://user:password@127.0.0.1:5672/vhost`.
+    /// Creates a client of the server at an address such as `amqp://user:password@127.0.0.1:5672/vhost`. For a cluster, give
+    /// several addresses with commas between them.
     ///
     /// It connects when it is first used, so a service can start while the server is down.
     ///
@@ -36,7 +40,26 @@ impl RabbitMq {
     ///
     /// If the address is invalid.
     pub fn new(url: &str) -> Result<Self, PublishError> {
-        Ok(Self { connection: Arc::new(Connection::new(url)?), declares: false })
+        Ok(Self { connection: Arc::new(Connection::new(Servers::new(url)?)), declares: false })
+    }
+
+    /// Trusts these certificate authorities for `amqps://`, besides those of the system. `pem` is the content of their file.
+    #[must_use]
+    pub fn trust(self, pem: &str) -> Self {
+        self.with_servers(|servers| servers.authorities = Some(pem.to_owned()))
+    }
+
+    /// Shows a certificate to the server. Both arguments are the contents of PEM files, and the key is in PKCS #8. To log in
+    /// with it, add `?auth_mechanism=external` to the address.
+    #[must_use]
+    pub fn client_certificate(self, certificate: &str, key: &str) -> Self {
+        self.with_servers(|servers| servers.identity = Some((certificate.to_owned(), key.to_owned())))
+    }
+
+    fn with_servers(self, change: impl FnOnce(&mut Servers)) -> Self {
+        let mut servers = self.connection.servers.clone();
+        change(&mut servers);
+        Self { connection: Arc::new(Connection::new(servers)), ..self }
     }
 
     /// Creates missing exchanges when a relay starts: durable topic exchanges. Events wait in the outbox until a queue is
@@ -50,7 +73,7 @@ impl RabbitMq {
     /// Subscribes a [`Consumer`](outbox_core::consume::Consumer) to a queue. One instance of the service receives at a time;
     /// all of them handle the messages.
     pub fn subscribe(&self, queue: &str) -> Subscription {
-        Subscription::new(self.connection.separate(), queue)
+        Subscription::new(self.connection.servers.clone(), queue)
     }
 
     /// Publishes until the message has its own answer. RabbitMQ closes a channel after an error, and the messages of other
@@ -58,19 +81,28 @@ impl RabbitMq {
     async fn publish_until_answered(&self, message: &Outgoing) -> Result<(), PublishError> {
         let exchange = short("exchange", &message.destination)?;
         let routing_key = short("routing key", &message.event.name)?;
-        let properties = properties(message)?;
+        let properties = properties::write(message)?;
         let options = BasicPublishOptions { mandatory: true, immediate: false };
         loop {
-            let channel = self.connection.channel(&message.destination, &message.event.name).await?;
+            let route = self.connection.route(&message.destination, &message.event.name).await?;
+            let Route { channel, returns } = &*route;
+            let mut ticket = returns.ticket(message.message_id);
             let (exchange, routing_key) = (exchange.clone(), routing_key.clone());
             let payload = &*message.payload;
             let sent = channel.basic_publish(exchange, routing_key, options, payload, properties.clone());
             let confirmation = match sent.await {
-                Ok(confirm) => confirm.await,
+                Ok(confirm) => {
+                    ticket.sent();
+                    confirm.await
+                }
                 Err(error) => Err(error),
             };
             match confirmation {
-                Ok(confirmation) => return confirmed(&confirmation, message),
+                Ok(confirmation) => {
+                    if let Some(is_returned) = ticket.was_returned(&confirmation).await {
+                        return confirmed(&confirmation, is_returned, message);
+                    }
+                }
                 Err(error) => match too_large_for(&error) {
                     Some(limit) if payload.len() > limit => {
                         return Err(PublishError::too_large(payload.len(), limit));
@@ -103,15 +135,13 @@ impl Publisher for RabbitMq {
     }
 }
 
-fn confirmed(confirmation: &Confirmation, message: &Outgoing) -> Result<(), PublishError> {
+fn confirmed(confirmation: &Confirmation, is_returned: bool, message: &Outgoing) -> Result<(), PublishError> {
     let Outgoing { destination, event, .. } = message;
     let text = |problem| format!("{problem} (exchange {destination:?}, routing key {:?})", event.name);
     Err(match confirmation {
-        Confirmation::Ack(None) => return Ok(()),
-        Confirmation::Ack(Some(_)) | Confirmation::Nack(Some(_)) => {
-            PublishError::no_destination(text("no queue is bound for this message"))
-        }
-        Confirmation::Nack(None) => {
+        _ if is_returned => PublishError::no_destination(text("no queue is bound for this message")),
+        Confirmation::Ack(_) => return Ok(()),
+        Confirmation::Nack(_) => {
             PublishError::unavailable(text("a queue is full, or can't store the message"))
         }
         Confirmation::NotRequested => {
@@ -120,21 +150,11 @@ fn confirmed(confirmation: &Confirmation, message: &Outgoing) -> Result<(), Publ
     })
 }
 
-fn properties(message: &Outgoing) -> Result<BasicProperties, PublishError> {
-    let mut headers = FieldTable::default();
-    for (name, value) in message.prefixed_headers("cloudEvents_") {
-        headers.insert(short("header", &name)?, AMQPValue::LongString(value.into()));
-    }
-    Ok(BasicProperties::default()
-        .with_headers(headers)
-        .with_content_type(short("content type", message.content_type)?)
-        .with_message_id(short("message id", &message.message_id.to_string())?)
-        // Persistent: classic queues would lose other messages when the server restarts.
-        .with_delivery_mode(2))
-}
-
-/// Names in AMQP have at most 255 bytes.
+/// Names in AMQP have at most 255 bytes, and no NUL.
 fn short(what: &str, name: &str) -> Result<ShortString, PublishError> {
+    if name.contains('\0') {
+        return Err(PublishError::rejected(format!("{what} {name:?} contains NUL; remove it")));
+    }
     ShortString::try_new(name).map_err(|_| {
         PublishError::rejected(format!("{what} {name:?} has {} bytes, and RabbitMQ accepts 255", name.len()))
     })

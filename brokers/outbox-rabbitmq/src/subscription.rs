@@ -4,51 +4,93 @@
 //! certain arguments, so the receiving instance holds a lock: an exclusive queue, which no other connection can declare.
 
 use crate::{
-    connection::{Connection, soft_error},
-    exchanges, short,
+    link::{Link, LinkError},
+    queues::{self, ACCESS_REFUSED, NOT_FOUND, PRECONDITION_FAILED, RESOURCE_LOCKED},
+    servers::Servers,
+    short,
 };
-use futures_util::{FutureExt, StreamExt};
-use lapin::{
-    BasicProperties, Channel, Confirmation, Consumer,
-    message::Delivery,
-    options::{
-        BasicAckOptions, BasicConsumeOptions, BasicPublishOptions, BasicQosOptions, ConfirmSelectOptions,
-        QueueDeclareOptions,
+use amq_protocol::{
+    protocol::{
+        AMQPClass as Class,
+        basic::{AMQPMethod as Method, Ack, Consume, Qos},
+        queue::Declare,
     },
-    protocol::AMQPSoftError,
-    types::{AMQPValue, FieldTable, ShortString},
+    types::{AMQPValue, ShortString},
 };
-use outbox_core::consume::{Positions, Received, Source, SourceError};
-use std::{fmt, time::Duration};
-use tokio::time::timeout;
+use futures_util::FutureExt;
+use outbox_core::consume::{BATCH_BYTES, Positions, Received, Source, SourceError};
+use std::fmt;
+use tokio::task::coop::unconstrained;
 
 /// Messages that the server sends before they are acknowledged, by default.
 const PREFETCH: u16 = 1_000;
 
-/// How long to wait for a confirmation.
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// The server logs each attempt to take a lock that is held. So while the queue has a consumer, only one of this many is made.
+const LOCK_EVERY: u32 = 12;
 
 /// A subscription to a queue; see [`RabbitMq::subscribe`](crate::RabbitMq::subscribe).
 pub struct Subscription {
-    /// Its own, because the server can block connections that publish, and because it holds the lock.
-    connection: Connection,
+    servers: Servers,
     queue: String,
     prefetch: u16,
     /// The exchange to which the queue is bound, if this consumer creates it.
     exchange: Option<String>,
+    accepts_loss: bool,
+    /// The settings that the queue had last.
+    settings: Option<Declare>,
+    /// How often in a row another instance had the lock.
+    standbys: u32,
+    /// For questions, whose answers would otherwise wait behind messages. Neither connection publishes, so the server doesn't
+    /// block them when its memory or disk is full.
+    questions: Option<Link>,
     open: Option<Open>,
 }
 
 struct Open {
-    channel: Channel,
-    messages: Consumer,
-    /// The last message that was received.
-    last: Option<Delivery>,
+    /// Holds the lock, and receives.
+    link: Link,
+    /// The delivery tag of the last message that was received.
+    last: Option<u64>,
+    /// An error that came behind some messages.
+    failure: Option<LinkError>,
+}
+
+impl From<LinkError> for SourceError {
+    fn from(error: LinkError) -> Self {
+        match error {
+            // A queue whose server is down has the same code.
+            LinkError::Refused(NOT_FOUND, text) if text.contains("no queue") => Self::rejected(format!(
+                "the queue doesn't exist; create it and bind it to an exchange, or call `.declare(exchange)` ({text})"
+            )),
+            LinkError::Refused(ACCESS_REFUSED | RESOURCE_LOCKED | PRECONDITION_FAILED, text) => {
+                Self::rejected(text)
+            }
+            error => Self::unavailable(error.to_string()),
+        }
+    }
 }
 
 impl Subscription {
-    pub(crate) fn new(connection: Connection, queue: &str) -> Self {
-        Self { connection, queue: queue.to_owned(), prefetch: PREFETCH, exchange: None, open: None }
+    pub(crate) fn new(servers: Servers, queue: &str) -> Self {
+        Self {
+            servers,
+            queue: queue.to_owned(),
+            prefetch: PREFETCH,
+            exchange: None,
+            accepts_loss: false,
+            settings: None,
+            standbys: 0,
+            questions: None,
+            open: None,
+        }
+    }
+
+    /// Accepts a queue that can lose messages, for example because it isn't durable or drops old messages when it is full.
+    /// Without this, the consumer doesn't start.
+    #[must_use]
+    pub fn accept_loss(mut self) -> Self {
+        self.accepts_loss = true;
+        self
     }
 
     /// Creates a missing queue when the consumer starts, and the exchange too. From then on, the queue gets all events of
@@ -59,8 +101,8 @@ impl Subscription {
         self
     }
 
-    /// How many messages the server sends before they are stored; at least 1, default 1,000. They are in memory, so set
-    /// less if messages can have several megabytes.
+    /// How many messages the server sends before they are stored; at least 1, default 1,000. At most 32 MiB of them are
+    /// read in advance.
     #[must_use]
     pub fn prefetch(mut self, messages: u16) -> Self {
         self.prefetch = messages.max(1);
@@ -71,39 +113,69 @@ impl Subscription {
         self.open.as_mut().ok_or_else(|| SourceError::unavailable("not connected"))
     }
 
-    /// Whether another instance holds the lock.
-    ///
-    /// Sends an empty message to the queue that is the lock. The server returns the message if this queue doesn't exist.
-    /// Declaring the queue would show the same, but if it is locked, the client logs an error.
-    async fn is_locked(&self, lock: &ShortString) -> Result<bool, SourceError> {
-        let channel = self.connection.new_channel().await?;
-        let ask = async {
-            channel.confirm_select(ConfirmSelectOptions::default()).await?;
-            let options = BasicPublishOptions { mandatory: true, immediate: false };
-            let expired = BasicProperties::default().with_expiration("0".into());
-            channel.basic_publish("".into(), lock.clone(), options, b"", expired).await?.await
+    /// Creates the queue on request, and returns its numbers of messages and consumers.
+    async fn ask(&mut self, exchange: Option<String>) -> Result<(u32, u32), SourceError> {
+        let queue = short("queue", &self.queue)?;
+        // It is put back only after a success, so that no late answer is mistaken for the next one.
+        let mut link = match self.questions.take() {
+            Some(link) => link,
+            None => Link::connect(&self.servers).await?,
         };
-        let is_locked = matches!(timeout(TIMEOUT, ask).await, Ok(Ok(Confirmation::Ack(None))));
-        if !is_locked {
-            // The server can block a connection that has published.
-            self.connection.close().await;
+        if let Some(exchange) = exchange {
+            queues::create(&mut link, short("exchange", &exchange)?, &queue).await?;
         }
-        Ok(is_locked)
+        let state = queues::state(&mut link, &queue).await?;
+        self.questions = Some(link);
+        Ok((state.message_count, state.consumer_count))
     }
 
-    fn error(&self, error: lapin::Error) -> SourceError {
-        match soft_error(&error) {
-            Some(AMQPSoftError::NOTFOUND) => SourceError::rejected(format!(
-                "queue {:?} doesn't exist; create it and bind it to an exchange, or call `.declare(exchange)`",
+    /// Takes the lock, checks the queue and asks for its messages.
+    async fn start(&mut self, link: &mut Link) -> Result<(), SourceError> {
+        let (queue, lock) =
+            (short("queue", &self.queue)?, short("queue", &format!("{}.receiver", self.queue))?);
+        match queues::declare(link, Declare { queue: lock, exclusive: true, ..Declare::default() }).await {
+            Err(LinkError::Refused(RESOURCE_LOCKED, _)) => return Err(SourceError::Standby),
+            locked => locked?,
+        };
+        if !self.accepts_loss
+            && let Some((problem, remedy)) = self.loss(link, &queue).await?
+        {
+            return Err(SourceError::rejected(format!(
+                "queue {:?} can lose messages: {problem}; {remedy}, or call `.accept_loss()` on the subscription",
                 self.queue
-            )),
-            Some(AMQPSoftError::RESOURCELOCKED) => SourceError::Standby,
-            Some(AMQPSoftError::ACCESSREFUSED | AMQPSoftError::PRECONDITIONFAILED) => {
-                SourceError::rejected(error)
-            }
-            _ => SourceError::unavailable(error),
+            )));
+        }
+        Ok(consume(link, self.prefetch, Consume { queue, ..Consume::default() }).await?)
+    }
+
+    async fn loss(
+        &mut self,
+        link: &mut Link,
+        queue: &ShortString,
+    ) -> Result<Option<(&'static str, &'static str)>, LinkError> {
+        let guess = self.settings.take().unwrap_or_else(|| queues::recommended(queue));
+        self.settings = queues::settings(link, guess).await?;
+        if let Some(settings) = &self.settings {
+            return Ok(queues::loss(settings));
+        }
+        tracing::warn!(
+            queue = self.queue,
+            "the settings of the queue can't be read; check that it loses no messages"
+        );
+        // Only a stream accepts this argument.
+        let mut request = Consume { queue: queue.clone(), ..Consume::default() };
+        request.arguments.insert("x-stream-offset".into(), AMQPValue::LongString("next".into()));
+        match consume(link, 1, request).await {
+            Ok(()) => Ok(Some(queues::STREAM)),
+            Err(LinkError::Refused(PRECONDITION_FAILED, _)) => Ok(None),
+            Err(error) => Err(error),
         }
     }
+}
+
+async fn consume(link: &mut Link, prefetch_count: u16, request: Consume) -> Result<(), LinkError> {
+    link.call(Class::Basic(Method::Qos(Qos { prefetch_count, global: false }))).await?;
+    link.call(Class::Basic(Method::Consume(request))).await.map(drop)
 }
 
 impl Source for Subscription {
@@ -112,110 +184,64 @@ impl Source for Subscription {
     }
 
     async fn connect(&mut self, _: &Positions) -> Result<(), SourceError> {
-        if self.open.take().is_some() {
+        if self.open.is_some() {
             // Releases the lock. The server gives the messages that weren't acknowledged to the next consumer.
-            self.connection.close().await;
+            self.disconnect().await;
         }
-        if let Some(exchange) = &self.exchange {
-            let (exchange, queue) = (short("exchange", exchange)?, short("queue", &self.queue)?);
-            let channel = self.connection.new_channel().await?;
-            let created = exchanges::create_with_queue(&channel, exchange, queue).await;
-            created.map_err(|error| self.error(error))?;
-        }
-        let lock = QueueDeclareOptions { exclusive: true, ..QueueDeclareOptions::default() };
-        let name = short("queue", &format!("{}.receiver", self.queue))?;
-        if self.is_locked(&name).await? {
+        let (_, consumers) = self.ask(self.exchange.clone()).await?;
+        if consumers > 0 && !self.standbys.is_multiple_of(LOCK_EVERY) {
+            self.standbys += 1;
             return Err(SourceError::Standby);
         }
-        let locked =
-            self.connection.new_channel().await?.queue_declare(name, lock, FieldTable::default()).await;
-        locked.map_err(|error| self.error(error))?;
-        let channel = self.connection.new_channel().await?;
-        let qos = channel.basic_qos(self.prefetch, BasicQosOptions::default()).await;
-        qos.map_err(SourceError::unavailable)?;
-        let (queue, options) = (short("queue", &self.queue)?, BasicConsumeOptions::default());
-        let messages = channel.basic_consume(queue, "".into(), options, FieldTable::default()).await;
-        let messages = messages.map_err(|error| self.error(error))?;
-        self.open = Some(Open { channel, messages, last: None });
-        Ok(())
+        let mut link = Link::connect(&self.servers).await?;
+        let started = self.start(&mut link).await;
+        self.standbys = matches!(started, Err(SourceError::Standby)).into();
+        match started {
+            Ok(()) => self.open = Some(Open { link, last: None, failure: None }),
+            Err(_) => link.close().await,
+        }
+        started
     }
 
     async fn receive(&mut self, limit: usize) -> Result<Vec<Received>, SourceError> {
-        let Open { messages, last, .. } = self.open()?;
-        let mut arrived = messages.next().await;
-        let mut received = Vec::new();
-        loop {
-            match arrived {
-                Some(Ok(delivery)) => {
-                    received.push(read(&delivery));
-                    *last = Some(delivery);
+        let Open { link, last, failure } = self.open()?;
+        let mut next = Some(match failure.take() {
+            Some(error) => Err(error),
+            None => link.message().await,
+        });
+        let (mut received, mut bytes) = (Vec::new(), 0);
+        while let Some(result) = next {
+            match result {
+                Ok((tag, message)) => {
+                    (*last, bytes) = (Some(tag), bytes + message.size());
+                    received.push(message);
                 }
-                // The messages before it aren't lost.
-                _ if !received.is_empty() => return Ok(received),
-                Some(Err(error)) => return Err(SourceError::unavailable(error)),
-                None => return Err(SourceError::unavailable("the server has ended the subscription")),
+                Err(error) if received.is_empty() => return Err(SourceError::unavailable(error.to_string())),
+                Err(error) => *failure = Some(error),
             }
-            if received.len() >= limit {
-                return Ok(received);
-            }
-            match messages.next().now_or_never() {
-                Some(more) => arrived = more,
-                None => return Ok(received),
-            }
+            let has_room = failure.is_none() && received.len() < limit && bytes < BATCH_BYTES;
+            // Tokio would end a batch after 128 messages.
+            next = has_room.then(|| unconstrained(link.message()).now_or_never()).flatten();
         }
+        Ok(received)
     }
 
     async fn acknowledge(&mut self) -> Result<(), SourceError> {
-        if let Some(last) = self.open()?.last.take() {
-            let acknowledged = last.acker.ack(BasicAckOptions { multiple: true }).await;
-            acknowledged.map_err(SourceError::unavailable)?;
+        let Open { link, last, .. } = self.open()?;
+        if let Some(delivery_tag) = last.take() {
+            link.send(Class::Basic(Method::Ack(Ack { delivery_tag, multiple: true })));
         }
         Ok(())
     }
 
     async fn disconnect(&mut self) {
-        self.open = None;
-        self.connection.close().await;
+        for link in [self.open.take().map(|open| open.link), self.questions.take()].into_iter().flatten() {
+            link.close().await;
+        }
     }
 
     async fn behind(&mut self) -> Result<u64, SourceError> {
-        let (queue, channel) = (short("queue", &self.queue)?, self.open()?.channel.clone());
-        let options = QueueDeclareOptions { passive: true, ..QueueDeclareOptions::default() };
-        let state = channel.queue_declare(queue, options, FieldTable::default()).await;
-        Ok(u64::from(state.map_err(SourceError::unavailable)?.message_count()))
-    }
-}
-
-fn read(delivery: &Delivery) -> Received {
-    let properties = &delivery.properties;
-    let mut received = Received::new(delivery.exchange.as_str(), delivery.data.clone());
-    for (name, value) in properties.headers().iter().flat_map(FieldTable::inner) {
-        // Those of the server change with each delivery.
-        if !name.as_str().starts_with("x-") {
-            received.headers.insert(name.to_string(), text(value));
-        }
-    }
-    let named = [("content-type", properties.content_type()), ("message-id", properties.message_id())];
-    for (name, value) in named {
-        received.headers.extend(value.as_ref().map(|value| (name.to_owned(), value.to_string())));
-    }
-    match properties.timestamp() {
-        Some(seconds) => {
-            received.published(i64::try_from(*seconds).unwrap_or_default().saturating_mul(1_000))
-        }
-        None => received,
-    }
-}
-
-fn text(value: &AMQPValue) -> String {
-    match value {
-        AMQPValue::LongString(text) => text.to_string(),
-        AMQPValue::ShortString(text) => text.to_string(),
-        AMQPValue::Boolean(value) => value.to_string(),
-        AMQPValue::LongInt(value) => value.to_string(),
-        AMQPValue::LongLongInt(value) => value.to_string(),
-        AMQPValue::Double(value) => value.to_string(),
-        value => format!("{value:?}"),
+        Ok(self.ask(None).await?.0.into())
     }
 }
 

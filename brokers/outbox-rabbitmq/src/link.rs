@@ -1,0 +1,293 @@
+//! A connection with one channel, for subscriptions.
+//!
+//! It uses the frames and the sockets of lapin, but not its consumer. That one ends the connection at a property or a header name
+//! that isn't UTF-8, so one such message would stop a queue for good. It also buffers messages without a limit in bytes.
+
+use crate::{
+    properties::{self, number, sized},
+    servers::Servers,
+};
+use amq_protocol::{
+    auth::Credentials,
+    frame::{AMQPFrame, ProtocolVersion, gen_frame},
+    protocol::{AMQPClass as Class, basic, channel, connection, constants, parse_class},
+    tcp::{AMQPUriTcpExt, OwnedTLSConfig},
+    types::{AMQPValue, FieldTable, ShortString},
+    uri::AMQPUri,
+};
+use futures_util::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, io::BufReader};
+use outbox_core::consume::{BATCH_BYTES, Received, bytes_as_text};
+use std::{convert::Infallible, fmt, io, sync::Arc, time::Duration};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    task::JoinSet,
+    time::timeout,
+};
+
+/// The number of the only channel.
+const CHANNEL: u16 = 1;
+/// How long the server can take for an answer, and for the last one.
+const TIMEOUT: Duration = Duration::from_secs(30);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Reading pauses while messages of this size wait.
+const BUFFER_BYTES: usize = 4 * BATCH_BYTES;
+/// A larger frame means that the other side doesn't speak AMQP 0-9-1.
+const MAX_FRAME_BYTES: usize = 128 * 1024 * 1024;
+/// The class and the method of `basic.deliver`.
+const DELIVER: [u8; 4] = [0, 60, 0, 60];
+
+pub(crate) enum LinkError {
+    /// The server has refused a request, with a code and a text. The link can still be used.
+    Refused(u16, String),
+    Lost(String),
+}
+
+impl fmt::Display for LinkError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Self::Refused(_, text) | Self::Lost(text)) = self;
+        f.write_str(text)
+    }
+}
+
+fn lost(reason: impl fmt::Display) -> LinkError {
+    LinkError::Lost(reason.to_string())
+}
+
+enum Incoming {
+    Method(Class),
+    /// A message with its delivery tag, and its room in the buffer.
+    Message(u64, Box<Received>, OwnedSemaphorePermit),
+    End(io::Error),
+}
+
+pub(crate) struct Link {
+    outgoing: mpsc::UnboundedSender<AMQPFrame>,
+    incoming: mpsc::UnboundedReceiver<Incoming>,
+    /// Owns the socket, so dropping the link closes it.
+    _task: JoinSet<()>,
+}
+
+impl Link {
+    pub(crate) async fn connect(servers: &Servers) -> Result<Self, LinkError> {
+        servers.connect(Self::open).await.map_err(LinkError::Lost)
+    }
+
+    async fn open(uri: AMQPUri, tls: OwnedTLSConfig) -> Result<Self, LinkError> {
+        let runtime = lapin::runtime::default_runtime().map_err(lost)?;
+        let (reader, writer) =
+            uri.connect_with_config_async(tls.as_ref(), &runtime).await.map_err(lost)?.split();
+        let ((outgoing, frames), (arrived, incoming)) =
+            (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+        // Without heartbeats, a crashed machine would keep the lock of its queue.
+        let heartbeat = uri.query.heartbeat.filter(|seconds| *seconds > 0).unwrap_or(60);
+        let interval = Duration::from_secs(heartbeat.into());
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            let reader =
+                Frames { socket: BufReader::with_capacity(64 * 1024, reader), patience: interval * 3 };
+            let Err(error) = tokio::select! {
+                ended = reader.forward(&arrived) => ended,
+                ended = write(writer, frames, interval / 2) => ended,
+            };
+            drop(arrived.send(Incoming::End(error)));
+        });
+        let mut link = Self { outgoing, incoming, _task: task };
+        link.log_in(uri, heartbeat).await?;
+        link.open_channel().await?;
+        Ok(link)
+    }
+
+    async fn log_in(&mut self, uri: AMQPUri, heartbeat: u16) -> Result<(), LinkError> {
+        use connection::{AMQPMethod as Method, Open, SecureOk, StartOk, TuneOk};
+        drop(self.outgoing.send(AMQPFrame::ProtocolHeader(ProtocolVersion::amqp_0_9_1())));
+        let (login, mechanism) =
+            (Credentials::from(uri.authority.userinfo), uri.query.auth_mechanism.unwrap_or_default());
+        loop {
+            let answer = match self.answer().await? {
+                Class::Connection(Method::Start(_)) => Method::StartOk(StartOk {
+                    client_properties: client_properties(),
+                    mechanism: mechanism.to_string().into(),
+                    response: login.try_sasl_auth_string(mechanism).map_err(lost)?,
+                    locale: "en_US".into(),
+                }),
+                Class::Connection(Method::Secure(_)) => {
+                    Method::SecureOk(SecureOk { response: login.rabbit_cr_demo_answer() })
+                }
+                Class::Connection(Method::Tune(tune)) => {
+                    let tuned =
+                        TuneOk { channel_max: tune.channel_max, frame_max: tune.frame_max, heartbeat };
+                    self.send(Class::Connection(Method::TuneOk(tuned)));
+                    Method::Open(Open { virtual_host: ShortString::try_new(&*uri.vhost).map_err(lost)? })
+                }
+                _ => return Ok(()),
+            };
+            self.send(Class::Connection(answer));
+        }
+    }
+
+    async fn open_channel(&mut self) -> Result<(), LinkError> {
+        self.send(Class::Channel(channel::AMQPMethod::Open(channel::Open {})));
+        self.answer().await.map(drop)
+    }
+
+    /// Sends a method that has no answer. If the connection is lost, the next wait reports it.
+    pub(crate) fn send(&self, method: Class) {
+        let channel = if matches!(method, Class::Connection(_)) { 0 } else { CHANNEL };
+        drop(self.outgoing.send(AMQPFrame::Method(channel, method)));
+    }
+
+    /// Sends a request, and returns its answer. Not while messages are delivered.
+    pub(crate) async fn call(&mut self, request: Class) -> Result<Class, LinkError> {
+        self.send(request);
+        let answer = self.answer().await;
+        if let Err(LinkError::Refused(..)) = answer {
+            self.send(Class::Channel(channel::AMQPMethod::CloseOk(channel::CloseOk {})));
+            self.open_channel().await?;
+        }
+        answer
+    }
+
+    async fn answer(&mut self) -> Result<Class, LinkError> {
+        match timeout(TIMEOUT, self.next()).await.map_err(|_| lost("RabbitMQ doesn't answer"))?? {
+            Incoming::Method(answer) => Ok(answer),
+            _ => Err(lost("RabbitMQ has sent a message instead of an answer")),
+        }
+    }
+
+    /// Waits for a message, and returns it with its delivery tag. Cancel safe.
+    pub(crate) async fn message(&mut self) -> Result<(u64, Received), LinkError> {
+        loop {
+            if let Incoming::Message(tag, message, _room) = self.next().await? {
+                return Ok((tag, *message));
+            }
+        }
+    }
+
+    async fn next(&mut self) -> Result<Incoming, LinkError> {
+        match self.incoming.recv().await.ok_or_else(|| lost("the connection to RabbitMQ was lost"))? {
+            Incoming::Method(Class::Channel(channel::AMQPMethod::Close(close))) => {
+                Err(LinkError::Refused(close.reply_code, close.reply_text.to_string()))
+            }
+            Incoming::Method(Class::Connection(connection::AMQPMethod::Close(close))) => {
+                Err(lost(close.reply_text))
+            }
+            Incoming::Method(Class::Basic(basic::AMQPMethod::Cancel(_))) => {
+                Err(lost("the server has ended the subscription"))
+            }
+            Incoming::End(error) => Err(lost(format!("the connection to RabbitMQ was lost: {error}"))),
+            other => Ok(other),
+        }
+    }
+
+    /// Closes the channel before the connection. So its messages are back in their queue before a lock is released.
+    pub(crate) async fn close(mut self) {
+        let reply_code = constants::REPLY_SUCCESS;
+        let requests = [
+            Class::Channel(channel::AMQPMethod::Close(channel::Close { reply_code, ..Default::default() })),
+            Class::Connection(connection::AMQPMethod::Close(connection::Close {
+                reply_code,
+                ..Default::default()
+            })),
+        ];
+        let close = async {
+            for request in requests {
+                self.send(request);
+                while let Ok(Incoming::Message(..)) = self.next().await {}
+            }
+        };
+        drop(timeout(CLOSE_TIMEOUT, close).await);
+    }
+}
+
+fn client_properties() -> FieldTable {
+    let (mut properties, mut capabilities) = (FieldTable::default(), FieldTable::default());
+    for name in ["authentication_failure_close", "consumer_cancel_notify"] {
+        capabilities.insert(name.into(), AMQPValue::Boolean(true));
+    }
+    properties.insert("capabilities".into(), AMQPValue::FieldTable(capabilities));
+    properties.insert("connection_name".into(), AMQPValue::LongString("outbox".into()));
+    properties
+}
+
+/// Writes frames, and a heartbeat when there was none for a while.
+async fn write(
+    mut socket: impl AsyncWrite + Unpin,
+    mut frames: mpsc::UnboundedReceiver<AMQPFrame>,
+    quiet: Duration,
+) -> io::Result<Infallible> {
+    loop {
+        let frame = timeout(quiet, frames.recv()).await.unwrap_or(Some(AMQPFrame::Heartbeat));
+        let frame = frame.ok_or(io::ErrorKind::ConnectionAborted)?;
+        let bytes: Vec<u8> = gen_frame(&frame)(Vec::new().into()).map_err(io::Error::other)?.write;
+        socket.write_all(&bytes).await?;
+        socket.flush().await?;
+    }
+}
+
+/// The frames that the server sends.
+struct Frames<R> {
+    socket: R,
+    /// How long it can be silent.
+    patience: Duration,
+}
+
+fn malformed() -> io::Error {
+    io::Error::other("the answer isn't AMQP 0-9-1; check the port, and whether it needs amqps://")
+}
+
+impl<R: AsyncRead + Unpin> Frames<R> {
+    async fn forward(mut self, arrived: &mpsc::UnboundedSender<Incoming>) -> io::Result<Infallible> {
+        let buffer = Arc::new(Semaphore::new(BUFFER_BYTES));
+        loop {
+            let method = self.next(constants::FRAME_METHOD).await?;
+            let incoming = match method.strip_prefix(&DELIVER) {
+                Some(arguments) => self.message(arguments, buffer.clone()).await?,
+                None => Incoming::Method(parse_class(&*method).map_err(|_| malformed())?.1),
+            };
+            arrived.send(incoming).map_err(|_| io::ErrorKind::ConnectionAborted)?;
+        }
+    }
+
+    /// Reads the content that follows a `basic.deliver`.
+    async fn message(&mut self, arguments: &[u8], buffer: Arc<Semaphore>) -> io::Result<Incoming> {
+        let (tag, exchange) = delivery(arguments).ok_or_else(malformed)?;
+        let header = self.next(constants::FRAME_HEADER).await?;
+        // It begins with a class and a weight.
+        let mut rest = header.get(4..).ok_or_else(malformed)?;
+        let size = number(&mut rest, 8).and_then(|size| usize::try_from(size).ok()).ok_or_else(malformed)?;
+        let needed =
+            u32::try_from(size.saturating_add(header.len()).min(BUFFER_BYTES)).map_err(io::Error::other)?;
+        let room = buffer.acquire_many_owned(needed).await.map_err(io::Error::other)?;
+        let mut body = Vec::with_capacity(size.min(BUFFER_BYTES));
+        while body.len() < size {
+            body.append(&mut self.next(constants::FRAME_BODY).await?);
+        }
+        Ok(Incoming::Message(tag, Box::new(properties::read(&exchange, rest, body)), room))
+    }
+
+    /// The payload of the next frame that isn't a heartbeat.
+    async fn next(&mut self, expected: u8) -> io::Result<Vec<u8>> {
+        loop {
+            let mut head = [0; 7];
+            timeout(self.patience, self.socket.read_exact(&mut head)).await??;
+            let [kind, _, _, size @ ..] = head;
+            let size = u32::from_be_bytes(size) as usize;
+            if ![expected, constants::FRAME_HEARTBEAT].contains(&kind) || size > MAX_FRAME_BYTES {
+                return Err(malformed());
+            }
+            let mut payload = vec![0; size + 1];
+            timeout(self.patience, self.socket.read_exact(&mut payload)).await??;
+            payload.pop().filter(|end| *end == constants::FRAME_END).ok_or_else(malformed)?;
+            if kind == expected {
+                return Ok(payload);
+            }
+        }
+    }
+}
+
+/// The delivery tag and the exchange. The routing key behind them can have any bytes.
+fn delivery(mut arguments: &[u8]) -> Option<(u64, String)> {
+    let rest = &mut arguments;
+    let (_consumer, tag, _redelivered) = (sized(rest, 1)?, number(rest, 8)?, number(rest, 1)?);
+    Some((tag, bytes_as_text(sized(rest, 1)?)))
+}

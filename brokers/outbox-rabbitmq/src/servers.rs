@@ -1,0 +1,98 @@
+//! The addresses of a cluster, and the certificates for it.
+
+use lapin::{
+    tcp::{OwnedIdentity, OwnedTLSConfig},
+    uri::{AMQPAuthority, AMQPScheme, AMQPUri},
+};
+use outbox_core::publish::PublishError;
+use std::{
+    fmt,
+    future::Future,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+use tokio::time::timeout;
+
+/// Time limit for connecting to one server. Shorter than that of a relay's check, which would cancel the attempt.
+const TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Seconds between heartbeats. The client notices a dead connection after twice this time, before a publish times out.
+const HEARTBEAT: u16 = 8;
+
+#[derive(Clone)]
+pub(crate) struct Servers {
+    uris: Vec<AMQPUri>,
+    /// The server that is tried first.
+    preferred: Arc<AtomicUsize>,
+    /// More trusted authorities, as PEM.
+    pub(crate) authorities: Option<String>,
+    /// The certificate of the client and its key, as PEM.
+    pub(crate) identity: Option<(String, String)>,
+}
+
+impl Servers {
+    pub(crate) fn new(list: &str) -> Result<Self, PublishError> {
+        // A password can contain a comma.
+        let mut addresses: Vec<String> = Vec::new();
+        for part in list.split(',') {
+            match addresses.last_mut() {
+                Some(last) if !part.contains("://") => last.extend([",", part]),
+                _ => addresses.push(part.to_owned()),
+            }
+        }
+        let uris = addresses.iter().map(|address| parse(address.trim())).collect::<Result<_, _>>()?;
+        Ok(Self { uris, preferred: Arc::default(), authorities: None, identity: None })
+    }
+
+    /// Connects to the first server that answers.
+    pub(crate) async fn connect<T, E: fmt::Display, F: Future<Output = Result<T, E>>>(
+        &self,
+        connect: impl Fn(AMQPUri, OwnedTLSConfig) -> F,
+    ) -> Result<T, String> {
+        let (mut errors, servers) = (Vec::new(), self.uris.iter().enumerate().cycle());
+        for (index, uri) in servers.skip(self.preferred.load(Relaxed)).take(self.uris.len()) {
+            let error = if uri.scheme == AMQPScheme::AMQP
+                && (self.authorities.is_some() || self.identity.is_some())
+            {
+                "certificates are set, but the address isn't encrypted; begin it with amqps://".to_owned()
+            } else {
+                match timeout(TIMEOUT, connect(uri.clone(), self.tls())).await {
+                    Ok(Ok(connection)) => return Ok(connection),
+                    Ok(Err(error)) => error.to_string(),
+                    Err(_) => "it doesn't answer".to_owned(),
+                }
+            };
+            self.preferred.store(index + 1, Relaxed);
+            let AMQPAuthority { host, port, .. } = &uri.authority;
+            errors.push(format!("{host}:{port}: {error}"));
+        }
+        Err(format!("can't connect to RabbitMQ at {}", errors.join("; at ")))
+    }
+
+    fn tls(&self) -> OwnedTLSConfig {
+        let identity =
+            self.identity.clone().map(|(pem, key)| OwnedIdentity::PKCS8 { pem: pem.into(), key: key.into() });
+        OwnedTLSConfig { identity, cert_chain: self.authorities.clone() }
+    }
+}
+
+fn parse(address: &str) -> Result<AMQPUri, PublishError> {
+    // The error could contain the password.
+    let mut uri: AMQPUri = address.parse().map_err(|_| {
+        PublishError::rejected(
+            "the address of the RabbitMQ server is invalid; write it like amqp://user:password@127.0.0.1:5672/vhost",
+        )
+    })?;
+    uri.query.heartbeat.get_or_insert(HEARTBEAT);
+    Ok(uri)
+}
+
+/// Shows no password and no key.
+impl fmt::Debug for Servers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.uris.iter().map(|uri| &uri.authority.host)).finish()
+    }
+}
