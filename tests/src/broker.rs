@@ -11,6 +11,9 @@ pub trait Broker: Send + Sync {
     /// Its subscription.
     type Source: Source;
 
+    /// Its name in the scripts.
+    const NAME: &str;
+
     /// The variable with the URL of the server.
     const VARIABLE: &str;
 

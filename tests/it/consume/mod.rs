@@ -3,3 +3,4 @@
 mod consumer;
 mod format;
 mod kill;
+mod limits;

@@ -1,7 +1,7 @@
 use super::brokers::{kafka::KafkaBroker, nats::NatsBroker, rabbitmq::RabbitMqBroker};
 use outbox_tests::{
     broker::Broker,
-    conformance::{consume, publish},
+    conformance::{consume, foreign, publish},
     database::unique_name,
 };
 
@@ -34,6 +34,12 @@ for_each_broker! {
     consume::a_destination_that_is_created_again_is_received_from_its_beginning,
     consume::a_message_that_is_not_an_event_holds_up_no_other,
     consume::a_missing_subscription_is_an_error_at_the_start,
+    foreign::the_cloud_events_sdk_reads_each_message_of_each_publication,
+    foreign::ordinary_messages_of_other_programs_are_handled,
+    foreign::any_bytes_end_as_an_event_or_a_dead_letter,
+    foreign::any_headers_that_a_save_accepts_arrive_unchanged,
+    foreign::a_running_subscription_reads_a_replaced_destination_from_its_beginning,
+    foreign::a_batch_is_limited_in_bytes,
 }
 
 /// Runs a test with an empty destination, and deletes it if the test succeeds.

@@ -1,10 +1,13 @@
 //! Publishing to message brokers.
 
 mod brokers;
+mod checks;
 mod conformance;
 mod debezium;
 mod kafka;
+mod logins;
 mod nats;
+mod nats_streams;
 mod publication;
 mod rabbitmq;
 mod restart;

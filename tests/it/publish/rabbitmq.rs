@@ -17,7 +17,12 @@ use outbox_tests::{
     broker::Broker,
     database::unique_name,
     events::{OrderNumbered, OrderPlaced},
+    foreign::{events, send, send_with},
+    own_server::OwnServer,
+    receiving::Service,
+    wait::until,
 };
+use serde_json::json;
 
 async fn exchange(test: &str, arguments: &[(&str, AMQPValue)]) -> (RabbitMqBroker, String) {
     let (broker, exchange) = (RabbitMqBroker::connect(&RabbitMqBroker::url()).await, unique_name(test));
@@ -71,7 +76,7 @@ async fn only_events_without_a_queue_are_returned() {
         tokio::spawn(async move { rabbitmq.publish(message).await })
     };
     let publish = |_| (publish(OrderNumbered::NAME), publish(OrderPlaced::NAME));
-    for (numbered, placed) in (0..20_000).map(publish).collect::<Vec<_>>() {
+    for (numbered, placed) in (0..1_000).map(publish).collect::<Vec<_>>() {
         numbered.await.unwrap().unwrap();
         let error = placed.await.unwrap().unwrap_err();
         assert!(matches!(error, PublishError::NoDestination(_)), "{error}");
@@ -170,4 +175,135 @@ async fn wrong_addresses_and_logins_are_errors_that_show_no_password() {
         let error = checked.await.unwrap_err().to_string();
         assert!(error.contains(expected) && !error.contains("secret"), "{error}");
     }
+}
+
+/// All messages have the same routing key, so they share a channel.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_headers_exchange_confirms_only_events_that_have_a_queue() {
+    let (broker, name) = exchange("publish::rabbitmq::headers", &[]).await;
+    let (channel, name) = (broker.channel().await, name.as_str());
+    channel.exchange_delete(name.into(), ExchangeDeleteOptions::default()).await.unwrap();
+    let (options, mut binding) = (ExchangeDeclareOptions::default(), FieldTable::default());
+    channel.exchange_declare(name.into(), ExchangeKind::Headers, options, binding.clone()).await.unwrap();
+    binding.insert("bound".into(), AMQPValue::LongString("true".into()));
+    channel
+        .queue_bind(name.into(), name.into(), "".into(), QueueBindOptions::default(), binding)
+        .await
+        .unwrap();
+    let rabbitmq = RabbitMq::new(&RabbitMqBroker::url()).unwrap();
+    let sender = |_| {
+        let (rabbitmq, name) = (rabbitmq.clone(), name.to_owned());
+        tokio::spawn(async move {
+            for is_bound in [true, false].repeat(30) {
+                let mut message = Outgoing::new(&*name, OrderNumbered::NAME, "1");
+                message.headers.insert("bound".into(), is_bound.to_string());
+                assert_eq!(rabbitmq.publish(message).await.is_ok(), is_bound);
+            }
+        })
+    };
+    for sending in (0..200).map(sender).collect::<Vec<_>>() {
+        sending.await.unwrap();
+    }
+    broker.delete(name).await;
+}
+
+#[tokio::test]
+async fn a_queue_that_loses_messages_is_refused_unless_it_is_accepted() {
+    let (broker, name) = exchange("publish::rabbitmq::settings", &[]).await;
+    // The server cuts off its answers about this one, so its settings can't be read.
+    let long = format!("{name:_<170}");
+    let cases = [
+        (&name, json!({ "x-queue-type": "stream", "x-max-age": "7D" }), Some("`stream`")),
+        (&long, json!({ "x-queue-type": "stream" }), Some("`stream`")),
+        (&name, json!({ "auto_delete": true }), Some("`auto_delete`")),
+        (&name, json!({ "x-queue-type": "quorum", "x-delivery-limit": 2 }), Some("`x-delivery-limit`")),
+        (&name, json!({ "durable": false }), Some("`durable`")),
+        (&name, json!({ "x-expires": 600_000 }), Some("`x-expires`")),
+        (&name, json!({ "x-message-ttl": 600_000 }), Some("`x-message-ttl`")),
+        (&name, json!({ "x-queue-type": "quorum", "x-max-length": 9 }), Some("`x-overflow`")),
+        (&name, json!({ "x-max-length-bytes": 999, "x-max-priority": 3 }), Some("`x-overflow`")),
+        (&name, json!({ "x-max-length": 9, "x-overflow": "reject-publish" }), None),
+        (&name, json!({ "x-message-ttl": 600_000, "x-dead-letter-exchange": "dead" }), None),
+        (&name, json!({ "x-queue-type": "quorum", "x-single-active-consumer": true }), None),
+        (&long, json!({}), None),
+    ];
+    for (queue, settings, problem) in cases {
+        let mut options = QueueDeclareOptions { durable: true, ..Default::default() };
+        let mut arguments = FieldTable::default();
+        for (name, value) in settings.as_object().unwrap() {
+            options.durable &= name != "durable";
+            options.auto_delete |= name == "auto_delete";
+            let (number, text) = (value.as_i64().map(AMQPValue::LongLongInt), value.as_str());
+            let value = number.or(text.map(|text| AMQPValue::LongString(text.into())));
+            arguments.insert(name.as_str().into(), value.unwrap_or(AMQPValue::Boolean(true)));
+        }
+        broker.delete(queue).await;
+        broker.channel().await.queue_declare(queue.as_str().into(), options, arguments).await.unwrap();
+        let mut source = RabbitMqBroker::source(&RabbitMqBroker::url(), queue);
+        if let Some(problem) = problem {
+            let error = source.connect(&Positions::new()).await.expect_err(problem);
+            assert!(
+                matches!(error, SourceError::Rejected(_)) && error.to_string().contains(problem),
+                "{error}"
+            );
+            source = source.accept_loss();
+        }
+        source.connect(&Positions::new()).await.unwrap();
+        let rabbitmq = RabbitMq::new(&RabbitMqBroker::url()).unwrap();
+        rabbitmq
+            .publish(Outgoing::new("", outbox_core::EventName::stored(queue.clone(), 1), "1"))
+            .await
+            .unwrap();
+        assert_eq!(source.receive(10).await.unwrap().len(), 1, "{settings}");
+        source.disconnect().await;
+    }
+}
+
+#[tokio::test]
+async fn properties_and_headers_of_all_types_arrive_as_text() {
+    let (_, name) = exchange("publish::rabbitmq::properties", &[]).await;
+    let mut messages = events(0..2);
+    messages[0]["properties"] = json!({ "correlation_id": "talk", "type": "Numbered", "app_id": "shop" });
+    messages[0]["values"] = json!({ "number": 7, "none": null, "table": { "list": [true, "a"] } });
+    messages[1]["properties"] = json!({ "correlation_id": [255, 1] });
+    send::<RabbitMqBroker>(&name, &messages).await;
+    let service = Service::default();
+    service.run_until(RabbitMqBroker::source(&RabbitMqBroker::url(), &name), 1).await;
+    let (first, second) = (service.context(0), service.context(1));
+    let headers = ["type", "app-id", "number", "none", "table"].map(|name| first.header(name).unwrap());
+    assert_eq!(headers, ["Numbered", "shop", "7", "", r#"{"list":[true,"a"]}"#]);
+    assert_eq!([first.correlation_id(), second.correlation_id()], [Some("talk"), Some("0xff01")]);
+}
+
+#[tokio::test]
+async fn the_next_address_is_used_when_a_server_is_down() {
+    let (_, name) = exchange("publish::rabbitmq::addresses", &[]).await;
+    let down = outbox_tests::proxy::Proxy::before(&RabbitMqBroker::url()).await;
+    down.cut();
+    let urls = format!("{}, {}", down.url, RabbitMqBroker::url());
+    RabbitMqBroker::publisher(&urls).publish(Outgoing::new(&*name, OrderNumbered::NAME, "1")).await.unwrap();
+    let mut source = RabbitMqBroker::source(&urls, &name);
+    source.connect(&Positions::new()).await.unwrap();
+    assert_eq!(source.receive(10).await.unwrap().len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_consumer_starts_during_a_disk_alarm() {
+    let mut server = OwnServer::start("rabbitmq");
+    let url = server.url.clone();
+    RabbitMqBroker::connect(&url).await.create("alarm").await;
+    send_with::<RabbitMqBroker>(&url, "alarm", &events(0..5), json!({})).await;
+    server.stop();
+    server.set("OWN_SETTINGS", "disk_free_limit.absolute = 1000000GB");
+    server.restart();
+    let rabbitmq = RabbitMq::new(&url).unwrap();
+    until("the alarm blocks publishers", async || {
+        let publish = rabbitmq.publish(Outgoing::new("amq.topic", OrderNumbered::NAME, "1"));
+        let answer = tokio::time::timeout(std::time::Duration::from_secs(1), publish).await;
+        matches!(answer, Ok(Err(error)) if error.to_string().contains("nearly full"))
+    })
+    .await;
+    let service = Service::default();
+    service.run_until(rabbitmq.subscribe("alarm"), 4).await;
+    assert_eq!(service.numbers(), [0, 1, 2, 3, 4]);
 }

@@ -1,11 +1,11 @@
 //! Tests that every subscription must pass, with a real broker.
 
-use crate::{broker::Broker, events::OrderNumbered, proxy::Proxy, running::Running, wait::until};
+use crate::{broker::Broker, events::OrderNumbered, proxy::Proxy, receiving, running::Running, wait::until};
 use outbox_core::{
     Envelope, HandlerError, MessageContext, MessageId, OutboxEvent, Router, State, Status,
     consume::Consumer,
-    publish::{Outgoing, Publication, Publisher},
-    testing::{MemoryStore, TestRelay},
+    publish::{Outgoing, Publisher},
+    testing::MemoryStore,
 };
 use std::sync::{Arc, Mutex};
 
@@ -31,12 +31,7 @@ fn numbered(numbers: std::ops::Range<u32>) -> Vec<Envelope> {
 }
 
 async fn publish<B: Broker>(destination: &str, events: &[Envelope]) {
-    let publication =
-        Publication::new("tests.publish", B::publisher(&B::url())).events("orders.*").to(destination);
-    let store = MemoryStore::default();
-    store.append_envelopes(events).unwrap();
-    let router = Router::builder().publish(publication).build().unwrap();
-    TestRelay::new(store, router).drain().await.assert_all_dispatched();
+    receiving::publish(receiving::publication(B::publisher(&B::url()), destination), events).await;
 }
 
 fn consumer<B: Broker>(

@@ -4,6 +4,7 @@
 pub mod claim;
 pub mod consume;
 pub mod control;
+pub mod foreign;
 pub mod inbound;
 pub mod list;
 pub mod mark;

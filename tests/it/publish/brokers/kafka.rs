@@ -23,7 +23,7 @@ pub(crate) struct KafkaBroker {
 }
 
 impl KafkaBroker {
-    fn admin(&self) -> AdminClient<DefaultClientContext> {
+    pub(crate) fn admin(&self) -> AdminClient<DefaultClientContext> {
         self.config.create().unwrap()
     }
 
@@ -45,6 +45,7 @@ impl Broker for KafkaBroker {
     type Publisher = Kafka;
     type Source = outbox_kafka::Subscription;
 
+    const NAME: &str = "kafka";
     const VARIABLE: &str = "OUTBOX_TEST_KAFKA_URL";
     const TOO_LARGE: usize = 1_048_588;
 

@@ -13,6 +13,7 @@ impl Broker for NatsBroker {
     type Publisher = Nats;
     type Source = outbox_nats::Subscription;
 
+    const NAME: &str = "nats";
     const VARIABLE: &str = "OUTBOX_TEST_NATS_URL";
     const TOO_LARGE: usize = 1024 * 1024;
 

@@ -49,6 +49,7 @@ impl Broker for RabbitMqBroker {
     type Publisher = RabbitMq;
     type Source = outbox_rabbitmq::Subscription;
 
+    const NAME: &str = "rabbitmq";
     const VARIABLE: &str = "OUTBOX_TEST_RABBITMQ_URL";
     const TOO_LARGE: usize = 16 * 1024 * 1024 + 1;
 

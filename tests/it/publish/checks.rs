@@ -1,0 +1,84 @@
+//! Destinations are checked while a relay runs.
+
+use outbox_core::{
+    Relay, Router, Status,
+    publish::{DestinationProblem, Outgoing, PublishError, Publisher},
+    testing::{MemoryBroker, MemoryStore},
+};
+use outbox_tests::{
+    receiving::{numbered, publication},
+    running::Running,
+    wait::until,
+};
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+#[derive(Clone, Copy)]
+enum Answer {
+    Safe,
+    Lossy,
+    Away,
+    Forbidden,
+}
+
+/// Accepts every message, whatever its check returns.
+struct Checked {
+    broker: MemoryBroker,
+    /// The answer, and the number of checks.
+    state: Mutex<(Answer, u32)>,
+}
+
+impl Publisher for Checked {
+    async fn publish(&self, message: Outgoing) -> Result<(), PublishError> {
+        self.broker.publish(message).await
+    }
+
+    async fn check(&self, destinations: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+        let mut state = self.state.lock().unwrap();
+        state.1 += 1;
+        let problem = |name: &String| DestinationProblem {
+            destination: name.clone(),
+            problem: "it is lossy".into(),
+            remedy: "fix it".into(),
+        };
+        match state.0 {
+            Answer::Safe => Ok(Vec::new()),
+            Answer::Lossy => Ok(destinations.iter().map(problem).collect()),
+            Answer::Away => Err(PublishError::unavailable("it is away")),
+            Answer::Forbidden => Err(PublishError::rejected("no permission")),
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn events_wait_until_their_destination_has_passed_a_recent_check() {
+    let publisher =
+        Arc::new(Checked { broker: MemoryBroker::default(), state: Mutex::new((Answer::Away, 0)) });
+    let store = MemoryStore::default();
+    let router = Router::builder()
+        .discover_only([])
+        .publish(publication(publisher.clone(), "").to_each(|_| "chosen".into()));
+    let relay = Running::start(Relay::new(store.clone(), router.build().unwrap()));
+    let steps = [
+        (Answer::Away, "it is away", Answer::Safe),
+        (Answer::Lossy, "\"chosen\": it is lossy; fix it", Answer::Forbidden),
+    ];
+    for (first, error, then) in steps {
+        let before = store.rows().len();
+        publisher.state.lock().unwrap().0 = first;
+        tokio::time::advance(Duration::from_secs(10)).await;
+        store.append_envelopes(&(0..20).map(numbered).collect::<Vec<_>>()).unwrap();
+        until(error, async || {
+            store.rows()[before].last_error.as_ref().is_some_and(|(_, text)| text.contains(error))
+        })
+        .await;
+        assert_eq!(publisher.broker.messages().len(), before);
+        *publisher.state.lock().unwrap() = (then, 0);
+        until("all are published", async || store.rows().iter().all(|row| row.status == Status::Dispatched))
+            .await;
+        assert_eq!(publisher.state.lock().unwrap().1, 1, "messages share a check");
+    }
+    relay.stop().await;
+}
