@@ -113,7 +113,9 @@ async fn large_messages_are_dead_letters_and_hide_no_good_copy(database: &TestDa
         serde_json::from_str::<Received>(&rows[1].envelope.payload).is_err(),
         "no version reads it as a message"
     );
-    assert!(rows[1].last_error.as_ref().unwrap().1.contains("`Consumer::max_message_bytes`"));
+    let limit = service.store.max_payload_bytes().await.unwrap().min(16 * MIB);
+    let (_, error) = rows[1].last_error.as_ref().unwrap();
+    assert!(error.contains(&format!("a row of {limit},")) && error.contains("max_message_bytes"), "{error}");
 }
 
 #[tokio::test]
