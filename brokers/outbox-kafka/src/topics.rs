@@ -7,7 +7,8 @@ use rdkafka::{
     error::RDKafkaErrorCode as Code,
     metadata::MetadataTopic,
 };
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
+use tokio::time::{Instant, sleep};
 
 /// Whether a topic can have this name.
 pub(crate) fn is_name(name: &str) -> bool {
@@ -19,7 +20,7 @@ pub(crate) fn is_name(name: &str) -> bool {
 pub(crate) async fn create(client: &Client, topics: &[String]) -> Result<(), PublishError> {
     let mut missing = Vec::new();
     for topic in topics {
-        if client.metadata(topic).await?.topics().iter().any(|found| found.error().is_some()) {
+        if !exists(client, topic).await? {
             missing.push(topic);
         }
     }
@@ -35,7 +36,18 @@ pub(crate) async fn create(client: &Client, topics: &[String]) -> Result<(), Pub
             return Err(PublishError::rejected(format!("can't create topic {topic:?}: {code}")));
         }
     }
+    // The brokers learn of a new topic a moment after the controller has confirmed it.
+    let created_at = Instant::now();
+    for topic in missing {
+        while !exists(client, topic).await? && created_at.elapsed() < TIMEOUT {
+            sleep(Duration::from_millis(50)).await;
+        }
+    }
     Ok(())
+}
+
+async fn exists(client: &Client, topic: &str) -> Result<bool, PublishError> {
+    Ok(client.metadata(topic).await?.topics().iter().all(|found| found.error().is_none()))
 }
 
 /// Finds topics that are missing, or could lose messages and aren't accepted as they are.

@@ -38,6 +38,9 @@ impl KafkaBroker {
             !matches!(created, Err((_, RDKafkaErrorCode::TopicAlreadyExists)))
         })
         .await;
+        let client: BaseConsumer = self.config.create().unwrap();
+        let is_served = async || client.fetch_watermarks(topic.name, 0, Duration::from_secs(2)).is_ok();
+        until("the broker serves the topic", is_served).await;
     }
 }
 
