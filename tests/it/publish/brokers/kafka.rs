@@ -23,7 +23,7 @@ pub(crate) struct KafkaBroker {
 }
 
 impl KafkaBroker {
-    fn admin(&self) -> AdminClient<DefaultClientContext> {
+    pub(crate) fn admin(&self) -> AdminClient<DefaultClientContext> {
         self.config.create().unwrap()
     }
 
@@ -38,6 +38,9 @@ impl KafkaBroker {
             !matches!(created, Err((_, RDKafkaErrorCode::TopicAlreadyExists)))
         })
         .await;
+        let client: BaseConsumer = self.config.create().unwrap();
+        let is_served = async || client.fetch_watermarks(topic.name, 0, Duration::from_secs(2)).is_ok();
+        until("the broker serves the topic", is_served).await;
     }
 }
 
@@ -45,6 +48,7 @@ impl Broker for KafkaBroker {
     type Publisher = Kafka;
     type Source = outbox_kafka::Subscription;
 
+    const NAME: &str = "kafka";
     const VARIABLE: &str = "OUTBOX_TEST_KAFKA_URL";
     const TOO_LARGE: usize = 1_048_588;
 
