@@ -123,11 +123,15 @@ fn mixed() -> Router {
 async fn record_all(collected: &Collected) -> MemoryStore {
     let store = MemoryStore::default();
     let unknown = Envelope::stored(MessageId::new(), "tests.unknown-event".into(), 1, "{}".into());
-    store.append_envelopes(&[placed(1), placed(2), placed(3), unknown]).unwrap();
+    store.append_envelopes(&[placed(1), placed(3), unknown]).unwrap();
     let meter = collected.provider.meter("outbox");
     let metrics = Metrics::new(&meter);
     let running =
         Running::start(Relay::new(store.clone(), mixed()).with_config(fast()).observe(metrics.relay()));
+    // The next event opens the circuit, so that these would wait.
+    let attempts = || collected.metrics().get("outbox.attempts").map_or(0.0, |seen| seen.sum(None));
+    until("the first events are handled", async || attempts() >= 2.0).await;
+    store.append_envelopes(&[placed(2)]).unwrap();
     let (record, subscription) = (metrics.relay(), "mail");
     record(&Observed::Received { subscription, stored: 2, skipped: 1, took: Duration::ZERO });
     record(&Observed::Behind { subscription, messages: 3 });
