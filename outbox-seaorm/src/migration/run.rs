@@ -98,7 +98,7 @@ async fn execute(tx: &DatabaseTransaction, blocks: &[Block]) -> Result<(), DbErr
         }
         for instruction in &block.instructions {
             match instruction {
-                Instruction::Execute(sql) => drop(tx.execute_unprepared(sql).await?),
+                Instruction::Execute(sql) => tx.execute_unprepared(sql).await.map(drop)?,
                 Instruction::Refuse { condition, message } => {
                     if holds(tx, condition).await? {
                         return Err(DbErr::Migration(message.clone()));
