@@ -3,6 +3,7 @@
 use crate::{
     broker::Broker,
     foreign::{event, events, read, send},
+    proxy::Proxy,
     receiving::{Service, numbered, publication, publish},
 };
 use fastrand::Rng;
@@ -246,20 +247,23 @@ pub async fn any_headers_that_a_save_accepts_arrive_unchanged<B: Broker>(_: &B, 
     }
 }
 
-/// The subscription is connected, but doesn't look while the destination is replaced by a longer one.
+/// The subscription loses its connection while the destination is replaced by a longer one.
 pub async fn a_running_subscription_reads_a_replaced_destination_from_its_beginning<B: Broker>(
     broker: &B,
     destination: &str,
 ) {
+    let proxy = Proxy::before(&B::url()).await;
     let (mut source, mut positions, mut payloads) =
-        (B::source(&B::url(), destination), Positions::new(), Vec::new());
+        (B::source(&proxy.url, destination), Positions::new(), Vec::new());
     source.connect(&positions).await.unwrap();
     for numbers in [0..5, 5..13] {
         if numbers.start > 0 {
+            proxy.cut();
             broker.delete(destination).await;
             broker.create(destination).await;
         }
         send::<B>(destination, &events(numbers.clone())).await;
+        proxy.fix();
         let receive = async {
             while payloads.last() != Some(&json!({ "number": numbers.end - 1 })) {
                 let Ok(received) = source.receive(100).await else {
