@@ -1,7 +1,7 @@
 //! The position of a subscription in its stream.
 //!
 //! A sequence number alone isn't enough: numbers are used again when a stream is created again or restored. The time at which
-//! the stream was created doesn't help, because some servers change it when the stream is edited. So a message counts as
+//! the stream was created isn't either, because some servers change it when the stream is edited. So a message counts as
 //! received only if neither its number nor its time is newer than those of the last received one.
 
 use async_nats::{datetime::DateTime, jetstream::stream::Info};
@@ -16,6 +16,8 @@ pub(crate) struct Cursor {
     /// The time of the newest received message, in nanoseconds.
     pub(crate) time: u64,
     pub(crate) jumps: Vec<Jump>,
+    /// The first number of a mirror with a filter. It keeps the numbers of its origin, so gaps behind this one are normal.
+    filtered_from: Option<u64>,
 }
 
 pub(crate) fn nanoseconds(time: DateTime) -> u64 {
@@ -39,7 +41,19 @@ impl Cursor {
             }
             (_, None) => (state.first_sequence.max(1), 0),
         };
-        Self { stream, partition, next, time, jumps: Vec::new() }
+        let mirror = info.config.mirror.as_ref();
+        let filter = mirror.and_then(|mirror| mirror.filter_subject.as_ref());
+        let filtered_from = filter.map(|_| state.first_sequence);
+        let mut cursor = Self { stream, partition, next, time, jumps: Vec::new(), filtered_from };
+        // With another creation time, only a received message shows that it is the same stream. A mirror has the times of its
+        // origin, so they show nothing.
+        let is_all_new = state.messages == 0 || nanoseconds(state.first_timestamp) > time;
+        let is_younger = own.is_some() && nanoseconds(info.created) > time;
+        if current.is_none() && former.is_some() && (mirror.is_some() || (is_younger && is_all_new)) {
+            cursor.time = 0;
+            cursor.jump_to(1);
+        }
+        cursor
     }
 
     /// Names of streams have no dots, so these can't belong to another stream.
@@ -64,9 +78,10 @@ impl Cursor {
     }
 
     fn jump_to(&mut self, sequence: u64) {
-        if sequence != self.next {
+        let is_filtered = sequence > self.next && self.filtered_from.is_some_and(|first| self.next >= first);
+        if sequence != self.next && !is_filtered {
             self.jumps.push(Jump::new(&*self.stream, self.next, sequence));
-            self.next = sequence;
         }
+        self.next = sequence;
     }
 }

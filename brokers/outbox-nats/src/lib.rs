@@ -199,6 +199,11 @@ impl Publisher for Nats {
     fn is_valid_destination(&self, name: &str) -> bool {
         message::is_subject(name)
     }
+
+    /// A subject can be mapped to another one, or imported from another account.
+    fn is_found_by_publishing(&self, found: &DestinationProblem) -> bool {
+        [streams::NO_STREAM, streams::NO_JETSTREAM].contains(&&*found.problem)
+    }
 }
 
 /// Without credentials.

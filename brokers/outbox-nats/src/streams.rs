@@ -17,7 +17,8 @@ use tokio::time::timeout;
 /// NATS doesn't answer questions that the login may not ask.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-const NO_STREAM: &str = "no stream stores these messages";
+pub(crate) const NO_JETSTREAM: &str = "the server has no JetStream";
+pub(crate) const NO_STREAM: &str = "no stream stores these messages";
 
 /// Adds the commands that create missing streams: one for all subjects that begin with the same name.
 pub(crate) fn add_remedies(problems: &mut [DestinationProblem]) {
@@ -74,7 +75,7 @@ pub(crate) async fn check(
             GetStreamByNameErrorKind::NotFound => return problem(NO_STREAM.to_owned(), ""),
             _ if has_no_jetstream(&error) => {
                 let remedy = "start it with `nats-server --jetstream`, and enable JetStream for the account";
-                return problem("the server has no JetStream".to_owned(), remedy);
+                return problem(NO_JETSTREAM.to_owned(), remedy);
             }
             _ => return Err(PublishError::unavailable(format!("JetStream doesn't answer: {error}"))),
         },

@@ -85,11 +85,11 @@ impl Parts {
         ];
         let headers = column("headers").and_then(|text| serde_json::from_str(&text).ok());
         // Debezium sends the message id as the header `id` as well.
-        column("id");
+        let has_id = column("id").is_some();
         let attributes = attributes.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
         self.attributes.extend(attributes);
         self.packed = headers.unwrap_or_default();
-        if self.attributes.contains_key("source") {
+        if has_id && self.attributes.contains_key("source") {
             self.headers.insert(RELAYED_BY.to_owned(), "debezium".to_owned());
         }
         true

@@ -22,6 +22,8 @@ enum Verdict {
     Safe,
     /// The broker doesn't allow the check.
     Unknown,
+    /// The check finds no destination, and the message shows whether there is one.
+    NotVisible,
     Unsafe(String),
     NoAnswer(String),
 }
@@ -46,7 +48,7 @@ impl Checks {
         let mut last = last.lock().await;
         let is_current = |(at, verdict): &(Instant, Verdict)| match verdict {
             Verdict::Safe | Verdict::Unknown => at.elapsed() < VALID_FOR,
-            Verdict::Unsafe(_) | Verdict::NoAnswer(_) => *at > asked,
+            Verdict::NotVisible | Verdict::Unsafe(_) | Verdict::NoAnswer(_) => *at > asked,
         };
         if !last.as_ref().is_some_and(is_current) {
             let is_logged = matches!(*last, Some((_, Verdict::Unknown)));
@@ -74,9 +76,11 @@ impl Checks {
 
 async fn check(publisher: &impl Publisher, destination: &str, is_logged: bool) -> Verdict {
     match timeout(CHECK_TIMEOUT, publisher.check(&[destination.to_owned()])).await {
-        Ok(Ok(problems)) => {
-            problems.first().map_or(Verdict::Safe, |problem| Verdict::Unsafe(problem.to_string()))
-        }
+        Ok(Ok(problems)) => match problems.first() {
+            None => Verdict::Safe,
+            Some(problem) if publisher.is_found_by_publishing(problem) => Verdict::NotVisible,
+            Some(problem) => Verdict::Unsafe(problem.to_string()),
+        },
         Ok(Err(PublishError::Rejected(error))) => {
             if !is_logged {
                 tracing::warn!(destination, %error, "messages are published without a check of their destination");

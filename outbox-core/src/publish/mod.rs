@@ -57,6 +57,12 @@ pub trait Publisher: Send + Sync + 'static {
     fn is_valid_destination(&self, _name: &str) -> bool {
         true
     }
+
+    /// Whether [`publish`](Self::publish) fails by itself if this problem is real. Messages are then sent in spite of it,
+    /// because the broker can have a route that [`check`](Self::check) can't see.
+    fn is_found_by_publishing(&self, _problem: &DestinationProblem) -> bool {
+        false
+    }
 }
 
 impl<P: Publisher> Publisher for Arc<P> {
@@ -70,6 +76,10 @@ impl<P: Publisher> Publisher for Arc<P> {
 
     fn is_valid_destination(&self, name: &str) -> bool {
         P::is_valid_destination(self, name)
+    }
+
+    fn is_found_by_publishing(&self, problem: &DestinationProblem) -> bool {
+        P::is_found_by_publishing(self, problem)
     }
 }
 

@@ -110,7 +110,7 @@ impl<P: Publisher> Publication<P> {
     }
 
     /// Sets the `source` of the CloudEvents, such as `/shop`. The default is the first part of the event's name:
-    /// `/orders` for `orders.order-placed`.
+    /// `/orders` for `orders.order-placed`. For consumers, a copy with another source is a new event.
     pub fn source(mut self, source: impl Into<String>) -> Self {
         self.source = Some(source.into());
         self

@@ -167,8 +167,16 @@ fn the_schema_of_kafka_connect_is_removed_only_from_debezium_or_on_request() {
 #[test]
 fn debezium_and_a_relay_send_the_same_event_with_any_source() {
     let id = ("ce_id", "0c8e4a9e-3a0b-4d5e-9f33-0d8ad0e6f1a2");
-    let debezium = message(&[id, ("ce_source", "/shop"), ("ce_type", "a.b"), ("event_version", "1")], "{}");
+    let debezium = message(
+        &[id, ("id", id.1), ("ce_source", "/shop"), ("ce_type", "a.b"), ("event_version", "1")],
+        "{}",
+    );
     let relay = message(&[id, ("ce_source", "/a"), ("ce_type", "a.b.v1")], "{}");
+    let other = message(&[id, ("ce_source", "/b"), ("ce_type", "a.b"), ("event_version", "1")], "{}");
+    assert_eq!(
+        KnownEvents::default().without_copies(&[relay.event().unwrap(), other.event().unwrap()]).len(),
+        2
+    );
     for both in [[&debezium, &relay], [&relay, &debezium]] {
         assert_eq!(
             KnownEvents::default().without_copies(&both.map(|message| message.event().unwrap())).len(),

@@ -98,7 +98,7 @@ async fn a_stream_is_checked_when_the_server_was_away_at_the_start() {
         async || store.rows()[0].last_error.as_ref().is_some_and(|(_, error)| error.contains("`discard`"));
     until("the events wait with the remedy", is_named).await;
     assert_eq!(last_sequence(&context, "tests-late").await, 0);
-    stream("tests-late", Config::default()).await;
+    context.update_stream(Config { name: "tests-late".into(), ..Config::default() }).await.unwrap();
     until("all are stored", async || last_sequence(&context, "tests-late").await == 10).await;
     relay.stop().await;
 }
@@ -221,4 +221,54 @@ async fn positions_and_headers_of_an_older_version_are_read() {
     service.run_until(source(name), 5).await;
     assert_eq!((service.numbers(), service.jumps()), (vec![5], vec![]));
     assert_eq!(service.context(5).header("a b"), Some("two\nlines"));
+}
+
+#[tokio::test]
+async fn a_new_stream_that_begins_at_the_old_position_is_reported() {
+    let (name, service) = ("tests-same-position", Service::default());
+    stream(name, Config::default()).await;
+    send::<NatsBroker>(name, &events(1..6)).await;
+    service.run_until(source(name), 5).await;
+    stream(name, Config { max_messages: 3, ..Config::default() }).await;
+    send::<NatsBroker>(name, &events(11..19)).await;
+    service.run_until(source(name), 18).await;
+    assert_eq!(service.jumps(), [(6, 1, 0), (1, 6, 5)]);
+}
+
+#[tokio::test]
+async fn a_filtered_mirror_misses_nothing_and_is_read_again_when_it_is_replaced() {
+    let (origin, name, service) = ("tests-origin", "tests-mirror", Service::default());
+    let context = stream(origin, Config::default()).await;
+    let subjects = vec![format!("{origin}.*")];
+    context.update_stream(Config { name: origin.into(), subjects, ..Config::default() }).await.unwrap();
+    for number in 1..4 {
+        send::<NatsBroker>(&format!("{origin}.{}", number % 2), &events(number..number + 1)).await;
+    }
+    for (filter_subject, last, jumps) in
+        [(Some(format!("{origin}.1")), 3, vec![]), (None, 2, vec![(4, 1, 0)])]
+    {
+        drop(context.delete_stream(name).await);
+        let mirror = async_nats::jetstream::stream::Source {
+            name: origin.into(),
+            filter_subject,
+            ..Default::default()
+        };
+        context
+            .create_stream(Config { name: name.into(), mirror: Some(mirror), ..Config::default() })
+            .await
+            .unwrap();
+        until("the mirror is complete", async || last_sequence(&context, name).await == 3).await;
+        service.run_until(source(name), last).await;
+        assert_eq!(service.jumps(), jumps);
+    }
+    assert_eq!(service.numbers(), [1, 3, 2]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_subject_can_be_mapped_to_that_of_a_stream() {
+    let server = OwnServer::start_with("nats", vec![("OWN_SETTINGS", "mappings: { old: mapped }".into())]);
+    NatsBroker::connect(&server.url).await.create("mapped").await;
+    let mapped = publication(Nats::new(&server.url).unwrap(), "").to_each(|_| "old".into());
+    outbox_tests::receiving::publish(mapped, &[numbered(1)]).await;
+    assert_eq!(last_sequence(&jetstream(async_nats::connect(&server.url).await.unwrap()), "mapped").await, 1);
 }
