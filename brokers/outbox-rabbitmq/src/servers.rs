@@ -39,7 +39,7 @@ impl Servers {
         let mut addresses: Vec<String> = Vec::new();
         for part in list.split(',') {
             match addresses.last_mut() {
-                Some(last) if !part.contains("://") => last.extend([",", part]),
+                Some(previous) if !part.contains("://") => previous.extend([",", part]),
                 _ => addresses.push(part.to_owned()),
             }
         }

@@ -204,7 +204,7 @@ async fn main() -> Result<(), Failure> {
             service
                 .relay(Mail::Send)?
                 .run(async { service.save_input().await.expect("saves succeed") })
-                .await?
+                .await?;
         }
         _ => return Err(format!("unknown command {command}").into()),
     }
