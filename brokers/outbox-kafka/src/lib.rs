@@ -22,6 +22,10 @@ pub struct Kafka {
     lossy: BTreeSet<String>,
 }
 
+// Released programs rely on these. The function for tokens would take them away.
+impl std::panic::UnwindSafe for Kafka {}
+impl std::panic::RefUnwindSafe for Kafka {}
+
 impl Kafka {
     /// Creates a client of a cluster, by the address of one or more brokers: `127.0.0.1:9092,127.0.0.1:9093`.
     ///
