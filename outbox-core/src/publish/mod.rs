@@ -53,7 +53,7 @@ pub trait Publisher: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Vec<DestinationProblem>, PublishError>> + Send;
 
     /// Whether a destination can have this name. If not, [`publish`](Self::publish) is called without a check, and has to
-    /// reject the message, so that it doesn't wait for ever.
+    /// reject the message, so that it doesn't wait forever.
     fn is_valid_destination(&self, _name: &str) -> bool {
         true
     }

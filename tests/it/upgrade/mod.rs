@@ -1,4 +1,4 @@
-//! The current build opens the data of every release, and works beside the later ones.
+//! The current build opens the data of every release, and runs beside each release from table format 2 on.
 
 mod conversion;
 mod interrupted;

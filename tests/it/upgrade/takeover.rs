@@ -121,7 +121,7 @@ async fn the_previous_migrator_starts_after_a_rollback(database: &TestDatabase) 
     site.run(CURRENT, "migrator").await.success();
 }
 
-/// The scripts of the first release are no part of later ones.
+/// Skips the first release, because later ones don't contain its scripts.
 #[test]
 fn released_migrations_are_not_edited() {
     for release in releases().skip(1) {

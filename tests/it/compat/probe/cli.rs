@@ -14,7 +14,7 @@ pub(super) const BESIDE_A_RELAY: &[&str] = &[
     "publish-again --publication probe.all --since 1d --by ann --dry-run",
 ];
 
-/// There is no row 99.
+/// Row 99 doesn't exist.
 pub(super) const WITHOUT_A_RELAY: &[&str] = &[
     "replay --all --by ann --dry-run",
     "replay 2 99 --by ann --reason test",
