@@ -1,0 +1,189 @@
+//! Measures one kind of work on an empty database, and prints a figure: `rates URL WORK EVENTS`.
+//!
+//! `benches/release.sh` builds this file with a release too, so it uses only the API of `1ce79b0`.
+//!
+//! | WORK | figure |
+//! | --- | --- |
+//! | `save` | saves of an aggregate a second, with four producers |
+//! | `append` | the same for a row and an ordered event in a plain transaction |
+//! | `unordered`, `ordered` | events a second that a relay with an empty handler drains |
+//! | `tx` | the same for ordered events and a handler that inserts a row with `Tx` |
+//! | `latency` | median microseconds from a commit to the handler of its unordered event |
+
+// This program prints its results.
+#![allow(clippy::print_stdout)]
+
+use outbox_seaorm::{
+    Aggregate, Envelope, EventBuffer, HandlerError, HandlerPool, Outbox, OutboxEvent, Relay, Router,
+    RouterBuilder, SeaOrmStore, Tx, migrate,
+};
+use schemars::JsonSchema;
+use sea_orm::{
+    ActiveModelTrait, ConnectOptions, ConnectionTrait, Database, DatabaseConnection, DbBackend, Schema, Set,
+    TransactionTrait,
+};
+use serde::{Deserialize, Serialize};
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
+
+mod orders {
+    #![allow(unreachable_pub)]
+    use sea_orm::entity::prelude::*;
+
+    #[derive(Clone, Debug, PartialEq, DeriveEntityModel)]
+    #[sea_orm(table_name = "orders")]
+    pub struct Model {
+        #[sea_orm(primary_key)]
+        pub id: i32,
+        pub cents: i64,
+    }
+
+    #[derive(Clone, Copy, Debug, EnumIter, DeriveRelation)]
+    pub enum Relation {}
+
+    impl ActiveModelBehavior for ActiveModel {}
+}
+
+#[derive(Debug, Aggregate)]
+#[aggregate(name = "order")]
+struct Order {
+    #[aggregate(root)]
+    root: orders::ActiveModel,
+    #[aggregate(events)]
+    events: EventBuffer<orders::Model>,
+}
+
+#[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
+#[outbox(name = "bench.placed", version = 1, ordering = none)]
+struct Placed {
+    text: String,
+}
+
+const PRODUCERS: u32 = 4;
+const KEYS: u32 = 1_000;
+
+fn row() -> orders::ActiveModel {
+    orders::ActiveModel { cents: Set(100), ..Default::default() }
+}
+
+fn event() -> Placed {
+    Placed { text: "x".repeat(100) }
+}
+
+fn envelope(number: u32, is_ordered: bool) -> Envelope {
+    let envelope = Envelope::new(&event()).expect("a small event");
+    if is_ordered { envelope.with_ordering_key(&(number % KEYS).to_string()) } else { envelope }
+}
+
+#[tokio::main]
+async fn main() {
+    let arguments: Vec<_> = std::env::args().skip(1).collect();
+    let [url, work, events] = &arguments[..] else { panic!("usage: rates URL WORK EVENTS") };
+    let events: u32 = events.parse().expect("a number of events");
+    let db = connect(url).await;
+    println!(
+        "{:.0}",
+        match &**work {
+            "save" | "append" => produce(&db, events, work == "append").await,
+            "unordered" | "ordered" | "tx" => drain(&db, events, work).await,
+            "latency" => latency(&db, events).await,
+            _ => panic!("unknown work {work}"),
+        }
+    );
+}
+
+/// Connects, and replaces the tables of an earlier run.
+async fn connect(url: &str) -> DatabaseConnection {
+    let mut options = ConnectOptions::new(url);
+    options.max_connections(16).sqlx_logging(false);
+    let db = Database::connect(options).await.expect("a database");
+    if db.get_database_backend() == DbBackend::Sqlite {
+        db.execute_unprepared("PRAGMA journal_mode = WAL").await.expect("a write-ahead log");
+    }
+    for table in ["orders", "outbox", "outbox_keys", "outbox_control", "outbox_migrations"] {
+        db.execute_unprepared(&format!("DROP TABLE IF EXISTS {table}")).await.expect("no tables");
+    }
+    migrate(&db).await.expect("the tables");
+    let orders = Schema::new(db.get_database_backend()).create_table_from_entity(orders::Entity);
+    db.execute(&orders).await.expect("a table");
+    db
+}
+
+async fn save(db: &DatabaseConnection) {
+    let mut order = Order::new(row());
+    order.raise(event());
+    order.save(db).await.expect("a save");
+}
+
+async fn append(db: &DatabaseConnection, envelopes: &[Envelope]) {
+    let tx = db.begin().await.expect("a transaction");
+    row().insert(&tx).await.expect("a row");
+    Outbox::new().append_envelopes(&tx, envelopes).await.expect("events");
+    tx.commit().await.expect("a commit");
+}
+
+async fn produce(db: &DatabaseConnection, events: u32, appends: bool) -> f64 {
+    let started = Instant::now();
+    let mut producers = tokio::task::JoinSet::new();
+    for first in 0..PRODUCERS {
+        let db = db.clone();
+        producers.spawn(async move {
+            for number in (first..events).step_by(PRODUCERS as usize) {
+                if appends { append(&db, &[envelope(number, true)]).await } else { save(&db).await }
+            }
+        });
+    }
+    producers.join_all().await;
+    f64::from(events) / started.elapsed().as_secs_f64()
+}
+
+fn start_relay(db: &DatabaseConnection, router: RouterBuilder) {
+    let router = router.state(HandlerPool::new(db.clone())).build().expect("a router");
+    tokio::spawn(Relay::new(SeaOrmStore::new(db.clone()), router).run(std::future::pending()));
+}
+
+/// Starts a relay that reports the time of each call.
+fn report_calls(db: &DatabaseConnection, has_tx: bool) -> mpsc::UnboundedReceiver<Instant> {
+    let (calls, called) = mpsc::unbounded_channel();
+    let router = if has_tx {
+        Router::builder().on("bench.insert", move |_: Placed, tx: Tx| {
+            let calls = calls.clone();
+            async move {
+                row().insert(tx.begin().await?).await?;
+                calls.send(Instant::now()).map_err(HandlerError::transient)
+            }
+        })
+    } else {
+        Router::builder().on("bench.nothing", move |_: Placed| {
+            std::future::ready(calls.send(Instant::now()).map_err(HandlerError::transient))
+        })
+    };
+    start_relay(db, router);
+    called
+}
+
+async fn drain(db: &DatabaseConnection, events: u32, work: &str) -> f64 {
+    let envelopes: Vec<_> = (0..events).map(|number| envelope(number, work != "unordered")).collect();
+    for part in envelopes.chunks(512) {
+        append(db, part).await;
+    }
+    let mut called = report_calls(db, work == "tx");
+    let started = called.recv().await.expect("a relay");
+    for _ in 1..events {
+        called.recv().await.expect("a relay");
+    }
+    f64::from(events) / started.elapsed().as_secs_f64()
+}
+
+async fn latency(db: &DatabaseConnection, events: u32) -> f64 {
+    let mut called = report_calls(db, false);
+    let mut waits = Vec::new();
+    for _ in 0..events {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+        save(db).await;
+        let committed = Instant::now();
+        waits.push(called.recv().await.expect("a relay").saturating_duration_since(committed));
+    }
+    waits.sort_unstable();
+    waits[waits.len() / 2].as_secs_f64() * 1e6
+}
