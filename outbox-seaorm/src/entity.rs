@@ -26,8 +26,11 @@ pub struct Model {
     #[sea_orm(primary_key)]
     pub id: i64,
     /// Id of the message, the same in every attempt and replay.
+    // SeaORM's schema sync drops a unique index that the entity doesn't declare.
+    #[sea_orm(unique_key = "message_id")]
     pub message_id: Uuid,
     /// 0, or the number of this replay of a dead letter.
+    #[sea_orm(unique_key = "message_id")]
     pub replay: i16,
     pub event_type: String,
     pub event_version: i32,

@@ -94,6 +94,7 @@
 #[doc(hidden)]
 pub mod __private;
 mod compat;
+mod connection;
 pub mod doctor;
 pub mod entity;
 mod handler_tx;
@@ -102,6 +103,7 @@ pub mod migration;
 #[cfg(feature = "postgres")]
 pub mod notify;
 mod save;
+mod setup;
 mod sql;
 mod store;
 #[cfg(feature = "testing")]

@@ -6,6 +6,9 @@
 #
 # Prints its URL when it accepts clients. SIGTERM ends it. It keeps its data, so it can be run again.
 # With TLS=1, an installed database also accepts encrypted connections. MariaDB's container always does.
+# With OWN_PRIMARY=URL, an installed PostgreSQL is a standby of that server, and has its logins.
+# With OWN_SERVER=URL, PgBouncer stands in front of that server.
+# With OWN_CLUSTER_PORT, MariaDB is the first node of a Galera cluster, and MySQL is set up for several primaries.
 #
 # For message brokers:
 #
@@ -37,6 +40,19 @@ mkdir -p "$home"
 chmod 711 "$home"
 if [ ! -e "$home/password" ]; then od -An -N12 -tx1 /dev/urandom | tr -d ' \n' >"$home/password"; fi
 password=$(cat "$home/password")
+
+# shellcheck disable=SC2034 # the file of PgBouncer reads it
+url_postgres=${OWN_SERVER:-}
+if [ -n "${OWN_CLUSTER_PORT:-}" ]; then
+  # Each server ignores the options of the other.
+  mysql_settings+=(
+    --loose-wsrep-on --loose-wsrep-provider=/usr/lib/galera/libgalera_smm.so --loose-wsrep-cluster-address=gcomm://
+    --loose-wsrep-node-address=127.0.0.1 --binlog-format=ROW --innodb-autoinc-lock-mode=2
+    "--loose-wsrep-provider-options=gmcast.listen_addr=tcp://127.0.0.1:$OWN_CLUSTER_PORT;gcache.size=8M"
+    --plugin-load-add=group_replication.so --loose-group-replication-single-primary-mode=OFF
+    --loose-group-replication-start-on-boot=OFF
+  )
+fi
 
 make_certificates() (
   mkdir "$home/tls" && cd "$home/tls"

@@ -62,10 +62,17 @@ run_psql() { # SQL
 }
 
 prepare_postgres() {
+  if [ -n "${OWN_PRIMARY:-}" ]; then
+    # Some directories have links to only a few of the programs.
+    (cd / && "${as[@]}" "$(dirname "$(readlink -f "$(postgres_bin)/initdb")")/pg_basebackup" --pgdata="$directory/data" --dbname="$OWN_PRIMARY" \
+      --write-recovery-conf --checkpoint=fast --no-sync)
+    return
+  fi
   printf '%s\n' "$password" >"$directory/password"
   chmod 644 "$directory/password"
+  # Not SCRAM, which takes a tenth of a second for each connection of a debug build.
   (cd / && "${as[@]}" "$(postgres_bin)/initdb" --pgdata="$directory/data" --username=postgres \
-    --auth=scram-sha-256 --pwfile="$directory/password" --encoding=UTF8 --locale=C --no-sync)
+    --auth=password --pwfile="$directory/password" --encoding=UTF8 --locale=C --no-sync)
 }
 
 serve_postgres() {
@@ -83,5 +90,9 @@ postgres_is_ready() {
 }
 
 contain_postgres() { # IMAGE
+  if [ -n "${OWN_PRIMARY:-}" ]; then
+    say 'a standby needs an installed PostgreSQL: install it, or set OUTBOX_TEST_POSTGRES_HOME'
+    return 1
+  fi
   POSTGRES_PASSWORD=$password contain 5432 -e POSTGRES_PASSWORD "$1" "${postgres_settings[@]}"
 }

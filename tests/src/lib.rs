@@ -25,6 +25,7 @@ pub mod running;
 pub mod statements;
 pub mod subject;
 pub mod wait;
+pub mod wire;
 
 /// Compiles the Rust code of the README and the guides as doc tests.
 #[cfg(doctest)]

@@ -21,6 +21,17 @@ macro_rules! for_each_database {
     };
 }
 
+/// Like [`for_each_database`], without SQLite: for connections that break, and for several writers at once.
+#[macro_export]
+macro_rules! for_each_server {
+    ($($name:ident),+ $(,)?) => { $(
+        mod $name {
+            $crate::for_each_database!(@one $name, postgres, Postgres);
+            $crate::for_each_database!(@one $name, mysql, MySql);
+        }
+    )+ };
+}
+
 /// Runs each `async fn name(subject: impl Subject)` of the conformance suite on all four stores.
 #[macro_export]
 macro_rules! for_each_store {

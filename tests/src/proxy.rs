@@ -34,9 +34,7 @@ impl Proxy {
     ///
     /// If the URL has no port.
     pub async fn before(url: &str) -> Self {
-        let place = url.rsplit('@').next().unwrap_or(url);
-        let place = place.split_once("://").map_or(place, |(_, place)| place);
-        let server = place.split('/').next().unwrap_or(place);
+        let server = address(url);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = url.replacen(server, &listener.local_addr().unwrap().to_string(), 1) + unencrypted(url);
         let armed = Arc::new(AtomicBool::new(false));
@@ -66,8 +64,15 @@ impl Proxy {
     }
 }
 
+/// The host and port of a URL.
+pub(crate) fn address(url: &str) -> &str {
+    let place = url.rsplit('@').next().unwrap_or(url);
+    let place = place.split_once("://").map_or(place, |(_, place)| place);
+    place.split('/').next().unwrap_or(place)
+}
+
 /// The end of a database's URL that keeps statements readable for the proxy.
-fn unencrypted(url: &str) -> &'static str {
+pub(crate) fn unencrypted(url: &str) -> &'static str {
     match url.split_once("://") {
         Some(("postgres" | "postgresql", _)) => "?sslmode=disable",
         Some(("mysql", _)) => "?ssl-mode=disabled",
@@ -134,7 +139,7 @@ impl Address {
 }
 
 /// Ignores `READ COMMITTED`.
-fn has_commit(bytes: &[u8]) -> bool {
+pub(crate) fn has_commit(bytes: &[u8]) -> bool {
     let starts = |i: usize, word: &[u8]| bytes[i..].starts_with(word);
     (0..bytes.len()).any(|i| starts(i, b"COMMIT") && !starts(i, b"COMMITTED"))
 }

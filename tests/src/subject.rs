@@ -83,7 +83,12 @@ pub struct Sql {
 impl Sql {
     /// The store of a test's database.
     pub fn new(database: &TestDatabase) -> Self {
-        Self { store: SeaOrmStore::new(database.db.clone()), db: database.db.clone() }
+        Self::on(database.db.clone())
+    }
+
+    /// The store on another pool.
+    pub fn on(db: DatabaseConnection) -> Self {
+        Self { store: SeaOrmStore::new(db.clone()), db }
     }
 
     /// Also records the statements that the store sends.

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 pub(crate) const PARALLEL_CLAIMS: u32 = 2;
 
 /// Batches of one claim, from one step to the next.
-const UNORDERED: [u32; 2] = [1, 2];
+const UNORDERED: [u32; 2] = [1, 3];
 /// Ordered claims aren't made at once: they would wait for each other's keys. So they become larger instead.
 const ORDERED: [u32; 3] = [1, 5, 20];
 

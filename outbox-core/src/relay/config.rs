@@ -24,7 +24,7 @@ pub struct RelayConfig {
     /// are the same executable with other arguments. If it is empty, as in tests and examples of Cargo, no event waits.
     pub program: String,
     /// Rows in a batch; 1 to 1,000, default 100. Usually a relay holds one batch. While handlers are faster than
-    /// claims, it makes two claims of two batches at once, or claims up to twenty batches of ordered rows.
+    /// claims, it makes two claims of three batches at once, or claims up to twenty batches of ordered rows.
     /// `max_payload_bytes` limits the memory.
     pub batch_size: u32,
     /// Rows that are handled at once; 1 to 10,000, default 32. Other claimed rows wait in memory, and are released

@@ -129,6 +129,8 @@ impl<S: OutboxStore> RelayContext<S> {
         for (event, reason) in deferred.iter().filter(|(event, reason)| before.get(event) != Some(*reason)) {
             tracing::warn!(relay = self.name, "{event} is left to other relays: {reason}");
         }
+        let awaited = deferred_to(&self.config.program, &[], &away, &self.router.handler_sets());
+        self.health.blocked(self.gates.blockage(&self.router, &awaited));
         self.others().version = Some(version);
         Ok(())
     }

@@ -21,7 +21,7 @@ pub struct RelayHealth(Arc<Mutex<State>>);
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HealthStatus {
-    /// It runs, and the database responds.
+    /// It runs, the database responds, and events can be delivered.
     Working,
     /// It isn't running: it wasn't started, was stopped, or its task was dropped or panicked.
     Stopped,
@@ -38,6 +38,14 @@ pub enum HealthStatus {
         /// Since when.
         since: Instant,
     },
+    /// It runs, but none of its events can be delivered: each is paused, or waits for a handler or a destination that is
+    /// down, or for a program that isn't running. It continues by itself when that ends.
+    Blocked {
+        /// Since when.
+        since: Instant,
+        /// Why the first event waits.
+        reason: String,
+    },
 }
 
 #[derive(Debug, Default)]
@@ -46,6 +54,7 @@ struct State {
     /// Failing operations, with the time of the first error and the text of the last one.
     failing: BTreeMap<&'static str, (Instant, String)>,
     busy_since: Option<Instant>,
+    blocked: Option<(Instant, String)>,
 }
 
 impl RelayHealth {
@@ -60,12 +69,15 @@ impl RelayHealth {
         }
         match state.failing.values().min_by_key(|(since, _)| *since) {
             Some((since, error)) => HealthStatus::Failing { since: *since, error: error.clone() },
-            None => HealthStatus::Working,
+            None => match state.blocked.clone() {
+                Some((since, reason)) => HealthStatus::Blocked { since, reason },
+                None => HealthStatus::Working,
+            },
         }
     }
 
     /// Whether the relay is [working](HealthStatus::Working). Use it for alerts, not for probes that restart the process:
-    /// it is also `false` during an outage of the database, after which the relay continues by itself.
+    /// it is also `false` during a pause or an outage, after which the relay continues by itself.
     pub fn is_healthy(&self) -> bool {
         self.status() == HealthStatus::Working
     }
@@ -93,6 +105,13 @@ impl RelayHealth {
         }
     }
 
+    /// Records why nothing can be delivered, if that is so.
+    pub(crate) fn blocked(&self, reason: Option<String>) {
+        let mut state = self.lock();
+        let since = state.blocked.as_ref().map_or_else(now, |(since, _)| *since);
+        state.blocked = reason.map(|reason| (since, reason));
+    }
+
     /// Marks the start or the end of a step of the relay's loop.
     pub(crate) fn busy(&self, busy: bool) {
         self.lock().busy_since = busy.then(now);
@@ -107,6 +126,7 @@ impl Drop for Started {
         let mut state = self.0.lock();
         state.running = state.running.saturating_sub(1);
         state.busy_since = None;
+        state.blocked = None;
         state.failing.clear();
     }
 }

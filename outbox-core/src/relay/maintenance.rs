@@ -7,8 +7,8 @@ use crate::{
     event::EventName,
     router::{MAX_REFUSED_WAIT, WaitingEvents},
     store::{
-        OutboxStore, Purge, PurgeTarget, Renewal, RenewalReport, RetryFailing, STORE_TIMEOUT, StoreError,
-        with_time_limit,
+        LOCK_TIMEOUT, OutboxStore, Purge, PurgeTarget, Renewal, RenewalReport, RetryFailing, STORE_TIMEOUT,
+        StoreError, with_time_limit,
     },
 };
 use std::{
@@ -37,6 +37,8 @@ const KEY_RETENTION: Duration = Duration::from_hours(24);
 /// How long a stopping relay tries to withdraw its announcement.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
 
+pub(super) const CHECK_SETUP: &str = "check the setup";
+
 pub(crate) struct Maintenance<S> {
     pub(crate) context: Arc<RelayContext<S>>,
 }
@@ -51,6 +53,7 @@ impl<S: OutboxStore> Maintenance<S> {
         tokio::join!(
             self.renew_leases(stop.clone()),
             self.apply_control(stop.clone()),
+            self.check_setup(stop.clone()),
             self.retry_waiting(stop.clone()),
             self.purge_and_report(stop)
         );
@@ -92,6 +95,12 @@ impl<S: OutboxStore> Maintenance<S> {
                 announced = Instant::now();
             }
             self.attempt("read pauses and other relays", self.context.read_control()).await;
+        }
+    }
+
+    async fn check_setup(&self, mut stop: watch::Receiver<bool>) {
+        while sleep_unless_stopped(HEARTBEAT_INTERVAL, &mut stop).await {
+            self.attempt(CHECK_SETUP, with_time_limit(LOCK_TIMEOUT, self.context.store.check_setup())).await;
         }
     }
 

@@ -32,7 +32,7 @@ use crate::{
     observe::{AttemptResult, Observed, Observers},
     router::{HandlerGates, Router},
     row::DeadLetter,
-    store::{LOCK_TIMEOUT, OutboxStore, StoreError, with_time_limit},
+    store::{LOCK_TIMEOUT, OutboxStore, StoreError, StoreErrorKind, with_time_limit},
     wake::Commits,
 };
 use chrono::{DateTime, Utc};
@@ -40,7 +40,7 @@ use context::RelayContext;
 use engine::{Engine, Wakeup};
 use leases::Leases;
 use log::log_start;
-use maintenance::Maintenance;
+use maintenance::{CHECK_SETUP, Maintenance};
 use outage::Outage;
 use poll_timer::PollTimer;
 use shutdown::Shutdown;
@@ -84,7 +84,8 @@ pub enum RelayError {
     /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The database can't be reached, or its tables are missing or older than this version.
+    /// The database can't be reached, its tables are missing or older than this version, or its setup would hide or
+    /// reorder events.
     #[error("the relay's store failed: {0}")]
     Store(#[from] StoreError),
     /// Publications have destinations that are missing or could lose messages.
@@ -176,7 +177,7 @@ impl<S: OutboxStore> Relay<S> {
     ///
     /// # Errors
     ///
-    /// Only at the start: the configuration is invalid, the database can't be reached, its tables aren't migrated, a
+    /// Only at the start: the configuration is invalid, the database can't be reached, its tables aren't usable, a
     /// publication has a destination that is missing or could lose messages, or a function with `#[handler]` was
     /// forgotten in the router.
     ///
@@ -322,6 +323,10 @@ impl<S: OutboxStore> Relay<S> {
             others: Mutex::default(),
             now,
         }));
+        match with_time_limit(LOCK_TIMEOUT, self.store.check_setup()).await {
+            Err(error) if error.kind() == StoreErrorKind::Setup => return Err(error.into()),
+            checked => drop(maintenance.context.record(CHECK_SETUP, checked)),
+        }
         maintenance.context.read_control().await?;
         Ok(maintenance)
     }

@@ -55,6 +55,8 @@ struct Calls {
     error: String,
     refused: Spread,
     postponed: Postponed,
+    /// Why the destination of the last call has refused its event, if it has.
+    refusal: Option<String>,
     /// When all rows are marked that wait for the handler.
     marked_at: Option<Instant>,
 }
@@ -142,6 +144,17 @@ impl HandlerGates {
         routes
     }
 
+    /// Returns a reason if no event of the router can be delivered. `awaited` are events that wait for another program.
+    pub(crate) fn blockage(&self, router: &Router, awaited: &BTreeMap<EventName, String>) -> Option<String> {
+        let inner = self.lock();
+        let reason = |route| {
+            let why = awaited.get(route).cloned().or_else(|| inner.blockage(router, route))?;
+            Some(format!("{route}: {why}"))
+        };
+        let handled = router.routes().iter().filter(|route| router.readers(route).next().is_some());
+        handled.map(reason).collect::<Option<Vec<_>>>()?.into_iter().next()
+    }
+
     /// Checks whether a handler may be called now.
     ///
     /// # Errors
@@ -212,6 +225,8 @@ impl HandlerGates {
             calls.insert(id.to_owned(), Calls::default());
         }
         let Some(calls) = calls.get_mut(id) else { return };
+        let refused = result.as_ref().err().filter(|failure| failure.only_this_event);
+        calls.refusal = refused.map(|failure| failure.error.clone());
         match result {
             Ok(()) => {
                 let earlier = calls.succeeded_at;
@@ -317,6 +332,23 @@ impl Inner {
             }
         }
         claimable
+    }
+
+    /// Returns a reason if none of the handlers of an event gets it.
+    fn blockage(&self, router: &Router, route: &EventName) -> Option<String> {
+        if self.pauses.contains(&Pause::All) || self.pauses.contains(&Pause::Event(route.name.to_string())) {
+            return Some("an operator paused it".to_owned());
+        }
+        let reason = |id: &str| match self.calls.get(id) {
+            _ if self.pauses.contains(&Pause::Handler(id.to_owned())) => {
+                Some(format!("an operator paused {id}"))
+            }
+            Some(Calls { circuit: Some(_), error, .. } | Calls { refusal: Some(error), .. }) => {
+                Some(format!("{id} fails: {error}"))
+            }
+            _ => None,
+        };
+        router.readers(route).map(reason).collect::<Option<Vec<_>>>()?.into_iter().next()
     }
 
     fn next_waiting(&self) -> Option<&String> {

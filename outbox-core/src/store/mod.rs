@@ -35,6 +35,16 @@ pub trait OutboxStore: Send + Sync + 'static {
     /// [`StoreErrorKind::Setup`] with what to do, or the database's error.
     fn check(&self) -> impl Future<Output = Result<(), StoreError>> + Send;
 
+    /// Checks that nothing in the database hides events, holds them up or reorders them, and repairs what it can. A relay calls
+    /// it when it starts, and every ten seconds. Default: no check.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreErrorKind::Setup`] keeps a relay from starting. With any error, it isn't healthy.
+    fn check_setup(&self) -> impl Future<Output = Result<(), StoreError>> + Send {
+        std::future::ready(Ok(()))
+    }
+
     /// Claims due rows without an ordering key: counts the attempt and sets the lease.
     ///
     /// It begins with the event whose first row is the oldest, and skips rows that another relay is claiming. The rows

@@ -84,6 +84,10 @@ impl<S: Inspect> OutboxStore for FaultyStore<S> {
         self.store.check().await
     }
 
+    async fn check_setup(&self) -> Result<(), StoreError> {
+        self.store.check_setup().await
+    }
+
     async fn claim(&self, request: &ClaimRequest<'_>) -> Result<Claimed, StoreError> {
         let claimed = self.store.claim(request).await?;
         self.claimed(!claimed.rows.is_empty()).await;

@@ -16,8 +16,10 @@
 
 mod delivery;
 mod finding;
+mod locks;
 mod relays;
 mod server;
+mod setup;
 mod tables;
 mod text;
 
@@ -59,8 +61,9 @@ struct Context<'a> {
 
 /// Checks an outbox for all known problems.
 ///
-/// It changes no row. On SQLite it takes the write lock for a moment, to check that it is free, and runs a checkpoint of the
-/// write-ahead log. Checks for which this login lacks privileges are listed in [`Diagnosis::skipped`]; the others still run.
+/// It changes no row. If a session is idle with locks, it locks waiting rows for a moment, to find those that are held. On
+/// SQLite it takes the write lock for a moment, to check that it is free, and runs a checkpoint of the write-ahead log. Checks
+/// for which this login lacks privileges are listed in [`Diagnosis::skipped`]; the others still run.
 ///
 /// # Errors
 ///
@@ -78,6 +81,7 @@ pub async fn examine(store: &SeaOrmStore, options: &DoctorOptions) -> Result<Dia
     diagnosis.at = at;
     let cx = Context { store, options, at, commands: Commands::new(&store.names) };
     server::check(&cx, &mut diagnosis).await;
+    setup::check_server(&cx, &mut diagnosis).await;
     if let Err(error) = tables {
         if error.kind() != StoreErrorKind::Setup {
             return Err(error);
@@ -87,6 +91,12 @@ pub async fn examine(store: &SeaOrmStore, options: &DoctorOptions) -> Result<Dia
         return Ok(diagnosis);
     }
     tables::check(&cx, &mut diagnosis).await;
+    setup::check_tables(&cx, &mut diagnosis).await;
+    // It needs the same rights as that check, which is reported if it was skipped.
+    let sees_sessions = diagnosis.checked.contains(&server::LONG_TRANSACTIONS);
+    if let Some(sessions) = store.dialect.doctor.own.sessions().filter(|_| sees_sessions) {
+        diagnosis.add("locked rows", locks::idle_sessions(&cx, sessions).await);
+    }
     relays::check(&cx, &mut diagnosis).await;
     delivery::check(&cx, &mut diagnosis).await;
     diagnosis.sort();

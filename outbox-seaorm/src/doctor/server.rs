@@ -3,7 +3,7 @@
 use super::{CheckFailed, CheckResult, Context, Diagnosis, Finding, text::sql as quoted};
 use crate::{
     sql::{
-        Fault, LONGEST_AGE, begin_immediate,
+        Fault, LONGEST_AGE,
         doctor::{Own, Postgres, Sessions, Sqlite},
         fault,
         template::Params,
@@ -14,6 +14,8 @@ use chrono::{DateTime, Utc};
 use outbox_core::StoreError;
 use sea_orm::{ConnectionTrait, DbBackend, DbErr, QueryResult, Statement, TransactionTrait};
 use std::{error::Error, time::Duration};
+
+pub(super) const LONG_TRANSACTIONS: &str = "long transactions";
 
 pub(super) async fn check(cx: &Context<'_>, diagnosis: &mut Diagnosis) {
     diagnosis.add("clocks", clocks(cx).await);
@@ -38,7 +40,7 @@ pub(super) async fn check(cx: &Context<'_>, diagnosis: &mut Diagnosis) {
 
 async fn sessions(cx: &Context<'_>, sql: &Sessions, diagnosis: &mut Diagnosis) {
     diagnosis.add("isolation level", level(cx, sql).await);
-    diagnosis.add("long transactions", transactions(cx, sql).await);
+    diagnosis.add(LONG_TRANSACTIONS, transactions(cx, sql).await);
 }
 
 /// The clock of this machine, for a diagnosis without the database's.
@@ -196,7 +198,7 @@ pub(super) async fn pragma(cx: &Context<'_>, sql: &str) -> Result<Option<QueryRe
 
 async fn journal_mode(cx: &Context<'_>, sql: &Sqlite) -> CheckResult {
     // A connection that hasn't read the file yet reports a wrong mode, so it runs `touch` first.
-    let tx = cx.store.db.begin().await?;
+    let tx = cx.store.connection().begin().await?;
     let mut row = None;
     for sql in [sql.touch, sql.journal_mode] {
         row = tx.query_one_raw(Statement::from_string(DbBackend::Sqlite, on_schema(cx, sql))).await?;
@@ -233,7 +235,7 @@ async fn log(cx: &Context<'_>, sql: &Sqlite) -> CheckResult {
 }
 
 async fn write_lock(cx: &Context<'_>) -> CheckResult {
-    match begin_immediate(&cx.store.db).await {
+    match cx.store.db.begin_plain().await {
         Ok(tx) => {
             tx.rollback().await?;
             Ok(Vec::new())

@@ -78,7 +78,7 @@ async fn other_prefixes(cx: &Context<'_>) -> Vec<String> {
 }
 
 async fn migrations(cx: &Context<'_>) -> CheckResult {
-    let states = migration_states(&cx.store.db, cx.store.names.names()).await?;
+    let states = migration_states(cx.store.connection(), cx.store.names.names()).await?;
     // The tables exist, so if no migration is recorded, a Migrator records them elsewhere.
     let unrecorded = states.iter().filter(|state| state.recorded_in.is_none());
     let missing: Vec<_> = unrecorded.map(|state| state.name.as_str()).collect();
@@ -135,8 +135,12 @@ fn compared(cx: &Context<'_>, index: &expected::Index, existing: &[Existing]) ->
         let (from, to) = sql.create_online;
         create = create.replace(from, to);
     }
-    let found =
-        existing.iter().find(|found| found.table == index.table && found.name.eq_ignore_ascii_case(&raw));
+    // SeaORM's schema sync creates the unique index with a name of its own.
+    let is_same = |found: &&Existing| {
+        found.name.eq_ignore_ascii_case(&raw)
+            || (index.name == "outbox_message_id" && found.columns == index.columns)
+    };
+    let found = existing.iter().filter(|found| found.table == index.table).find(is_same);
     let Some(found) = found else {
         return Some(Finding::error(
             "index-missing",

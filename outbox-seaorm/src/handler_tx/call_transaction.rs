@@ -2,6 +2,7 @@
 
 use super::HandlerPool;
 use crate::{
+    connection::{GuardedTransaction, Limits},
     save::OutboxTransaction,
     sql::{
         Dialect, has_no_savepoint,
@@ -13,9 +14,9 @@ use outbox_core::{
     HandlerError,
     spi::{Finish, HandledRow, HandlerFuture, HandlerState},
 };
-use sea_orm::{ConnectionTrait, DbErr, Statement};
+use sea_orm::{ConnectionTrait, DbBackend, DbErr, ExecResult, Statement};
 use serde_json::json;
-use std::{future::Future, pin::Pin, sync::Arc};
+use std::{future::Future, pin::Pin, sync::Arc, time::Instant};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit};
 
 /// This savepoint disappears if the handler ends the transaction itself.
@@ -32,6 +33,8 @@ const ENDED_BY_HANDLER: &str = "the handler ended its transaction itself, with C
 
 pub(super) struct CallTransaction {
     pool: HandlerPool,
+    /// The end of the handler's time limit.
+    deadline: Instant,
     begun: OnceCell<Begun>,
 }
 
@@ -42,8 +45,8 @@ struct Begun {
 }
 
 impl CallTransaction {
-    pub(super) fn new(pool: HandlerPool) -> Self {
-        Self { pool, begun: OnceCell::new() }
+    pub(super) fn new(pool: HandlerPool, deadline: Instant) -> Self {
+        Self { pool, deadline, begun: OnceCell::new() }
     }
 
     pub(super) fn is_begun(&self) -> bool {
@@ -55,8 +58,9 @@ impl CallTransaction {
             let HandlerPool { db, room, .. } = &self.pool;
             // An error would mean that the semaphore is closed, which never happens.
             let permit = room.clone().acquire_owned().await.ok();
-            let tx = OutboxTransaction::begin_handler(db).await?;
-            tx.execute_unprepared(CREATE_GUARD).await?;
+            let time_left = self.deadline.saturating_duration_since(Instant::now());
+            let limits = Limits { idle: time_left + Limits::USUAL.idle, ..Limits::USUAL };
+            let tx = OutboxTransaction::top(db.begin(limits, Some(CREATE_GUARD)).await?);
             Ok(Begun { tx, _permit: permit })
         };
         self.begun.get_or_try_init(begin).await.map(|begun| &begun.tx)
@@ -105,16 +109,27 @@ async fn store_progress(
     tx: &OutboxTransaction,
     handled: &HandledRow,
 ) -> Result<Stored, HandlerError> {
-    check(tx).await?;
+    tx.check_end()?;
+    let tx = tx.guarded();
     let dialect = Dialect::of(tx.get_database_backend())?;
     let HandledRow { row, token, handler, .. } = handled;
     let done = json!({ &**handler: HandlerState::Done }).to_string();
     let own = Params::default().with("id", row.0).with("token", token.0);
-    let params = own.clone().with("handler", &**handler).with("done", done);
     let sql = |sql, params: &Params| -> Statement {
         statement(dialect.backend, &pool.tables.for_backend(dialect.backend), sql, params)
     };
-    if tx.execute_raw(sql(dialect.finish_handler, &params)).await?.rows_affected() > 0 {
+    let finished = if dialect.backend == DbBackend::MySql {
+        // One request, to make up for the one that restores the session. Bytes are written in hexadecimal, so nothing depends
+        // on the server's rules for quotes.
+        let params = Params::default().with("id", row.0).with("token", token.0.as_bytes().to_vec());
+        let params = params.with("handler", handler.as_bytes().to_vec()).with("done", done.into_bytes());
+        release_guard(tx, &format!("{RELEASE_GUARD}; {}", sql(dialect.finish_handler, &params))).await?
+    } else {
+        release_guard(tx, RELEASE_GUARD).await?;
+        let params = own.clone().with("handler", &**handler).with("done", done);
+        tx.execute_raw(sql(dialect.finish_handler, &params)).await?
+    };
+    if finished.rows_affected() > 0 {
         return Ok(Stored::Now);
     }
     match tx.query_one_raw(sql(dialect.own_progress, &own)).await? {
@@ -123,11 +138,10 @@ async fn store_progress(
     }
 }
 
-/// Returns an error if the transaction can't be committed, or if the handler has ended it.
-async fn check(tx: &OutboxTransaction) -> Result<(), HandlerError> {
-    tx.check_end()?;
-    match tx.execute_unprepared(RELEASE_GUARD).await {
-        Ok(_) => Ok(()),
+/// Sends a request that begins with [`RELEASE_GUARD`]. Returns an error if the handler has ended the transaction.
+async fn release_guard(tx: &GuardedTransaction, sql: &str) -> Result<ExecResult, HandlerError> {
+    match tx.execute_unprepared(sql).await {
+        Ok(result) => Ok(result),
         Err(error) if has_no_savepoint(&error) => Err(HandlerError::uncertain(ENDED_BY_HANDLER)),
         Err(error) => Err(error.into()),
     }

@@ -2,7 +2,11 @@
 
 mod call_transaction;
 
-use crate::{save::OutboxTransaction, sql::names::TableNames};
+use crate::{
+    connection::{WatchedPool, max_connections},
+    save::OutboxTransaction,
+    sql::names::TableNames,
+};
 use call_transaction::CallTransaction;
 use outbox_core::{Call, FromMessage, HandlerError, Requirement};
 use sea_orm::{DatabaseConnection, DbBackend, DbErr};
@@ -16,7 +20,7 @@ use tokio::sync::Semaphore;
 /// With fewer, handlers wait for one, within their time limit.
 #[derive(Clone)]
 pub struct HandlerPool {
-    db: DatabaseConnection,
+    db: WatchedPool,
     tables: TableNames,
     /// Has a permit for each transaction that may run at once.
     room: Arc<Semaphore>,
@@ -31,7 +35,7 @@ impl HandlerPool {
     /// Creates a pool for an outbox with other table names; use those of the relay's store.
     pub fn with_tables(db: DatabaseConnection, tables: TableNames) -> Self {
         let room = Arc::new(Semaphore::new(room(&db)));
-        Self { db, tables, room }
+        Self { db: WatchedPool::new(db), tables, room }
     }
 }
 
@@ -43,23 +47,8 @@ fn room(db: &DatabaseConnection) -> usize {
     if db.get_database_backend() == DbBackend::Sqlite {
         return 1;
     }
-    connections(db)
+    max_connections(db)
         .map_or(Semaphore::MAX_PERMITS, |connections| connections.saturating_sub(2).max(1) as usize)
-}
-
-/// The size of the pool, if there is one.
-fn connections(db: &DatabaseConnection) -> Option<u32> {
-    match &db.inner {
-        #[cfg(feature = "postgres")]
-        sea_orm::DatabaseConnectionType::SqlxPostgresPoolConnection(_) => {
-            Some(db.get_postgres_connection_pool().options().get_max_connections())
-        }
-        #[cfg(feature = "mysql")]
-        sea_orm::DatabaseConnectionType::SqlxMySqlPoolConnection(_) => {
-            Some(db.get_mysql_connection_pool().options().get_max_connections())
-        }
-        _ => None,
-    }
 }
 
 impl fmt::Debug for HandlerPool {
@@ -96,6 +85,7 @@ impl fmt::Debug for HandlerPool {
 ///   commits. The handler never runs again for that message, even if the relay crashes right after it.
 /// * If the handler returns an error, panics or exceeds its time limit, or if the relay stops or crashes, everything is
 ///   rolled back.
+/// * If the relay's machine vanishes, the server rolls back at the latest 15 seconds after the handler's time limit.
 /// * If the lease was lost to another relay, everything is rolled back. Two relays may run a handler for one message at the
 ///   same time, but only the one with the lease can commit.
 /// * If the answer to the COMMIT is lost, the message is retried. The handler runs again only if its changes aren't stored.
@@ -145,7 +135,7 @@ impl FromMessage for Tx {
             )
         };
         let pool = call.state::<HandlerPool>().ok_or_else(missing)?;
-        call.finish_with(|| CallTransaction::new(pool)).map(Self)
+        call.finish_with(|| CallTransaction::new(pool, call.context().deadline())).map(Self)
     }
 
     fn requires() -> Vec<Requirement> {

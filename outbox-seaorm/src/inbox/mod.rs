@@ -10,6 +10,7 @@ use crate::{
     save::{OutboxTransaction, Transaction},
     sql::{
         Dialect, Fault, fault,
+        lists::statement_parts,
         names::TableNames,
         template::{Param, Params, statement},
     },
@@ -21,9 +22,6 @@ use sea_orm::{
     ConnectionTrait, DatabaseConnection, DbBackend, DbErr, TransactionSession, TransactionTrait, Value,
 };
 use std::collections::BTreeSet;
-
-/// Maximum number of records in one INSERT, with two values each.
-const MAX_ROWS: usize = 2_500;
 
 /// The result of an effect that happens at most once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -176,7 +174,7 @@ impl Inbox {
     /// Runs one effect for many messages, like [`once`](Self::once). The effect receives those that the consumer hasn't
     /// handled yet, each once and in the given order. It doesn't run if there are none.
     ///
-    /// One statement records up to 2,500 messages; MySQL needs one for each message.
+    /// One statement records up to 256 messages; MySQL needs one for each message.
     ///
     /// # Errors
     ///
@@ -226,7 +224,7 @@ impl Inbox {
         let ids: Vec<_> = BTreeSet::from_iter(message_ids).into_iter().copied().collect();
         let mut new_ids = BTreeSet::new();
         let is_mysql = dialect.backend == DbBackend::MySql;
-        for chunk in ids.chunks(if is_mysql { 1 } else { MAX_ROWS }) {
+        for chunk in if is_mysql { ids.chunks(1).collect() } else { statement_parts(&ids) } {
             let row = |id: &MessageId| vec![Value::from(consumer), id.as_uuid().into()];
             let params = Params::default().with("rows", Param::Rows(chunk.iter().map(row).collect()));
             let insert = statement(dialect.backend, &names, dialect.record, &params);

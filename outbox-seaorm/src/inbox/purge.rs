@@ -2,7 +2,8 @@
 
 use super::{Inbox, InboxError};
 use crate::{
-    sql::{Dialect, begin_relay, template::statement},
+    connection::{Limits, WatchedPool},
+    sql::{Dialect, template::statement},
     store::conflict::retry_conflicts,
 };
 use chrono::{DateTime, Utc};
@@ -51,9 +52,10 @@ impl Inbox {
         let params =
             dialect.at(now).with("older_than", dialect.span_ago(older_than)).with("limit", i64::from(batch));
         let names = self.tables.for_backend(dialect.backend);
+        let pool = WatchedPool::new(db.clone());
         let delete = || async {
             // At MySQL's default isolation level, the DELETE would block inserts of new records.
-            let tx = begin_relay(db).await?;
+            let tx = pool.begin(Limits::USUAL, None).await?;
             let purge = statement(dialect.backend, &names, dialect.purge_inbox, &params);
             let deleted = tx.execute_raw(purge).await?.rows_affected();
             tx.commit().await?;

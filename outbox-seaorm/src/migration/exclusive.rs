@@ -1,6 +1,6 @@
 //! Runs migrations in one process at a time.
 
-use crate::sql::{begin_relay, begin_writer};
+use crate::connection::{Closing, begin_on};
 use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr, Statement};
 
 /// The key of PostgreSQL's advisory lock: "outbox" and "1" in ASCII.
@@ -34,7 +34,7 @@ const NAMED_LOCK_WAIT: u32 = 120;
 ///
 /// # Cancel safety
 ///
-/// If it is cancelled on MySQL, the lock is released only when the pool closes the connection.
+/// A drop releases the lock. MySQL keeps the changes that were made until then.
 pub async fn exclusively(
     db: &DatabaseConnection,
     migrate: impl AsyncFnOnce(&DatabaseTransaction) -> Result<(), DbErr>,
@@ -44,24 +44,29 @@ pub async fn exclusively(
     end_locked(tx, result).await
 }
 
-pub(super) async fn begin_locked(db: &DatabaseConnection) -> Result<DatabaseTransaction, DbErr> {
-    // With a stricter level than a relay's, PostgreSQL would hide what the previous holder of the lock has done.
-    let is_postgres = db.get_database_backend() == DbBackend::Postgres;
-    let tx = if is_postgres { begin_relay(db).await? } else { begin_writer(db).await? };
+pub(super) async fn begin_locked(db: &DatabaseConnection) -> Result<Closing<DatabaseTransaction>, DbErr> {
+    let tx = begin_on(db).await?;
+    if db.get_database_backend() == DbBackend::Postgres {
+        // A stricter level would hide what the previous holder of the lock has done.
+        tx.execute_unprepared("SET TRANSACTION ISOLATION LEVEL READ COMMITTED").await?;
+    }
     lock(&tx).await?;
     Ok(tx)
 }
 
 /// Commits if the migrations have succeeded.
-pub(super) async fn end_locked(tx: DatabaseTransaction, result: Result<(), DbErr>) -> Result<(), DbErr> {
+pub(super) async fn end_locked(
+    tx: Closing<DatabaseTransaction>,
+    result: Result<(), DbErr>,
+) -> Result<(), DbErr> {
     if let Err(error) = result {
         // The first error matters more than those of the clean-up.
         drop(unlock(&tx).await);
-        drop(tx.rollback().await);
+        drop(tx.end(DatabaseTransaction::rollback).await);
         return Err(error);
     }
     unlock(&tx).await?;
-    tx.commit().await
+    tx.end(DatabaseTransaction::commit).await
 }
 
 /// Takes the lock. A connection can take it several times.

@@ -28,11 +28,16 @@ fn all_statements(backend: DbBackend) -> impl Iterator<Item = String> {
     STEPS.iter().flat_map(move |step| statements(step.up.text(backend)))
 }
 
-/// The statements that insert the required rows of a table.
-pub(crate) fn seed(names: &QuotedNames, backend: DbBackend, table: &str) -> Option<String> {
+/// The statements that insert the required rows of a table, with placeholders.
+pub(super) fn seeds(backend: DbBackend, table: &str) -> impl Iterator<Item = String> + use<> {
     let into = format!("INTO {{{table}}}");
-    let seeds = all_statements(backend).filter(|statement| statement.contains(&into));
-    seeds.map(|statement| names.fill(&one_line(&statement))).reduce(|all, next| format!("{all}; {next}"))
+    all_statements(backend).filter(move |statement| statement.contains(&into))
+}
+
+/// The same as one text for an operator.
+pub(crate) fn seed(names: &QuotedNames, backend: DbBackend, table: &str) -> Option<String> {
+    let seeds = seeds(backend, table).map(|statement| names.fill(&one_line(&statement)));
+    seeds.reduce(|all, next| format!("{all}; {next}"))
 }
 
 fn one_line(text: &str) -> String {

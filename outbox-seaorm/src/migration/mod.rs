@@ -7,6 +7,7 @@ pub(crate) mod expected;
 mod format;
 mod migrator;
 mod printed;
+mod repair;
 mod run;
 mod script;
 mod standalone;
@@ -17,12 +18,16 @@ pub use exclusive::exclusively;
 pub(crate) use format::required_columns;
 pub use migrator::migrations_of;
 pub use printed::{migration_sql, migration_sql_from};
+pub(crate) use repair::repair;
 pub use status::{MigrationState, migration_states};
 pub use steps::TABLE_FORMAT;
 
-use crate::sql::{Dialect, names::TableNames};
+use crate::{
+    connection::cancel_safe,
+    sql::{Dialect, names::TableNames},
+};
 use script::Target;
-use sea_orm::{DatabaseConnection, DbBackend, DbErr};
+use sea_orm::{DatabaseConnection, DbErr};
 use sea_orm_migration::MigrationTrait;
 
 /// The migrations of the outbox, for the default table names. Put them **first** in your own `Migrator`:
@@ -63,7 +68,8 @@ pub fn migrations_for(tables: TableNames) -> Vec<Box<dyn MigrationTrait>> {
 /// Creates or updates the tables, for programs without their own `Migrator`. Call it at every start; several processes
 /// can do so at once. If everything is applied, it only reads, so a login without the right to create tables is enough.
 ///
-/// It records applied migrations in the table `outbox_migrations`.
+/// It records applied migrations in the table `outbox_migrations`. It also restores the rows that relays lock, if the tables
+/// were emptied, and advances a sequence of PostgreSQL that is behind the ids of its table.
 ///
 /// # Errors
 ///
@@ -83,12 +89,5 @@ pub async fn migrate(db: &DatabaseConnection) -> Result<(), DbErr> {
 /// See [`migrate`].
 pub async fn migrate_for(db: &DatabaseConnection, tables: TableNames) -> Result<(), DbErr> {
     let backend = Dialect::of(db.get_database_backend())?.backend;
-    let migrate = standalone::migrate(db.clone(), Target { backend, tables });
-    match tokio::runtime::Handle::try_current() {
-        // A cancelled caller would leave MySQL's lock and settings on a connection of the pool.
-        Ok(runtime) if backend == DbBackend::MySql => runtime.spawn(migrate).await.unwrap_or_else(|error| {
-            Err(DbErr::Migration(format!("the migration was interrupted; run it again ({error})")))
-        }),
-        _ => migrate.await,
-    }
+    cancel_safe(backend, standalone::migrate(db, Target { backend, tables })).await
 }

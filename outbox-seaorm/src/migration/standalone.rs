@@ -3,27 +3,31 @@
 use super::{
     exclusive::{begin_locked, end_locked},
     format::{has_columns, refuse_unknown, required_columns},
+    repair::repair,
     run::{holds, run},
     script::Target,
     status::{create_records, is_recorded, migration_states, record},
     steps::{STEPS, Step},
 };
-use crate::sql::{Fault, fault};
+use crate::{
+    setup::{Site, is_only_in_later_schema},
+    sql::{Fault, fault},
+};
 use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr};
 
-pub(super) async fn migrate(db: DatabaseConnection, target: Target) -> Result<(), DbErr> {
-    let states = migration_states(&db, target.tables).await.unwrap_or_default();
+pub(super) async fn migrate(db: &DatabaseConnection, target: Target) -> Result<(), DbErr> {
+    let states = migration_states(db, target.tables).await.unwrap_or_default();
     let was_recorded = |index: usize| states.get(index).is_some_and(|state| state.recorded_in.is_some());
-    if (0..STEPS.len()).all(was_recorded) && !lacks_columns(&db, target).await? {
-        return Ok(());
-    }
+    let is_applied = (0..STEPS.len()).all(was_recorded)
+        && !lacks_columns(db, target).await?
+        && !is_only_in_later_schema(&Site { db, tables: target.tables }).await?;
     // Each has its own transaction, so that none keeps a table locked while the next one waits.
-    for (index, step) in STEPS.iter().enumerate() {
-        let tx = begin_locked(&db).await?;
+    for (index, step) in STEPS.iter().enumerate().filter(|_| !is_applied) {
+        let tx = begin_locked(db).await?;
         let result = apply(&tx, target, step, was_recorded(index)).await;
         end_locked(tx, result).await?;
     }
-    Ok(())
+    repair(db, db, target.tables).await
 }
 
 /// Needs no lock and no rights: columns that the login may not read count as present.

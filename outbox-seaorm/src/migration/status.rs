@@ -4,7 +4,10 @@ use super::{
     script::Target,
     steps::{STEPS, Step},
 };
-use crate::sql::{Fault, fault, names::TableNames};
+use crate::{
+    connection::cancel_safe,
+    sql::{Fault, fault, names::TableNames},
+};
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, Statement};
 
 /// The default table in which SeaORM's `Migrator` records applied migrations.
@@ -35,7 +38,7 @@ pub async fn migration_states(
     let standalone = standalone_table(Target { backend: db.get_database_backend(), tables });
     let (mut recorded, mut denied) = (Vec::new(), None);
     for (name, table) in [(tables.raw(STANDALONE), &*standalone), (MIGRATOR.to_owned(), MIGRATOR)] {
-        match versions(db, table).await {
+        match cancel_safe(db.get_database_backend(), versions(db, table)).await {
             // MySQL denies access to a missing table, unless the login has rights on the whole database.
             Err(error) if fault(&error) == Fault::Denied => denied = Some(error),
             versions => recorded.push((name, versions?)),

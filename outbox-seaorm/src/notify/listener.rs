@@ -3,8 +3,13 @@
 use crate::sql::own_session;
 use sea_orm::{
     DatabaseConnection, DbErr, RuntimeErr,
-    sqlx::{Error, postgres::PgListener},
+    sqlx::{Error, Executor, postgres::PgListener},
 };
+use std::{future::Future, io::ErrorKind, time::Duration};
+use tokio::time::timeout;
+
+/// How long the connection can be quiet before it is tested, and how long the server can take to answer.
+const QUIET: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct Listener(PgListener);
@@ -13,19 +18,28 @@ impl Listener {
     /// Connects outside the pool of `db`. Returns `None` behind a pooler: its server would send the wake-ups to whichever
     /// client uses the session then, and disturb that client's transactions.
     pub(crate) async fn connect(db: &DatabaseConnection, channel: &str) -> Result<Option<Self>, DbErr> {
-        let Some(session) = own_session(db).await? else { return Ok(None) };
-        let mut listener = PgListener::connect_with(&session).await.map_err(failed)?;
-        listener.listen(channel).await.map_err(failed)?;
+        let Some(session) = answered(own_session(db)).await?? else { return Ok(None) };
+        let mut listener = answered(PgListener::connect_with(&session)).await?.map_err(failed)?;
+        answered(listener.listen(channel)).await?.map_err(failed)?;
         Ok(Some(Self(listener)))
     }
 
     /// Waits for a wake-up, and merges those that have queued up. Returns at once after a lost connection.
     pub(crate) async fn next(&mut self) -> Result<(), DbErr> {
-        if self.0.try_recv().await.map_err(failed)?.is_some() {
-            while self.0.next_buffered().is_some() {}
+        loop {
+            if let Ok(received) = timeout(QUIET, self.0.try_recv()).await {
+                received.map_err(failed)?;
+                while self.0.next_buffered().is_some() {}
+                return Ok(());
+            }
+            // A dead connection is quiet too.
+            answered(self.0.execute("SELECT 1")).await?.map_err(failed)?;
         }
-        Ok(())
     }
+}
+
+async fn answered<F: Future>(request: F) -> Result<F::Output, DbErr> {
+    timeout(QUIET, request).await.map_err(|_| failed(Error::Io(ErrorKind::TimedOut.into())))
 }
 
 fn failed(error: Error) -> DbErr {

@@ -25,6 +25,7 @@ mod listener;
 #[doc(hidden)]
 pub use crate::compat::notify::*;
 use crate::{
+    connection::WatchedPool,
     sql::{
         Dialect,
         names::TableNames,
@@ -76,7 +77,7 @@ pub async fn forward_wakeups_for(
     let (dialect, notify) = notify_sql(&db)?;
     let names = tables.for_backend(dialect.backend);
     let params = Params::default().with("channel", channel(tables));
-    let mut commits = LocalCommits::subscribe();
+    let (db, mut commits) = (WatchedPool::new(db), LocalCommits::subscribe());
     loop {
         commits.next().await;
         match db.query_one_raw(statement(dialect.backend, &names, notify, &params)).await {

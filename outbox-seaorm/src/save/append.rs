@@ -3,12 +3,17 @@
 use crate::{
     save::{
         SaveError,
-        insert::{KeyLocks, insert, insert_once},
+        insert::{KeyLocks, insert, insert_guarded, insert_once, is_split},
+        transaction::{OutboxTransaction, has_ended},
     },
-    sql::names::TableNames,
+    sql::{Dialect, fails_check, is_unknown_variable, names::TableNames},
 };
 use outbox_core::{Appendable, Envelope, MessageId, OutboxEvent, Raisable, RowId};
-use sea_orm::{ConnectionTrait, TransactionSession};
+use sea_orm::{ConnectionTrait, DbBackend, DbErr, TransactionSession};
+use std::{
+    any::TypeId,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 /// A connection that is certainly a transaction, unlike a pool. Outside a transaction, an event could be stored without its
 /// change, or the change without its event.
@@ -94,7 +99,7 @@ impl Outbox {
     /// # Errors
     ///
     /// When the event can't be stored, or the database returns an error. On PostgreSQL the transaction can then only be
-    /// rolled back.
+    /// rolled back. Also when MySQL or SQLite has rolled it back after an earlier error.
     ///
     /// # Cancel safety
     ///
@@ -127,7 +132,7 @@ impl Outbox {
         Ok(id)
     }
 
-    /// Appends several events with one INSERT, or events with an aggregate, headers, a correlation id and so on.
+    /// Appends several events at once, or events with an aggregate, headers, a correlation id and so on.
     ///
     /// Locks the ordering keys of the events until the transaction ends. A save of an aggregate locks the aggregate's own row
     /// instead. So for an aggregate that is also saved, change or lock its row in this transaction before you append, or
@@ -141,7 +146,7 @@ impl Outbox {
         tx: &impl Transaction,
         envelopes: &[Envelope],
     ) -> Result<(), SaveError> {
-        insert(tx, self.tables, envelopes, KeyLocks::All).await
+        append_all(tx, self.tables, envelopes).await
     }
 
     /// Appends an event with an id that you choose, unless that id is already stored. For producers that may repeat a
@@ -159,7 +164,68 @@ impl Outbox {
         event: E,
     ) -> Result<Appended, SaveError> {
         let envelope = Envelope::with_id(message_id, &event)?;
+        require_open(tx).await?;
         let (row_id, is_new) = insert_once(tx, self.tables, &envelope).await?;
         Ok(Appended { row_id, is_new })
     }
+}
+
+/// Stores all of these events in the caller's transaction, or none.
+pub(super) async fn append_all(
+    tx: &impl ConnectionTrait,
+    tables: TableNames,
+    envelopes: &[Envelope],
+) -> Result<(), SaveError> {
+    // PostgreSQL commits nothing after an error.
+    if tx.get_database_backend() == DbBackend::Postgres || !is_split(envelopes) {
+        return insert_if_open(tx, tables, envelopes).await;
+    }
+    require_open(tx).await?;
+    tx.execute_unprepared("SAVEPOINT outbox_append").await?;
+    if let Err(error) = insert(tx, tables, envelopes, KeyLocks::All).await {
+        // This fails only if everything is rolled back already.
+        drop(
+            tx.execute_unprepared("ROLLBACK TO SAVEPOINT outbox_append; RELEASE SAVEPOINT outbox_append")
+                .await,
+        );
+        return Err(error);
+    }
+    tx.execute_unprepared("RELEASE SAVEPOINT outbox_append").await?;
+    Ok(())
+}
+
+/// Whether this process has met a server that lacks the guard of its dialect. Until then, an append needs no second request.
+static LACKS_GUARD: AtomicBool = AtomicBool::new(false);
+
+async fn insert_if_open(
+    tx: &impl ConnectionTrait,
+    tables: TableNames,
+    envelopes: &[Envelope],
+) -> Result<(), SaveError> {
+    let guard = Dialect::of(tx.get_database_backend())?.only_in_transaction;
+    if let Some(guard) = guard.filter(|_| !LACKS_GUARD.load(Relaxed)) {
+        match insert_guarded(tx, tables, envelopes, KeyLocks::All, guard).await {
+            Err(SaveError::Database(error)) if is_unknown_variable(&error) => {
+                LACKS_GUARD.store(true, Relaxed)
+            }
+            Err(SaveError::Database(error)) if fails_check(&error) => {
+                return Err(require_open(tx).await.err().unwrap_or(error).into());
+            }
+            result => return result,
+        }
+    }
+    require_open(tx).await?;
+    insert(tx, tables, envelopes, KeyLocks::All).await
+}
+
+/// Rejects a transaction that the database has rolled back: the event would be stored without its change. An
+/// [`OutboxTransaction`] notices that by itself.
+async fn require_open<T: ConnectionTrait>(tx: &T) -> Result<(), DbErr> {
+    if typeid::of::<T>() == TypeId::of::<OutboxTransaction>() || !has_ended(tx).await {
+        return Ok(());
+    }
+    Err(DbErr::Custom(
+        "the database rolled back this transaction after an earlier error, so the event wasn't stored; roll back and start again"
+            .to_owned(),
+    ))
 }

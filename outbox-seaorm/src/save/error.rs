@@ -1,10 +1,11 @@
 //! Errors of saves and appends.
 
-use crate::sql::{Fault, fault};
+use crate::sql::{Fault, fault, is_unconfirmed};
 use outbox_core::{EventError, MessageId};
 use sea_orm::{DbErr, TransactionError};
 
-/// Why a save or an append failed. It stored nothing, and the aggregate keeps its root and events.
+/// Why a save or an append failed. It stored nothing, unless the outcome [is unknown](Self::is_unknown). The aggregate keeps its
+/// root and events.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SaveError {
@@ -92,12 +93,20 @@ impl From<TransactionError<Self>> for SaveError {
 
 impl SaveError {
     /// Whether to repeat the save or the transaction. True after a deadlock or another conflict, a timeout, or a lost
-    /// connection. False if the connection was lost during the COMMIT, and a second run could store something twice.
+    /// connection. False if the outcome [is unknown](Self::is_unknown).
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Database(error) => matches!(fault(error), Fault::Conflict | Fault::Unavailable),
             _ => false,
         }
+    }
+
+    /// Whether the connection was lost during the COMMIT, so that either everything or nothing is stored.
+    ///
+    /// Running the request again could store it twice. Saving the same aggregate again is safe if it has events: that returns
+    /// [`AlreadyStored`](Self::AlreadyStored) if they are stored.
+    pub fn is_unknown(&self) -> bool {
+        matches!(self, Self::Database(error) if is_unconfirmed(error))
     }
 
     /// Converts the error of a statement on the outbox tables.

@@ -45,28 +45,23 @@
 #[doc(hidden)]
 pub use crate::compat::hooks::*;
 use crate::{
-    save::{
-        OutboxTransaction, SaveError,
-        insert::{KeyLocks, insert},
-    },
+    save::{SaveError, append::append_all, is_transaction},
     sql::names::TableNames,
 };
 use outbox_core::{Envelope, MessageId, Raisable};
-use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr};
-use std::any::TypeId;
+use sea_orm::{ConnectionTrait, DbErr};
 
 /// Rejects a connection that isn't a transaction. Call it in `before_save` and `before_delete`; in `after_save` on a pool,
 /// the row is already stored.
 ///
 /// It accepts `DatabaseTransaction` (which SeaORM also uses to save an `ActiveModelEx` on a pool) and
-/// [`OutboxTransaction`].
+/// [`OutboxTransaction`](crate::OutboxTransaction).
 ///
 /// # Errors
 ///
 /// `DbErr::Custom` if `C` is any other type.
 pub fn require_transaction<C: ConnectionTrait>(_db: &C, entity: &str) -> Result<(), DbErr> {
-    let connection = typeid::of::<C>();
-    if [TypeId::of::<DatabaseTransaction>(), TypeId::of::<OutboxTransaction>()].contains(&connection) {
+    if is_transaction::<C>() {
         return Ok(());
     }
     Err(DbErr::Custom(format!(
@@ -115,6 +110,6 @@ pub(crate) async fn store(
     require_transaction(db, entity)?;
     let envelope = Envelope::new(event).map_err(SaveError::from)?.with_aggregate(entity, &id.to_string());
     let message_id = envelope.message_id;
-    insert(db, tables, &[envelope], KeyLocks::All).await?;
+    append_all(db, tables, &[envelope]).await?;
     Ok(message_id)
 }

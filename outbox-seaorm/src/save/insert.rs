@@ -3,23 +3,21 @@
 use crate::{
     save::SaveError,
     sql::{
-        Dialect, NEWEST, is_stored_already,
+        Dialect, NEWEST, is_stored_already, is_unknown_variable,
+        lists::{FEW_ROWS, one_of, statement_parts, statement_rows},
         names::TableNames,
         template::{Param, Params, statement},
     },
 };
 use outbox_core::{Envelope, MessageId, RowId, spi::count_written};
-use sea_orm::{ConnectionTrait, DbErr, Statement, Value};
+use sea_orm::{ConnectionTrait, DbBackend, DbErr, Statement};
 use std::collections::BTreeSet;
 
 const COLUMNS: &str = "message_id, event_type, event_version, aggregate_type, aggregate_id, aggregate_version, \
      ordering_key, ordered, payload, payload_bytes, headers, correlation_id, causation_id, occurred_at";
-const COLUMN_COUNT: usize = 14;
 /// More columns, if an event is scheduled or can be too late. Otherwise their defaults are cheaper.
 const TIMES: &str = ", available_at, turn_at, give_up_at";
 
-/// SQLite allows 32,766 bound values, the others 65,535.
-const MAX_ROWS: usize = 32_766 / COLUMN_COUNT;
 /// MySQL's packet limit is 16 MiB by default, 4 MiB on older servers; a single payload has at most 1 MiB.
 const MAX_BYTES: usize = 3 * 1024 * 1024;
 
@@ -32,7 +30,7 @@ pub(crate) enum KeyLocks {
     ExceptAggregates,
 }
 
-/// Inserts messages in the given order, with one statement up to 2,340 rows and 3 MiB. Checks all of them before it writes
+/// Inserts messages in the given order, with one statement up to 32 rows and 3 MiB. Checks all of them before it writes
 /// any, and locks their ordering keys. The caller makes sure that `tx` is a transaction.
 pub(crate) async fn insert(
     tx: &impl ConnectionTrait,
@@ -40,11 +38,24 @@ pub(crate) async fn insert(
     envelopes: &[Envelope],
     locks: KeyLocks,
 ) -> Result<(), SaveError> {
+    insert_guarded(tx, tables, envelopes, locks, "").await
+}
+
+/// The same with the dialect's guard, or an empty one.
+pub(super) async fn insert_guarded(
+    tx: &impl ConnectionTrait,
+    tables: TableNames,
+    envelopes: &[Envelope],
+    locks: KeyLocks,
+    guard: &'static str,
+) -> Result<(), SaveError> {
     envelopes.iter().try_for_each(Envelope::check)?;
-    lock_keys(tx, tables, envelopes, locks).await?;
+    lock_keys_of(tx, tables, envelopes, locks).await?;
     let dialect = Dialect::of(tx.get_database_backend())?;
     for chunk in chunks(envelopes) {
-        tx.execute_raw(insert_statement(dialect, tables, chunk, "")).await.map_err(SaveError::of_outbox)?;
+        tx.execute_raw(insert_statement(dialect, tables, chunk, guard, ""))
+            .await
+            .map_err(SaveError::of_outbox)?;
     }
     count_written(envelopes.len());
     Ok(())
@@ -57,25 +68,38 @@ pub(crate) async fn insert_once(
     envelope: &Envelope,
 ) -> Result<(RowId, bool), SaveError> {
     envelope.check()?;
-    lock_keys(tx, tables, std::slice::from_ref(envelope), KeyLocks::All).await?;
+    let envelopes = std::slice::from_ref(envelope);
+    lock_keys_of(tx, tables, envelopes, KeyLocks::All).await?;
     let dialect = Dialect::of(tx.get_database_backend())?;
-    let statement_once =
-        insert_statement(dialect, tables, std::slice::from_ref(envelope), dialect.insert_once);
-    let is_new = match tx.execute_raw(statement_once).await {
-        Ok(result) => {
-            let is_new = result.rows_affected() == 1;
-            count_written(usize::from(is_new));
-            is_new
-        }
-        Err(error) if is_stored_already(&error) => false,
-        Err(error) => return Err(SaveError::of_outbox(error)),
+    let newest = async |ending: &str| -> Result<Option<RowId>, SaveError> {
+        let params = Params::default().with("message_id", envelope.message_id.as_uuid());
+        let sql = format!("SELECT id FROM {{outbox}} {NEWEST}{ending}");
+        let select = statement(dialect.backend, &tables.for_backend(dialect.backend), &sql, &params);
+        let row = despite_snapshot(dialect, select, |select| tx.query_one_raw(select)).await;
+        Ok(row.map_err(SaveError::of_outbox)?.map(|row| row.try_get("", "id")).transpose()?.map(RowId))
     };
-    let params = Params::default().with("message_id", envelope.message_id.as_uuid());
-    let sql = format!("SELECT id FROM {{outbox}} {NEWEST}{{latest}}");
-    let select = statement(dialect.backend, &tables.for_backend(dialect.backend), &sql, &params);
-    let row =
-        tx.query_one_raw(select).await.map_err(SaveError::of_outbox)?.ok_or(DbErr::RecordNotInserted)?;
-    Ok((RowId(row.try_get("", "id")?), is_new))
+    // On MySQL, a failed INSERT and a locking read also lock the gap in the index, where other saves insert.
+    let is_mysql = dialect.backend == DbBackend::MySql;
+    if is_mysql && let Some(row) = newest("").await? {
+        return Ok((row, false));
+    }
+    let inserted =
+        match tx.execute_raw(insert_statement(dialect, tables, envelopes, "", dialect.insert_once)).await {
+            Ok(result) => Some(result).filter(|result| result.rows_affected() == 1),
+            Err(error) if is_stored_already(&error) => None,
+            Err(error) => return Err(SaveError::of_outbox(error)),
+        };
+    count_written(usize::from(inserted.is_some()));
+    let row = match &inserted {
+        Some(result) if is_mysql => RowId(result.last_insert_id().cast_signed()),
+        _ => newest("{latest}").await?.ok_or(DbErr::RecordNotInserted)?,
+    };
+    Ok((row, inserted.is_some()))
+}
+
+/// Whether [`insert`] needs several statements for these messages.
+pub(super) fn is_split(envelopes: &[Envelope]) -> bool {
+    chunks(envelopes).len() > 1
 }
 
 /// Returns those of the ids whose messages are stored.
@@ -87,9 +111,8 @@ pub(crate) async fn stored_ids(
     let backend = tx.get_database_backend();
     let names = tables.for_backend(backend);
     let mut found = BTreeSet::new();
-    for chunk in ids.chunks(MAX_ROWS) {
-        let ids = chunk.iter().map(|id| Value::from(id.as_uuid())).collect();
-        let params = Params::default().with("ids", Param::Values(ids));
+    for chunk in statement_parts(ids) {
+        let params = Params::default().with("ids", one_of(chunk.iter().map(|id| id.as_uuid())));
         let sql = "SELECT message_id FROM {outbox} WHERE message_id IN (:ids)";
         let rows =
             tx.query_all_raw(statement(backend, &names, sql, &params)).await.map_err(SaveError::of_outbox)?;
@@ -100,7 +123,7 @@ pub(crate) async fn stored_ids(
     Ok(found)
 }
 
-async fn lock_keys(
+async fn lock_keys_of(
     tx: &impl ConnectionTrait,
     tables: TableNames,
     envelopes: &[Envelope],
@@ -112,25 +135,55 @@ async fn lock_keys(
         .filter_map(|envelope| envelope.ordering_key.as_deref());
     // Sorted, so that two transactions with the same keys can't deadlock.
     let keys: BTreeSet<&str> = to_lock.collect();
+    lock_keys(tx, tables, &Vec::from_iter(keys)).await.map_err(SaveError::of_outbox)
+}
+
+/// Locks ordering keys until the transaction ends.
+pub(crate) async fn lock_keys(
+    tx: &impl ConnectionTrait,
+    tables: TableNames,
+    keys: &[&str],
+) -> Result<(), DbErr> {
     let dialect = Dialect::of(tx.get_database_backend())?;
-    for chunk in keys.into_iter().collect::<Vec<_>>().chunks(MAX_ROWS) {
+    let names = tables.for_backend(dialect.backend);
+    for chunk in statement_parts(keys) {
         let params = Params::default()
             .with("keys", Param::Rows(chunk.iter().map(|key| vec![(*key).into()]).collect()));
-        let names = tables.for_backend(dialect.backend);
         let lock = statement(dialect.backend, &names, dialect.lock_keys, &params);
-        tx.execute_raw(lock).await.map_err(SaveError::of_outbox)?;
+        despite_snapshot(dialect, lock, |lock| tx.execute_raw(lock)).await?;
     }
     Ok(())
+}
+
+/// Runs a statement that locks rows which may be newer than the snapshot of its transaction.
+async fn despite_snapshot<T, F: Future<Output = Result<T, DbErr>>>(
+    dialect: &Dialect,
+    statement: Statement,
+    run: impl Fn(Statement) -> F,
+) -> Result<T, DbErr> {
+    if !dialect.ignore_snapshot.is_empty() {
+        let sql = [dialect.ignore_snapshot, &statement.sql].concat();
+        match run(Statement { sql, ..statement.clone() }).await {
+            // The setting was added to each series of MariaDB in a later release.
+            Err(error) if is_unknown_variable(&error) => {}
+            result => return result,
+        }
+    }
+    run(statement).await
 }
 
 fn insert_statement(
     dialect: &Dialect,
     tables: TableNames,
     envelopes: &[Envelope],
+    guard: &'static str,
     once: &'static str,
 ) -> Statement {
     let has_times = envelopes.iter().any(has_times);
-    let rows = envelopes.iter().map(|envelope| row(dialect, envelope, has_times)).collect();
+    let rows = envelopes
+        .iter()
+        .map(|envelope| row(dialect, envelope, has_times).with("guard", Param::Sql(guard)))
+        .collect();
     let params = Params::default()
         .with("columns", Param::Sql(COLUMNS))
         .with("times", Param::Sql(if has_times { TIMES } else { "" }))
@@ -172,24 +225,24 @@ fn row(dialect: &Dialect, envelope: &Envelope, has_times: bool) -> Params {
         .with("occurred_at", dialect.time(envelope.occurred_at))
 }
 
-/// Splits messages into statements that every database accepts.
-fn chunks(envelopes: &[Envelope]) -> Vec<&[Envelope]> {
+/// Splits messages into statements that every database accepts, and of which there are few kinds.
+fn chunks(mut envelopes: &[Envelope]) -> Vec<&[Envelope]> {
     let mut chunks = Vec::new();
-    let (mut start, mut rows, mut bytes) = (0, 0, 0);
-    for (i, envelope) in envelopes.iter().enumerate() {
-        let headers = envelope.headers.iter().map(|(name, value)| name.len() + value.len());
-        let size = envelope.payload.len() + headers.sum::<usize>();
-        // A row with times has more values, so it counts twice.
-        let weight = 1 + usize::from(has_times(envelope));
-        if i > start && (rows + weight > MAX_ROWS || bytes + size > MAX_BYTES) {
-            chunks.push(&envelopes[start..i]);
-            (start, rows, bytes) = (i, 0, 0);
+    while !envelopes.is_empty() {
+        let (mut rows, mut bytes, mut with_times) = (0, 0, false);
+        for envelope in &envelopes[..statement_rows(envelopes.len())] {
+            let headers = envelope.headers.iter().map(|(name, value)| name.len() + value.len());
+            bytes += envelope.payload.len() + headers.sum::<usize>();
+            // The text of a row depends on its times, so such statements are seldom the same.
+            with_times |= has_times(envelope);
+            if rows > 0 && (bytes > MAX_BYTES || (with_times && rows >= FEW_ROWS)) {
+                break;
+            }
+            rows += 1;
         }
-        rows += weight;
-        bytes += size;
-    }
-    if start < envelopes.len() {
-        chunks.push(&envelopes[start..]);
+        let (chunk, rest) = envelopes.split_at(statement_rows(rows));
+        chunks.push(chunk);
+        envelopes = rest;
     }
     chunks
 }
@@ -208,10 +261,13 @@ mod tests {
     }
 
     #[test]
-    fn inserts_are_split_only_at_the_limits_of_the_databases() {
+    fn inserts_are_split_into_few_sizes_within_the_limits_of_the_databases() {
         assert_eq!(lengths(&[]), [] as [usize; 0]);
-        assert_eq!(lengths(&envelopes(&[100; 500])), [500]);
-        assert_eq!(lengths(&envelopes(&vec![1; MAX_ROWS + 1])), [MAX_ROWS, 1]);
+        assert_eq!(lengths(&envelopes(&[100; 31])), [31]);
+        assert_eq!(lengths(&envelopes(&[100; 500])), [256, 224, 20]);
+        let mut scheduled = envelopes(&[100; 100]);
+        scheduled[70].due = Some(outbox_core::DueTime::After(std::time::Duration::ZERO));
+        assert_eq!(lengths(&scheduled), [64, 32, 4]);
         assert_eq!(lengths(&envelopes(&[MAX_BYTES / 2, MAX_BYTES / 2, 1, MAX_BYTES, 1])), [2, 1, 1, 1]);
         let mut with_headers = envelopes(&[MAX_BYTES / 2; 2]);
         with_headers[0].headers.insert("name".to_owned(), "value".to_owned());

@@ -2,7 +2,7 @@
 
 use super::{
     Aggregate, EventBatch, Members, Operation, SaveError, SaveState,
-    insert::stored_ids,
+    insert::{KeyLocks, stored_ids},
     key::key_text,
     root::{is_loaded, require_root},
     version::advance_version,
@@ -43,10 +43,11 @@ impl<A: Aggregate, T: ConnectionTrait + TransactionTrait> Members<T> for Member<
         check_last_save::<A>(tx, events).await?;
         // A copy, so that the root survives a failure.
         let mut root = root.clone();
+        let mut locks = KeyLocks::ExceptAggregates;
         if let Some(column) = A::VERSION_COLUMN {
             advance_version::<A>(tx, &mut root, column, operation).await?;
         } else if !events.is_empty() {
-            require_root::<A>(tx, &root, operation, events.has_ordered()).await?;
+            locks = require_root::<A>(tx, &root, operation, events.has_ordered()).await?;
         }
         let saved = A::write_root(root, tx, operation).await.map_err(|error| match error {
             SaveError::Database(DbErr::RecordNotUpdated) => {
@@ -63,7 +64,7 @@ impl<A: Aggregate, T: ConnectionTrait + TransactionTrait> Members<T> for Member<
             let envelopes = events.resolve(&saved)?.into_iter().map(|envelope| {
                 envelope.with_aggregate(A::AGGREGATE_TYPE, &aggregate_id).with_aggregate_version(version)
             });
-            batches.push(EventBatch { tables: A::TABLES, envelopes: envelopes.collect() });
+            batches.push(EventBatch { tables: A::TABLES, envelopes: envelopes.collect(), locks });
         }
         self.saved = Some(saved);
         Ok(batches)

@@ -28,11 +28,20 @@ pub use transaction::OutboxTransaction;
 pub use unit::{UnitOfWork, save_all};
 pub use version::version_number;
 
-use crate::sql::{begin_immediate, is_stored_already, names::TableNames, undoes_transaction};
+use crate::{
+    connection::{Closing, begin_on},
+    sql::{
+        is_read_only, is_stored_already, may_undo_transaction, names::TableNames, unconfirmed,
+        undoes_transaction,
+    },
+};
 use insert::{KeyLocks, insert, stored_ids};
 use member::Member;
 use outbox_core::{Envelope, MessageId, spi::OutcomeReader, wake_relays};
-use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseExecutor, TransactionSession, TransactionTrait};
+use sea_orm::{
+    ConnectionTrait, DatabaseConnection, DatabaseExecutor, DatabaseTransaction, TransactionSession,
+    TransactionTrait,
+};
 use std::{any::TypeId, future::Future};
 use tracing::Instrument;
 use transaction::with_outcome;
@@ -69,6 +78,7 @@ trait Members<T> {
 struct EventBatch {
     tables: TableNames,
     envelopes: Vec<Envelope>,
+    locks: KeyLocks,
 }
 
 /// How far a save has come.
@@ -110,16 +120,12 @@ async fn save_members<C: TransactionTrait, M: Members<C::Transaction>>(
     db: &C,
     members: &mut M,
 ) -> Result<(), SaveError> {
-    let (begun, outcome) = with_outcome(begin_immediate(db)).await;
+    let (begun, outcome) = with_outcome(begin_on(db)).await;
     let tx = begun.map_err(|error| failed(members, error.into()))?;
-    let has_events = match write_all(&tx, members).await {
+    let has_events = match write_all(&*tx, members).await {
         Ok(has_events) => has_events,
         Err(error) => {
-            if matches!(&error, WriteError::Save(SaveError::Database(error)) if undoes_transaction(error)) {
-                transaction::restore_savepoints(&tx).await;
-            }
-            // The first error matters more than that of a failing rollback; a lost connection rolls back by itself.
-            drop(tx.rollback().await);
+            undo(tx, &error).await;
             let error = match error {
                 WriteError::Save(error) => error,
                 WriteError::Duplicate(batches) => {
@@ -132,15 +138,32 @@ async fn save_members<C: TransactionTrait, M: Members<C::Transaction>>(
         }
     };
     members.update(&SaveState::CommitSent);
-    // A save with events can be repeated: its stored events show whether it was committed.
-    let is_repeatable = has_events || !may_commit::<C>();
-    let explain = |error| if is_repeatable { error } else { transaction::unconfirmed(error) };
-    tx.commit().await.map_err(|error| failed(members, explain(error).into()))?;
+    // The release of a savepoint stores nothing.
+    let explain = |error| if is_transaction::<C>() { error } else { unconfirmed(error) };
+    tx.end(TransactionSession::commit).await.map_err(|error| failed(members, explain(error).into()))?;
     members.update(&if is_pool::<C>() { SaveState::Committed } else { SaveState::Joined(outcome) });
     if has_events && may_commit::<C>() {
         wake_relays();
     }
     Ok(())
+}
+
+/// Rolls a failed save back.
+async fn undo<T: ConnectionTrait + TransactionSession>(tx: Closing<T>, error: &WriteError) {
+    match error {
+        // After a failover, the next try needs a new connection to reach the primary.
+        WriteError::Save(SaveError::Database(error)) if is_read_only(error) => return tx.close(),
+        WriteError::Save(SaveError::Database(error)) => {
+            if undoes_transaction(error)
+                || (may_undo_transaction(error) && transaction::has_ended(&*tx).await)
+            {
+                transaction::restore_savepoints(&*tx).await;
+            }
+        }
+        _ => {}
+    }
+    // The first error matters more than that of a failing rollback; a lost connection rolls back by itself.
+    drop(tx.end(TransactionSession::rollback).await);
 }
 
 /// Reports a failed save to its aggregates.
@@ -154,6 +177,11 @@ fn is_pool<C>() -> bool {
     typeid::of::<C>() == TypeId::of::<DatabaseConnection>()
 }
 
+/// Whether it is certainly a transaction, in which a save creates a savepoint.
+fn is_transaction<C>() -> bool {
+    [TypeId::of::<DatabaseTransaction>(), TypeId::of::<OutboxTransaction>()].contains(&typeid::of::<C>())
+}
+
 /// Whether the save's commit may be final. A `DatabaseExecutor` holds a pool or a transaction, and its type doesn't show
 /// which. A needless wake-up is cheaper than a late one.
 fn may_commit<C>() -> bool {
@@ -165,8 +193,8 @@ fn may_commit<C>() -> bool {
 /// The events come last because on PostgreSQL a COMMIT after a failed statement reports success.
 async fn write_all<T: ConnectionTrait, M: Members<T>>(tx: &T, members: &mut M) -> Result<bool, WriteError> {
     let batches = merge_by_tables(members.write_roots(tx).await?);
-    for EventBatch { tables, envelopes } in &batches {
-        match insert(tx, *tables, envelopes, KeyLocks::ExceptAggregates).await {
+    for EventBatch { tables, envelopes, locks } in &batches {
+        match insert(tx, *tables, envelopes, *locks).await {
             Ok(()) => {}
             Err(SaveError::Database(error)) if is_stored_already(&error) => {
                 return Err(WriteError::Duplicate(batches));
@@ -186,7 +214,12 @@ fn merge_by_tables(batches: Vec<EventBatch>) -> Vec<EventBatch> {
     let mut merged: Vec<EventBatch> = Vec::new();
     for batch in batches {
         match merged.iter_mut().find(|known| known.tables == batch.tables) {
-            Some(known) => known.envelopes.extend(batch.envelopes),
+            Some(known) => {
+                known.envelopes.extend(batch.envelopes);
+                if batch.locks == KeyLocks::All {
+                    known.locks = KeyLocks::All;
+                }
+            }
             None => merged.push(batch),
         }
     }
@@ -196,7 +229,7 @@ fn merge_by_tables(batches: Vec<EventBatch>) -> Vec<EventBatch> {
 /// Finds the message that was already stored, by an earlier save of its aggregate. The unique violation doesn't name
 /// it, and blaming the wrong aggregate would block that aggregate permanently.
 async fn find_duplicate<C: TransactionTrait>(db: &C, batches: &[EventBatch]) -> MessageId {
-    for EventBatch { tables, envelopes } in batches {
+    for EventBatch { tables, envelopes, .. } in batches {
         let ids: Vec<_> = envelopes.iter().map(|envelope| envelope.message_id).collect();
         if let Some(found) = first_stored(db, *tables, &ids).await {
             return found;
@@ -212,8 +245,8 @@ async fn first_stored<C: TransactionTrait>(
     tables: TableNames,
     ids: &[MessageId],
 ) -> Option<MessageId> {
-    let tx = begin_immediate(db).await.ok()?;
-    let found = stored_ids(&tx, tables, ids).await;
-    drop(tx.rollback().await);
+    let tx = begin_on(db).await.ok()?;
+    let found = stored_ids(&*tx, tables, ids).await;
+    drop(tx.end(TransactionSession::rollback).await);
     found.ok()?.first().copied()
 }

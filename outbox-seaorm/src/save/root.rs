@@ -1,9 +1,11 @@
 //! Checks and locks an aggregate's root.
 
-use super::{Aggregate, SaveError};
+use super::{Aggregate, SaveError, insert::KeyLocks};
+use crate::sql::{Dialect, is_lock_conflict, undoes_transaction};
 use sea_orm::{
     ActiveModelTrait, ColumnTrait, ConnectionTrait, DbBackend, DbErr, DeleteResult, EntityTrait, Iterable,
-    ModelTrait, PrimaryKeyToColumn, PrimaryKeyTrait, QueryFilter, QuerySelect, Select, sea_query::LockType,
+    ModelTrait, PrimaryKeyToColumn, PrimaryKeyTrait, QueryFilter, QuerySelect, QueryTrait, Select, Statement,
+    sea_query::LockType,
 };
 
 /// The operation of a save on its root.
@@ -43,13 +45,14 @@ pub fn require_deleted<A: Aggregate>(deleted: &DeleteResult) -> Result<(), SaveE
 /// Checks that a root exists which the save doesn't write, and locks its row if an event is ordered by it.
 ///
 /// SeaORM writes no root without a changed column. Without this check, events of a deleted root would be stored. Without
-/// the lock, two such saves could get their ids in one order and commit in the other.
+/// the lock, two such saves could get their ids in one order and commit in the other. Returns which keys
+/// have to be locked too.
 pub(super) async fn require_root<A: Aggregate>(
     tx: &impl ConnectionTrait,
     root: &A::Root,
     operation: Operation,
     is_ordered: bool,
-) -> Result<(), SaveError> {
+) -> Result<KeyLocks, SaveError> {
     let is_written = match operation {
         Operation::Insert | Operation::Delete => true,
         Operation::Update | Operation::Save => {
@@ -60,14 +63,34 @@ pub(super) async fn require_root<A: Aggregate>(
         }
     };
     if is_written {
-        return Ok(());
+        return Ok(KeyLocks::ExceptAggregates);
     }
     let mut select = one_column::<A::Model, A::Root>(root, None)?;
     if is_ordered {
+        if let Some(locks) = try_locks(tx, select.build(tx.get_database_backend())).await? {
+            return Ok(locks);
+        }
         select = select.lock(root_lock(tx));
     }
     let found = select.into_tuple::<KeyValue<A::Model>>().one(tx).await?;
-    found.map(drop).ok_or(SaveError::Gone { aggregate_type: A::AGGREGATE_TYPE })
+    found.map(|_| KeyLocks::ExceptAggregates).ok_or(SaveError::Gone { aggregate_type: A::AGGREGATE_TYPE })
+}
+
+/// Locks the root on MySQL, if that needs no wait.
+///
+/// Transactions that have added a child row share the lock of its parent. If two of them waited for the exclusive one, they
+/// would deadlock. So they keep sharing it, which holds off saves that change the root, and the key orders them.
+async fn try_locks(tx: &impl ConnectionTrait, select: Statement) -> Result<Option<KeyLocks>, DbErr> {
+    let endings = Dialect::of(select.db_backend)?.try_locks.into_iter().flatten();
+    for (ending, locks) in endings.zip([KeyLocks::ExceptAggregates, KeyLocks::All]) {
+        let lock = Statement { sql: [&select.sql, ending].concat(), ..select.clone() };
+        match tx.query_all_raw(lock).await {
+            Ok(rows) => return Ok((!rows.is_empty()).then_some(locks)),
+            Err(error) if is_lock_conflict(&error) && !undoes_transaction(&error) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(None)
 }
 
 /// The lock of an UPDATE. PostgreSQL's stronger one would wait for all transactions that have added a child row. SeaORM leaves

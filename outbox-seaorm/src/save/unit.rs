@@ -7,8 +7,8 @@ use std::{fmt, future::Future, pin::Pin};
 
 /// Saves several aggregates of any types in one transaction: all of them with all their events, or nothing.
 ///
-/// SeaORM writes the roots in the order in which you added them, and runs the entities' hooks. Then one INSERT stores all
-/// events (one for each set of tables, and more beyond 2,340 events or 3 MiB), in the order of the aggregates and of
+/// SeaORM writes the roots in the order in which you added them, and runs the entities' hooks. Then all events are stored
+/// together (with one INSERT for each set of tables, up to 32 events or 3 MiB), in the order of the aggregates and of
 /// `raise`.
 ///
 /// ```
@@ -79,9 +79,6 @@ impl<'a, T: ConnectionTrait + TransactionTrait> UnitOfWork<'a, T> {
     ///
     /// If it is dropped before the COMMIT is sent, nothing is stored and everything is kept. If it is dropped later, the
     /// next save of each aggregate with events first checks whether its messages are stored.
-    ///
-    /// **Don't drop it on a pool of MySQL or MariaDB.** Its driver can then leave a connection in an open transaction, so that
-    /// later statements on it aren't stored. Run the save in a task of its own, for example with `tokio::spawn`.
     pub async fn run<C: TransactionTrait<Transaction = T>>(mut self, db: &C) -> Result<(), SaveError> {
         if self.members.is_empty() {
             return Ok(());

@@ -39,27 +39,85 @@ pub(crate) fn fault(error: &DbErr) -> Fault {
     match driver::code(error) {
         Some(Code::MySql(number)) => mysql_fault(number),
         Some(Code::Sqlite(code)) => sqlite_fault(code),
+        // PgBouncer has one code for all of its own errors, such as a server that has stopped.
+        Some(Code::Postgres(state)) if state == "08P01" && driver::is_from_pooler(error) => {
+            Fault::Unavailable
+        }
         Some(Code::Postgres(state)) => postgres_fault(&state),
         None if driver::is_disconnected(error) => Fault::Unavailable,
         None => Fault::Other,
     }
 }
 
+const UNCONFIRMED: &str = "the connection was lost during the COMMIT, so either everything or nothing is stored; look which before you repeat it";
+
+/// Explains the error of a COMMIT without an answer. It no longer counts as transient, because a repetition could store
+/// everything twice.
+pub(crate) fn unconfirmed(error: DbErr) -> DbErr {
+    if may_have_committed(&error) { DbErr::Custom(format!("{UNCONFIRMED} ({error})")) } else { error }
+}
+
+/// Whether [`unconfirmed`] has returned this error.
+pub(crate) fn is_unconfirmed(error: &DbErr) -> bool {
+    matches!(error, DbErr::Custom(text) if text.starts_with(UNCONFIRMED))
+}
+
 /// Whether a COMMIT with this error may have stored everything: there was no answer, or the server ended the session.
-pub(crate) fn may_have_committed(error: &DbErr) -> bool {
+fn may_have_committed(error: &DbErr) -> bool {
     match driver::code(error) {
-        // Shutdown, interrupted, connection killed, gone or lost.
-        Some(Code::MySql(number)) => matches!(number, 1053 | 1317 | 1927 | 2006 | 2013),
-        // connection_exception, which poolers send too; admin_shutdown, crash_shutdown
-        Some(Code::Postgres(state)) => state.starts_with("08") || matches!(&*state, "57P01" | "57P02"),
-        Some(Code::Sqlite(_)) => false,
+        // Shutdown, errors of the network, error during the commit, interrupted, connection killed, gone or lost.
+        Some(Code::MySql(number)) => matches!(number, 1053 | 1158..=1161 | 1180 | 1317 | 1927 | 2006 | 2013),
+        // connection_exception, which poolers send too; statement_completion_unknown. After
+        // idle_in_transaction_session_timeout, the server hasn't read the COMMIT.
+        Some(Code::Postgres(state)) => {
+            state.starts_with("08") || state == "40003" || (driver::ends_session(error) && state != "25P03")
+        }
+        // SQLITE_IOERR: the log may be written, but not synchronised.
+        Some(Code::Sqlite(code)) => code == 10,
         None => driver::is_disconnected(error),
     }
 }
 
-/// Whether SQLite returned the error. Its code doesn't show whether the transaction has ended, as with `RAISE(ROLLBACK)`.
-pub(crate) fn is_from_sqlite(error: &DbErr) -> bool {
-    matches!(driver::code(error), Some(Code::Sqlite(_)))
+/// Whether a server can't write, like a former primary.
+pub(crate) fn is_read_only(error: &DbErr) -> bool {
+    match driver::code(error) {
+        Some(Code::MySql(number)) => matches!(number, 1290 | 1836),
+        Some(Code::Postgres(state)) => state == "25006",
+        _ => false,
+    }
+}
+
+/// Whether a row violates a CHECK constraint of MariaDB.
+pub(crate) fn fails_check(error: &DbErr) -> bool {
+    matches!(driver::code(error), Some(Code::MySql(4025)))
+}
+
+/// Whether the server lacks a variable.
+pub(crate) fn is_unknown_variable(error: &DbErr) -> bool {
+    matches!(driver::code(error), Some(Code::MySql(1193)))
+}
+
+/// Why a PostgreSQL database that doesn't use UTF-8 has rejected a text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RejectedText {
+    /// `SQL_ASCII` counts bytes as characters.
+    TooLong,
+    /// The encoding lacks a character.
+    Untranslatable,
+}
+
+pub(crate) fn rejected_text(error: &DbErr) -> Option<RejectedText> {
+    match driver::code(error) {
+        Some(Code::Postgres(state)) if state == "23514" => Some(RejectedText::TooLong),
+        Some(Code::Postgres(state)) if state == "22P05" => Some(RejectedText::Untranslatable),
+        _ => None,
+    }
+}
+
+/// Whether the error doesn't show if the transaction has ended. That depends on `RAISE(ROLLBACK)` and the like on SQLite, and
+/// on `innodb_rollback_on_timeout` on MySQL.
+pub(crate) fn may_undo_transaction(error: &DbErr) -> bool {
+    matches!(driver::code(error), Some(Code::Sqlite(_) | Code::MySql(1205)))
 }
 
 /// Whether the database rolled back the whole transaction with this error, so that the next statement runs outside of
@@ -77,7 +135,7 @@ pub(crate) fn undoes_transaction(error: &DbErr) -> bool {
 /// Whether a server gave up waiting for a lock, or has found a deadlock.
 pub(crate) fn is_lock_conflict(error: &DbErr) -> bool {
     match driver::code(error) {
-        Some(Code::MySql(number)) => matches!(number, 1205 | 1213),
+        Some(Code::MySql(number)) => matches!(number, 1205 | 1213 | 3572),
         Some(Code::Postgres(state)) => matches!(&*state, "55P03" | "40P01"),
         _ => false,
     }
@@ -149,6 +207,30 @@ mod driver {
         None
     }
 
+    /// PostgreSQL names the function that has raised an error; a pooler doesn't.
+    #[cfg_attr(not(feature = "postgres"), allow(unused_variables))]
+    pub(super) fn is_from_pooler(error: &DbErr) -> bool {
+        #[cfg(feature = "postgres")]
+        return postgres_error(error).is_some_and(|error| error.routine().is_none());
+        #[cfg(not(feature = "postgres"))]
+        false
+    }
+
+    /// Whether PostgreSQL closes the connection after this error.
+    #[cfg_attr(not(feature = "postgres"), allow(unused_variables))]
+    pub(super) fn ends_session(error: &DbErr) -> bool {
+        #[cfg(feature = "postgres")]
+        return postgres_error(error)
+            .is_some_and(|error| error.severity() != sqlx::postgres::PgSeverity::Error);
+        #[cfg(not(feature = "postgres"))]
+        false
+    }
+
+    #[cfg(feature = "postgres")]
+    fn postgres_error(error: &DbErr) -> Option<&sqlx::postgres::PgDatabaseError> {
+        sqlx_error(error)?.as_database_error()?.try_downcast_ref()
+    }
+
     /// Whether the connection is missing or broken.
     pub(super) fn is_disconnected(error: &DbErr) -> bool {
         match sqlx_error(error) {
@@ -180,6 +262,14 @@ mod driver {
 
     pub(super) fn is_disconnected(_: &sea_orm::DbErr) -> bool {
         true
+    }
+
+    pub(super) fn is_from_pooler(_: &sea_orm::DbErr) -> bool {
+        false
+    }
+
+    pub(super) fn ends_session(_: &sea_orm::DbErr) -> bool {
+        false
     }
 }
 

@@ -2,18 +2,22 @@
 
 pub(crate) mod doctor;
 mod error_codes;
+pub(crate) mod lists;
 mod mysql;
 pub(crate) mod names;
 mod postgres;
+pub(crate) mod probe;
 #[cfg(feature = "postgres")]
 mod session;
+pub(crate) mod setup;
 mod sqlite;
 pub(crate) mod template;
 mod without_lateral;
 
 use error_codes::is_in_transaction;
 pub(crate) use error_codes::{
-    Fault, fault, has_no_savepoint, is_from_sqlite, is_lock_conflict, is_stored_already, may_have_committed,
+    Fault, RejectedText, fails_check, fault, has_no_savepoint, is_lock_conflict, is_read_only,
+    is_stored_already, is_unconfirmed, is_unknown_variable, may_undo_transaction, rejected_text, unconfirmed,
     undoes_transaction,
 };
 #[cfg(feature = "postgres")]
@@ -23,10 +27,8 @@ use crate::sql::template::{Param, Params};
 use chrono::{DateTime, SecondsFormat, TimeDelta, Utc};
 use doctor::Doctor;
 use outbox_core::DueTime;
-use sea_orm::{
-    DatabaseConnection, DatabaseTransaction, DbBackend, DbErr, IsolationLevel, SqliteTransactionMode,
-    TransactionOptions, TransactionTrait, Value,
-};
+use probe::Probe;
+use sea_orm::{DbBackend, DbErr, SqliteTransactionMode, TransactionOptions, Value};
 use std::time::Duration;
 
 /// The statements of one backend, with params for values and names (see [`template`]).
@@ -35,12 +37,19 @@ pub(crate) struct Dialect {
     pub(crate) backend: DbBackend,
     /// One row of the INSERT that stores messages.
     pub(crate) insert_row: &'static str,
+    /// The `:guard` of such a row, with which it fails outside a transaction.
+    pub(crate) only_in_transaction: Option<&'static str>,
     /// The clause that makes this INSERT skip messages whose id is already stored.
     pub(crate) insert_once: &'static str,
     /// Reads the size of the largest statement, if the server closes the connection after a larger one.
     pub(crate) max_statement_bytes: Option<&'static str>,
     /// Locks the keys of ordered rows.
     pub(crate) lock_keys: &'static str,
+    /// Precedes a statement, so that it can lock rows that have changed since the snapshot of its transaction.
+    pub(crate) ignore_snapshot: &'static str,
+    /// Ends a query that locks a row exclusively, and one that shares it. Both fail instead of waiting. For backends on which a
+    /// foreign key takes a lock that conflicts with that of an UPDATE.
+    pub(crate) try_locks: Option<[&'static str; 2]>,
     /// Claims rows without an ordering key, on backends that can do it in one statement.
     pub(crate) claim: Option<&'static str>,
     /// Reads the oldest rows with an ordering key and the first live row of each of these keys, on backends that can do it in
@@ -52,10 +61,11 @@ pub(crate) struct Dialect {
     pub(crate) walk_keys: &'static str,
     /// Selects the first live row of each key, unless a dead letter blocks it.
     pub(crate) heads: &'static str,
-    /// Selects the ids of the first live rows of each key, unless a dead letter blocks it.
+    /// Selects the first live rows of each key, with their keys, unless a dead letter blocks it.
     pub(crate) runs: &'static str,
-    /// These ids and `:others` as a list for `{ids}`, on backends that can lock and find rows in one statement.
-    pub(crate) ids_of_runs: Option<&'static str>,
+    /// Locks those of these rows and of `:others` that are free, and selects their `:columns` and the number of all. For backends
+    /// that can find and lock rows in one statement.
+    pub(crate) lock_runs: Option<&'static str>,
     /// Marks rows as dead or for a retry, if the lease token still matches.
     pub(crate) mark_failed: &'static str,
     /// Adds a handler to the progress of a row, unless it is there already or the lease token has changed.
@@ -73,6 +83,14 @@ pub(crate) struct Dialect {
     /// Settings of a transaction that searches for the first of many rows. Bitmap scans would read and sort the whole
     /// backlog, and JIT compilation takes 300 ms. If the relay's machine vanishes, the server would keep its locks for hours.
     pub(crate) prepare_search: Option<&'static str>,
+    /// Sets how long a transaction that has just begun may be idle, and whether it waits only a second for locks. Also makes
+    /// it READ COMMITTED, if that is still possible.
+    pub(crate) settings: fn(Duration, bool) -> Option<String>,
+    /// Undoes these settings, if they last longer than the transaction.
+    pub(crate) restore_settings: Option<&'static str>,
+    /// Asks the server about its state.
+    #[cfg_attr(not(any(feature = "mysql", feature = "postgres")), allow(dead_code))]
+    pub(crate) probe: Option<Probe>,
     /// Selects the isolation level of the session, if the backend has levels.
     pub(crate) isolation: Option<&'static str>,
     /// The column of that result with the level.
@@ -180,17 +198,10 @@ impl Dialect {
     }
 
     /// Ids for `:ids`. PostgreSQL and SQLite get one text, so that the statement is the same for any number of rows.
-    /// MySQL gets a list. It repeats the last id until the length is a power of two, so that few statements are prepared.
+    /// MySQL gets a list.
     pub(crate) fn ids(&self, ids: impl Iterator<Item = i64>) -> Param {
         match self.backend {
-            DbBackend::MySql => {
-                let mut ids: Vec<_> = ids.map(Value::from).collect();
-                // A statement has at most 65,535 values.
-                if let Some(last) = ids.last().cloned().filter(|_| ids.len() < 10_000) {
-                    ids.resize(ids.len().next_power_of_two(), last);
-                }
-                Param::Values(ids)
-            }
+            DbBackend::MySql => lists::one_of(ids),
             backend => {
                 let ids: Vec<_> = ids.map(|id| id.to_string()).collect();
                 let list = ids.join(",");
@@ -205,60 +216,22 @@ fn text_time(time: DateTime<Utc>) -> String {
     time.to_rfc3339_opts(SecondsFormat::Micros, false)
 }
 
-/// Begins a transaction that can read before it writes. Otherwise, SQLite rejects the write if another connection wrote
-/// in between. Inside a transaction, this creates a savepoint.
-pub(crate) async fn begin_immediate<C: TransactionTrait>(db: &C) -> Result<C::Transaction, DbErr> {
-    let immediate = Some(SqliteTransactionMode::Immediate);
-    db.begin_with_options(TransactionOptions { sqlite_transaction_mode: immediate, ..Default::default() })
-        .await
-        .map_err(explain_begin)
+/// Options of a transaction that can read before it writes. Otherwise, SQLite rejects the write if another connection wrote
+/// in between.
+pub(crate) fn immediate() -> TransactionOptions {
+    TransactionOptions {
+        sqlite_transaction_mode: Some(SqliteTransactionMode::Immediate),
+        ..Default::default()
+    }
 }
 
 /// Explains why a BEGIN failed. Without this, an open transaction would look like a missing table on SQLite, which has one
 /// code for both.
-fn explain_begin(error: DbErr) -> DbErr {
+pub(crate) fn explain_begin(error: DbErr) -> DbErr {
     if !is_in_transaction(&error) {
         return error;
     }
     DbErr::Custom(format!(
         "a connection of the pool is still in a transaction that something else has begun and not ended; end each `BEGIN` with `COMMIT` or `ROLLBACK`, also after errors ({error})"
     ))
-}
-
-/// As [`begin_immediate`], on a pool (see [`begin_with`]).
-pub(crate) async fn begin_writer(db: &DatabaseConnection) -> Result<DatabaseTransaction, DbErr> {
-    let immediate = Some(SqliteTransactionMode::Immediate);
-    begin_with(db, TransactionOptions { sqlite_transaction_mode: immediate, ..Default::default() }).await
-}
-
-/// Begins a transaction on a pool. Cancel safe.
-///
-/// On MySQL, the BEGIN runs in its own task, so that a cancelled caller can't interrupt it. Otherwise, the connection
-/// would return to the pool with an open transaction that the driver doesn't know: later statements on it would not be
-/// stored, and a BEGIN with an isolation level would fail. The other drivers handle this themselves.
-pub(crate) async fn begin_with(
-    db: &DatabaseConnection,
-    options: TransactionOptions,
-) -> Result<DatabaseTransaction, DbErr> {
-    let backend = db.get_database_backend();
-    let db = db.clone();
-    let begin = async move { db.begin_with_options(options).await };
-    match tokio::runtime::Handle::try_current() {
-        Ok(runtime) if backend == DbBackend::MySql => runtime
-            .spawn(begin)
-            .await
-            .unwrap_or_else(|error| Err(DbErr::Custom(format!("cannot begin a transaction: {error}")))),
-        // Other drivers, and other runtimes than Tokio.
-        _ => begin.await,
-    }
-    .map_err(explain_begin)
-}
-
-/// Begins a transaction of the relay, always READ COMMITTED: with MySQL's default level, a claim would block the
-/// application's inserts.
-pub(crate) async fn begin_relay(db: &DatabaseConnection) -> Result<DatabaseTransaction, DbErr> {
-    let isolation_level =
-        (db.get_database_backend() != DbBackend::Sqlite).then_some(IsolationLevel::ReadCommitted);
-    let sqlite_transaction_mode = Some(SqliteTransactionMode::Immediate);
-    begin_with(db, TransactionOptions { isolation_level, sqlite_transaction_mode, access_mode: None }).await
 }

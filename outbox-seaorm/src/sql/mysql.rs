@@ -2,19 +2,41 @@
 //!
 //! There is no `UPDATE … RETURNING`, and no `LIMIT` in subqueries, so a claim takes several statements. sqlx counts the
 //! rows that an UPDATE matched, not those that it changed.
+//!
+//! The collation ignores spaces at the end of a text, so comparisons of keys include their lengths.
 
-use super::Dialect;
+use super::{Dialect, probe::Probe};
 use sea_orm::DbBackend;
+use std::time::Duration;
+
+/// These are settings of the session. The isolation level is set before the transaction.
+#[allow(clippy::unnecessary_wraps)] // SQLite has none.
+fn settings(idle: Duration, waits_briefly: bool) -> Option<String> {
+    // The most that a server on Windows accepts.
+    let idle = idle.as_secs().min(2_147_483);
+    let wait = if waits_briefly { ", innodb_lock_wait_timeout = 1" } else { "" };
+    Some(format!(
+        "SET @outbox_idle = @@wait_timeout, @outbox_lock = @@innodb_lock_wait_timeout, wait_timeout = {idle}{wait}"
+    ))
+}
 
 pub(super) const DIALECT: Dialect = Dialect {
     backend: DbBackend::MySql,
     insert_row: "(:message_id, :event_type, :event_version, :aggregate_type, :aggregate_id, :aggregate_version, \
-        :ordering_key, :ordered, :payload, :payload_bytes, :headers, :correlation_id, :causation_id, :occurred_at:times)",
+        :ordering_key, :ordered:guard, :payload, :payload_bytes, :headers, :correlation_id, :causation_id, :occurred_at:times)",
+    // Outside a transaction, the row violates the constraint `outbox_ordered`. MySQL lacks the variable.
+    only_in_transaction: Some(" = @@in_transaction"),
     // The caller handles the error of a duplicate: a failed statement doesn't abort the transaction.
     insert_once: "",
     max_statement_bytes: Some("SELECT CAST(@@max_allowed_packet AS SIGNED)"),
     lock_keys: "INSERT INTO {keys} (ordering_key) VALUES :keys
         ON DUPLICATE KEY UPDATE locked_at = UTC_TIMESTAMP(6)",
+    ignore_snapshot: "/*M!100618 SET STATEMENT innodb_snapshot_isolation = OFF FOR */ ",
+    // SKIP LOCKED would lock the gap behind the row. With `innodb_rollback_on_timeout`, a failure would end the transaction.
+    try_locks: Some([
+        " AND NOT @@innodb_rollback_on_timeout FOR UPDATE NOWAIT",
+        " AND NOT @@innodb_rollback_on_timeout /*M! LOCK IN SHARE MODE */ /*!80001 FOR SHARE */ NOWAIT",
+    ]),
     claim: None,
     queue: None,
     walk_keys: "SELECT page.ordering_key AS k
@@ -22,17 +44,17 @@ pub(super) const DIALECT: Dialect = Dialect {
                  WHERE finished_at IS NULL AND ordering_key > :after
                  ORDER BY ordering_key, id
                  LIMIT :limit) AS page
-         GROUP BY page.ordering_key
+         GROUP BY page.ordering_key, LENGTH(page.ordering_key)
          ORDER BY page.ordering_key",
     heads: super::without_lateral::HEADS,
     runs: super::without_lateral::RUNS,
-    ids_of_runs: None,
+    lock_runs: None,
     // MySQL assigns from left to right, so expressions use `m.status`, not the new `o.status`.
-    mark_failed: "UPDATE {outbox} AS o
-          JOIN JSON_TABLE(:marks, '$[*]' COLUMNS (
+    mark_failed: "UPDATE JSON_TABLE(:marks, '$[*]' COLUMNS (
                    id BIGINT PATH '$.id', status VARCHAR(10) PATH '$.status', given_back INT PATH '$.given_back', delay DOUBLE PATH '$.delay',
                    progress LONGTEXT CHARACTER SET utf8mb4 PATH '$.progress', class VARCHAR(32) PATH '$.class',
-                   error VARCHAR(2000) CHARACTER SET utf8mb4 PATH '$.error', failing INT PATH '$.failing')) AS m ON m.id = o.id
+                   error VARCHAR(2000) CHARACTER SET utf8mb4 PATH '$.error', failing INT PATH '$.failing')) AS m
+      STRAIGHT_JOIN {outbox} AS o{by_id} ON m.id = o.id
            SET o.available_at = CASE WHEN m.status = 'pending'
                    THEN :now + INTERVAL CAST(m.delay * 1000000 AS SIGNED) MICROSECOND ELSE o.available_at END,
                o.turn_at = CASE WHEN m.status = 'pending'
@@ -47,17 +69,28 @@ pub(super) const DIALECT: Dialect = Dialect {
                o.failing_since = CASE WHEN m.failing = 1 THEN COALESCE(o.failing_since, :now) ELSE o.failing_since END
          WHERE o.lease_token = :token",
     finish_handler: "UPDATE {outbox}
-           SET handler_progress = JSON_MERGE_PATCH(COALESCE(handler_progress, '{}'), :done)
+           SET handler_progress = JSON_MERGE_PATCH(COALESCE(handler_progress, '{}'), CONVERT(:done USING utf8mb4))
          WHERE id = :id AND lease_token = :token
-           AND JSON_EXTRACT(COALESCE(handler_progress, '{}'), CONCAT('$.\"', :handler, '\"')) IS NULL",
+           AND JSON_EXTRACT(COALESCE(handler_progress, '{}'), CONCAT('$.\"', CONVERT(:handler USING utf8mb4), '\"')) IS NULL",
     own_progress: "SELECT handler_progress FROM {outbox} WHERE id = :id AND lease_token = :token",
     record: "INSERT INTO {inbox} (consumer, message_id) VALUES :rows",
-    purge_inbox: "DELETE FROM {inbox}
-         WHERE consumed_at < :now - INTERVAL :older_than MICROSECOND
-         ORDER BY consumed_at
-         LIMIT :limit",
+    // A plain DELETE would wait for the first new record after the old ones.
+    purge_inbox: "DELETE {inbox} FROM (
+            SELECT consumer AS old_consumer, message_id AS old_id FROM {inbox}
+             WHERE consumed_at < :now - INTERVAL :older_than MICROSECOND
+             ORDER BY consumed_at
+             LIMIT :limit
+               FOR UPDATE SKIP LOCKED) AS old
+          STRAIGHT_JOIN {inbox}{by_id} ON consumer = old_consumer AND message_id = old_id",
     notify: None,
     prepare_search: None,
+    settings,
+    restore_settings: Some("SET wait_timeout = @outbox_idle, innodb_lock_wait_timeout = @outbox_lock"),
+    probe: Some(Probe {
+        read_only: "SHOW VARIABLES WHERE Variable_name IN ('read_only', 'innodb_read_only') AND Value <> 'OFF'",
+        sessions: "SHOW FULL PROCESSLIST",
+        running: &["Execute", "Prepare", "Query"],
+    }),
     isolation: Some("SHOW SESSION VARIABLES WHERE Variable_name IN ('transaction_isolation', 'tx_isolation')"),
     walk_events: "SELECT page.event_type, page.event_version
           FROM (SELECT event_type, event_version FROM {outbox}
@@ -92,7 +125,27 @@ pub(super) const DIALECT: Dialect = Dialect {
         ),
         ("on_conflict", "ON DUPLICATE KEY UPDATE"),
         ("new", "VALUES(@)"),
-        ("same_key", "ordering_key = @"),
+        // With RAND, MariaDB doesn't reuse the result of a subquery for a key that it takes for the same.
+        ("same_key", "ordering_key = @ AND LENGTH(ordering_key) = LENGTH(@) AND RAND() < 2"),
+        ("and_same_length", " AND LENGTH(ordering_key) = LENGTH(@) AND RAND() < 2"),
+        ("is_value", "@ = :v AND LENGTH(@) = LENGTH(:v)"),
+        // The transaction has the limit.
+        ("and_wait_briefly", ""),
+        // For many rows of a small table, the optimizer would scan it, and wait for each row that is locked. The hint
+        // prevents that in an UPDATE. Other statements need a join that begins with the list.
+        ("by_id", " FORCE INDEX (PRIMARY)"),
+        (
+            "with_ids",
+            "JSON_TABLE(JSON_ARRAY(:ids), '$[*]' COLUMNS (wanted BIGINT PATH '$')) AS list \
+            STRAIGHT_JOIN @ FORCE INDEX (PRIMARY) WHERE id = wanted",
+        ),
+        (
+            "with_keys",
+            "JSON_TABLE(JSON_ARRAY(:keys), '$[*]' COLUMNS ( \
+                wanted VARCHAR(400) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin PATH '$')) AS list \
+            STRAIGHT_JOIN @ FORCE INDEX (PRIMARY) WHERE ordering_key = wanted",
+        ),
+        ("delete", "DELETE @"),
         // With old statistics, the optimizer would scan the whole table.
         ("live_index", "FORCE INDEX ({name:outbox_live})"),
         ("live_key_index", "FORCE INDEX ({name:outbox_live_key})"),

@@ -6,8 +6,9 @@
 //! Predicates of partial indexes are literals: with bound values, a generic plan can't use the index.
 //! `statement_timestamp()` is the clock, because `now()` is the start of the transaction.
 
-use super::Dialect;
+use super::{Dialect, probe::Probe};
 use sea_orm::DbBackend;
+use std::time::Duration;
 
 macro_rules! prepare_search {
     () => {
@@ -16,10 +17,10 @@ macro_rules! prepare_search {
     };
 }
 
-/// Selects the ids of the first live rows of each key.
+/// Selects the first live rows of each key.
 macro_rules! runs {
     () => {
-        "SELECT o.id
+        "SELECT r.k, o.id
           FROM {key_list}
          CROSS JOIN LATERAL (
             SELECT id FROM {outbox}
@@ -33,16 +34,28 @@ macro_rules! runs {
     };
 }
 
+#[allow(clippy::unnecessary_wraps)] // SQLite has none.
+fn settings(idle: Duration, waits_briefly: bool) -> Option<String> {
+    let idle = idle.as_millis().min(i32::MAX.unsigned_abs().into());
+    let wait = if waits_briefly { "; SET LOCAL lock_timeout = 1000" } else { "" };
+    Some(format!(
+        "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL idle_in_transaction_session_timeout = {idle}{wait}"
+    ))
+}
+
 pub(super) const DIALECT: Dialect = Dialect {
     backend: DbBackend::Postgres,
     insert_row: "(:message_id, :event_type, :event_version, :aggregate_type, :aggregate_id, :aggregate_version, \
         :ordering_key, :ordered, CAST(:payload AS json), :payload_bytes, CAST(:headers AS json), :correlation_id, :causation_id, :occurred_at:times)",
+    only_in_transaction: None,
     insert_once: "ON CONFLICT (message_id, replay) DO NOTHING",
     max_statement_bytes: None,
-    lock_keys: "INSERT INTO {keys} (ordering_key) VALUES :keys
-        ON CONFLICT (ordering_key) DO UPDATE SET locked_at = statement_timestamp()",
-    // The claim doesn't wait for the disk. If the server crashes before it is written, the rows are claimed again, like
-    // those of a crashed relay.
+    // The row is locked even if it isn't changed. Above READ COMMITTED, each change would fail the writers that wait.
+    lock_keys: "INSERT INTO {keys} AS k (ordering_key) VALUES :keys
+        ON CONFLICT (ordering_key) DO UPDATE SET locked_at = statement_timestamp()
+        WHERE k.locked_at < statement_timestamp() - interval '12 hours'",
+    ignore_snapshot: "",
+    try_locks: None,
     claim: Some(
         "WITH route AS (
             SELECT r.event_type, r.event_version
@@ -73,7 +86,6 @@ pub(super) const DIALECT: Dialect = Dialect {
            SET status = 'claimed', attempts = attempts + 1, claims = claims + 1, claimed_by = :claimed_by,
                lease_token = :token, lease_expires_at = :lease_ends
          WHERE id = ANY(ARRAY(SELECT id FROM fitting))
-           AND (SELECT set_config('synchronous_commit', 'off', true)) = 'off'
         RETURNING {claimed}",
     ),
     queue: Some(
@@ -128,10 +140,14 @@ pub(super) const DIALECT: Dialect = Dialect {
                   AND d.event_type NOT IN ({proceed}))
          ORDER BY r.n",
     runs: runs!(),
-    ids_of_runs: Some(concat!(
-        "concat_ws(',', NULLIF(:others, ''), (SELECT string_agg(CAST(run.id AS text), ',') FROM (",
+    lock_runs: Some(concat!(
+        "WITH wanted AS MATERIALIZED (
+            SELECT ARRAY(SELECT run.id FROM (",
         runs!(),
-        ") AS run))"
+        ") AS run) || CAST(string_to_array(:others, ',') AS bigint[]) AS ids)
+        SELECT :columns, (SELECT cardinality(ids) FROM wanted) AS wanted FROM {outbox}
+         WHERE id = ANY(CAST((SELECT ids FROM wanted) AS bigint[]))
+         ORDER BY id FOR UPDATE SKIP LOCKED"
     )),
     // The ids are there twice, because without statistics a join with the JSON alone reads the whole table.
     mark_failed: "UPDATE {outbox} AS o
@@ -167,6 +183,16 @@ pub(super) const DIALECT: Dialect = Dialect {
     // A notification is a commit, which needn't wait for the disk.
     notify: Some("SELECT set_config('synchronous_commit', 'off', true), pg_notify(:channel, '')"),
     prepare_search: Some(prepare_search!()),
+    settings,
+    restore_settings: None,
+    probe: Some(Probe {
+        read_only: "SELECT 1 WHERE current_setting('transaction_read_only') = 'on'",
+        sessions: r#"SELECT NULLIF(state, 'disabled') AS "Command", query AS "Info",
+                CAST(EXTRACT(EPOCH FROM statement_timestamp() - query_start) AS bigint) AS "Time"
+              FROM pg_stat_activity
+             WHERE usename = session_user AND datname = current_database() AND (state IS NOT NULL OR pid = pg_backend_pid())"#,
+        running: &["active"],
+    }),
     isolation: Some("SHOW transaction_isolation"),
     walk_events: "WITH RECURSIVE walk (event_type, event_version, n) AS (
             (SELECT event_type, event_version, 1 FROM {outbox}
@@ -192,6 +218,13 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("lock", " FOR UPDATE"),
         ("skip_locked", " FOR UPDATE SKIP LOCKED"),
         ("and_prepare_search", concat!(" AND (", prepare_search!(), ") IS NOT NULL")),
+        ("and_wait_briefly", " AND (SELECT set_config('lock_timeout', '1s', true)) IS NOT NULL"),
+        ("by_id", ""),
+        ("with_ids", "@ WHERE id {ids}"),
+        ("with_keys", "@ WHERE ordering_key IN (:keys)"),
+        ("delete", "DELETE"),
+        ("and_same_length", ""),
+        ("is_value", "@ = :v"),
         ("latest", ""),
         ("text", "CAST(@ AS text)"),
         ("json", "CAST(@ AS json)"),

@@ -10,10 +10,13 @@ pub(super) const DIALECT: Dialect = Dialect {
     backend: DbBackend::Sqlite,
     insert_row: "(:message_id, :event_type, :event_version, :aggregate_type, :aggregate_id, :aggregate_version, \
         :ordering_key, :ordered, :payload, :payload_bytes, :headers, :correlation_id, :causation_id, :occurred_at:times)",
+    only_in_transaction: None,
     insert_once: "ON CONFLICT (message_id, replay) DO NOTHING",
     max_statement_bytes: None,
     lock_keys: "INSERT INTO {keys} (ordering_key) VALUES :keys
         ON CONFLICT (ordering_key) DO UPDATE SET locked_at = strftime('%Y-%m-%dT%H:%M:%f000+00:00', 'now')",
+    ignore_snapshot: "",
+    try_locks: None,
     claim: None,
     queue: None,
     walk_keys: "WITH RECURSIVE walk (k, n) AS (
@@ -29,7 +32,7 @@ pub(super) const DIALECT: Dialect = Dialect {
         SELECT k FROM walk WHERE k IS NOT NULL",
     heads: super::without_lateral::HEADS,
     runs: super::without_lateral::RUNS,
-    ids_of_runs: None,
+    lock_runs: None,
     mark_failed: "UPDATE {outbox} AS o
            SET status = m.status, attempts = max(o.attempts - m.given_back, 0),
                available_at = CASE WHEN m.status = 'pending'
@@ -67,6 +70,9 @@ pub(super) const DIALECT: Dialect = Dialect {
              LIMIT :limit)",
     notify: None,
     prepare_search: None,
+    settings: |_, _| None,
+    restore_settings: None,
+    probe: None,
     isolation: None,
     walk_events: "WITH RECURSIVE walk (event, n) AS (
             SELECT (SELECT json_array(o.event_type, o.event_version) FROM {outbox} AS o
@@ -92,6 +98,13 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("lock", ""),
         ("and_prepare_search", ""),
         ("skip_locked", ""),
+        ("and_wait_briefly", ""),
+        ("by_id", ""),
+        ("with_ids", "@ WHERE id {ids}"),
+        ("with_keys", "@ WHERE ordering_key IN (:keys)"),
+        ("delete", "DELETE"),
+        ("and_same_length", ""),
+        ("is_value", "@ = :v"),
         ("latest", ""),
         ("text", "@"),
         ("json", "@"),

@@ -105,7 +105,10 @@ impl Writer<'_> {
         };
         for (i, part) in fragment.split('@').enumerate() {
             if i > 0 {
-                self.fill(argument, params);
+                match self.names.placeholder(argument) {
+                    Some(table) => self.text.push_str(&table),
+                    None => self.fill(argument, params),
+                }
             }
             self.fill(part, params);
         }

@@ -5,33 +5,33 @@ pub(super) const HEADS: &str = "SELECT picked.k, h.id, h.event_type, h.event_ver
             h.lease_token IS NULL AND h.available_at > :now AS backoff, h.available_at, h.created_at
           FROM (SELECT r.n AS n, r.k AS k,
                        (SELECT o.id FROM {outbox} AS o {live_key_index}
-                         WHERE o.finished_at IS NULL AND o.ordering_key = r.k AND o.replay = 0
+                         WHERE o.finished_at IS NULL AND o.ordering_key = r.k{and_same_length r.k} AND o.replay = 0
                          ORDER BY o.id LIMIT 1) AS id
                   FROM {key_list}) AS picked
           JOIN {outbox} AS h ON h.id = picked.id
          WHERE NOT EXISTS (
                SELECT 1 FROM {outbox} AS d
-                WHERE d.ordering_key = picked.k
+                WHERE d.ordering_key = picked.k{and_same_length picked.k}
                   AND {unresolved d}
                   AND d.event_type NOT IN ({proceed}))
          ORDER BY picked.n";
 
-/// The ids of the first live rows of each key, unless a dead letter blocks it.
+/// The first live rows of each key, unless a dead letter blocks it.
 pub(super) const RUNS: &str = "WITH RECURSIVE walk (k, id, n) AS (
             SELECT r.k, (SELECT o.id FROM {outbox} AS o {live_key_index}
-                          WHERE o.finished_at IS NULL AND o.ordering_key = r.k AND o.replay = 0
+                          WHERE o.finished_at IS NULL AND o.ordering_key = r.k{and_same_length r.k} AND o.replay = 0
                           ORDER BY o.id LIMIT 1), 1
               FROM {key_list}
              WHERE NOT EXISTS (
                SELECT 1 FROM {outbox} AS d
-                WHERE d.ordering_key = r.k
+                WHERE d.ordering_key = r.k{and_same_length r.k}
                   AND {unresolved d}
                   AND d.event_type NOT IN ({proceed}))
             UNION ALL
             SELECT walk.k, (SELECT o.id FROM {outbox} AS o {live_key_index}
-                             WHERE o.finished_at IS NULL AND o.ordering_key = walk.k AND o.replay = 0
+                             WHERE o.finished_at IS NULL AND o.ordering_key = walk.k{and_same_length walk.k} AND o.replay = 0
                                AND o.id > walk.id
                              ORDER BY o.id LIMIT 1), walk.n + 1
               FROM walk
              WHERE walk.id IS NOT NULL AND walk.n < :each)
-        SELECT id FROM walk WHERE id IS NOT NULL";
+        SELECT k, id FROM walk WHERE id IS NOT NULL";

@@ -1,6 +1,6 @@
 //! Lists blocked ordering keys and their causes.
 
-use super::{SeaOrmStore, claim_ordered, signals};
+use super::{SeaOrmStore, signals, turns};
 use crate::{
     sql::template::Params,
     store::convert::{event_name, store_error},
@@ -32,11 +32,11 @@ const DEAD: &str = "SELECT d.ordering_key AS k, d.id, d.event_type, d.event_vers
 /// Counts the live rows behind the first rows of some keys. If there are more than `:most`, it stops there.
 const FOLLOWERS: &str = "SELECT {bigint r.id} AS id, CASE WHEN (
         SELECT o.id FROM {outbox} AS o
-         WHERE o.finished_at IS NULL AND o.ordering_key = r.k AND o.replay = 0 AND o.id > r.id
+         WHERE o.finished_at IS NULL AND o.ordering_key = r.k{and_same_length r.k} AND o.replay = 0 AND o.id > r.id
          ORDER BY o.id LIMIT 1 OFFSET :most) IS NULL
       THEN (
         SELECT COUNT(*) FROM {outbox} AS o
-         WHERE o.finished_at IS NULL AND o.ordering_key = r.k AND o.replay = 0 AND o.id > r.id)
+         WHERE o.finished_at IS NULL AND o.ordering_key = r.k{and_same_length r.k} AND o.replay = 0 AND o.id > r.id)
       ELSE :most END AS n
       FROM {row_list}";
 
@@ -75,7 +75,7 @@ pub(super) async fn scan(
         if keys.is_empty() {
             return Ok((blocked, true));
         }
-        let params = claim_ordered::keys_params(store, Some(at), keys.iter(), &proceed);
+        let params = turns::keys_params(store, Some(at), keys.iter(), &proceed);
         for row in store.search(store.dialect.heads, &params).await? {
             blocked.extend(waiting(&row, control)?);
         }

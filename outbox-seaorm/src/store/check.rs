@@ -1,14 +1,15 @@
-//! Checks that the tables exist and have all columns of this version.
+//! Checks that the tables exist and have all columns of this version, and that events can be delivered from them.
 
 use super::SeaOrmStore;
 use crate::{
-    migration::required_columns,
+    migration::{repair, required_columns},
+    setup::{self, Effect, Problem, Problems},
     sql::{Fault, fault},
     store::convert::store_error,
 };
 use outbox_core::{StoreError, spi::StoreErrorKind};
 use sea_orm::{ConnectionTrait, DbErr, Statement};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 pub(super) async fn check(store: &SeaOrmStore) -> Result<(), StoreError> {
     for (table, columns) in required_columns() {
@@ -24,6 +25,68 @@ pub(super) async fn check(store: &SeaOrmStore) -> Result<(), StoreError> {
         store.is_read_committed.store(is_read_committed, Ordering::Relaxed);
     }
     Ok(())
+}
+
+/// What the checks of the setup have found.
+#[derive(Debug, Default)]
+pub(super) struct SetupState {
+    /// A relay could start, so the slow checks are done and the warnings are logged.
+    has_passed: AtomicBool,
+    has_wrong_ids: AtomicBool,
+}
+
+impl SetupState {
+    /// Whether ids don't follow the order of the commits, so that ordered events have to wait.
+    pub(super) fn has_wrong_ids(&self) -> bool {
+        self.has_wrong_ids.load(Ordering::Relaxed)
+    }
+}
+
+pub(super) async fn check_setup(store: &SeaOrmStore) -> Result<(), StoreError> {
+    let is_first = !store.setup.has_passed.load(Ordering::Relaxed);
+    let problems = problems(store, is_first).await.map_err(|error| store_error("check the setup", error))?;
+    let has_wrong_ids = problems.iter().any(|problem| problem.code == "sequence-behind");
+    store.setup.has_wrong_ids.store(has_wrong_ids, Ordering::Relaxed);
+    let error = |kind, problem: &Problem| {
+        Err(StoreError::new(
+            kind,
+            problem.to_string().replace("outbox migrate up", &store.command("migrate up")),
+        ))
+    };
+    let worst = problems.iter().min_by_key(|problem| problem.effect);
+    if let Some(problem) = worst.filter(|problem| problem.effect == Effect::Stops) {
+        return error(StoreErrorKind::Setup, problem);
+    }
+    for problem in problems.iter().filter(|problem| is_first && problem.effect == Effect::Risks) {
+        tracing::warn!(code = problem.code, "{problem}");
+    }
+    store.setup.has_passed.store(true, Ordering::Relaxed);
+    worst
+        .filter(|problem| problem.effect == Effect::Hides)
+        .map_or(Ok(()), |problem| error(StoreErrorKind::Denied, problem))
+}
+
+async fn problems(store: &SeaOrmStore, is_first: bool) -> Problems {
+    let site = store.site();
+    let repaired = Box::pin(repair(store.connection(), &store.db, site.tables)).await;
+    // First, because it can hide the rows that the others count.
+    let mut results = vec![setup::row_security(&site, false).await, repaired.map(|()| Vec::new())];
+    results.extend([setup::lanes(&site).await, setup::sequences(&site).await]);
+    if is_first {
+        results.extend([setup::unique_index(&site).await, setup::storage(&site).await]);
+        results.extend([setup::server_kind(&site).await, setup::encoding(&site).await]);
+        results.push(setup::search_path(&site).await);
+    }
+    let mut problems = Vec::new();
+    for result in results {
+        match result {
+            Ok(found) => problems.extend(found),
+            Err(error) if fault(&error) == Fault::Unavailable => return Err(error),
+            // The login lacks a right, or the server a catalogue. The doctor lists such checks.
+            Err(error) => tracing::debug!(%error, "a check of the setup was skipped"),
+        }
+    }
+    Ok(problems)
 }
 
 /// Returns the isolation level of statements outside a transaction; `None` on SQLite.

@@ -8,37 +8,37 @@
 //!    keys.
 //! 3. In a **new statement**, which sees everything that was committed before the lanes were locked, read the first rows
 //!    of each key, unless a dead letter blocks it.
-//! 4. Lock these rows, waiting for marks that are being written, and read them again.
+//! 4. Lock these rows and read them again. If another transaction has locked one, leave its whole key alone.
 //! 5. Claim the unbroken run at the beginning of each key.
 //! 6. In new statements again, pass the turn of each key to its first waiting row, and take it from those behind.
 //!
 //! On PostgreSQL, step 1 is one statement, and so are steps 3 and 4.
 //!
-//! Skipping locked rows in step 4 would break the order, and so would choosing the next row from what was read before the
+//! No step waits for a lock. Skipping only the locked row in step 4 would break the order, and so would choosing the next row from what was read before the
 //! lanes were locked. `ARCHITECTURE.md` explains how this is tested.
 
 use super::{
     SeaOrmStore,
     blocked::walk_keys,
     claim_unordered::{bytes, due_events, event_params, take},
-    recover::{RESET, settle},
+    recover::settle,
+    turns::{first_rows_of, keys_params, pass_turns},
 };
 use crate::{
+    connection::GuardedTransaction,
     sql::template::{Param, Params},
     store::convert::{add_claimed, claimed_row, event_name, store_error},
 };
-use chrono::{DateTime, Utc};
 use outbox_core::{
     RowId, StoreError,
     spi::{
-        BLOCKED, Behind, ClaimRequest, Claimed, JUST_CLAIMED, LockedRow, Queue, QueuedRow, Recovery,
-        Selection, WITHOUT_TURN, key_order::rows_per_key, lane,
+        Behind, ClaimRequest, Claimed, JUST_CLAIMED, LockedRow, Queue, QueuedRow, Recovery, Selection,
+        key_order::rows_per_key, lane,
     },
 };
-use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr, QueryResult};
-use serde_json::json;
+use sea_orm::{ConnectionTrait, DbErr, QueryResult};
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::{PoisonError, atomic::Ordering},
 };
 
@@ -84,28 +84,16 @@ const FREE_HEADS: &str = "SELECT {bigint r.n} AS n, (
       FROM {key_list}";
 
 const LOCK_FREE_LANES: &str =
-    "SELECT lane FROM {lanes} WHERE lane {ids}{and_prepare_search} ORDER BY lane{skip_locked}";
+    "SELECT lane FROM {lanes}{by_id} WHERE lane {ids}{and_prepare_search} ORDER BY lane{skip_locked}";
 
-/// Locks rows, whatever their state, and returns them as they are then.
-const LOCK_ROWS: &str = "SELECT id, ordering_key, event_type, event_version, payload_bytes, crashes,
+/// The state of a row.
+const STATE: &str = "id, ordering_key, event_type, event_version, payload_bytes, crashes,
         finished_at IS NOT NULL AS finished, status = 'dead' AND resolved_at IS NULL AS dead, replay > 0 AS is_replay,
         status = 'pending' AND available_at <= :now AS due, COALESCE(lease_expires_at > :now, FALSE) AS claimed,
-        COALESCE(lease_expires_at <= :now, FALSE) AS expired
-      FROM {outbox} WHERE id {ids} ORDER BY id{lock}";
+        COALESCE(lease_expires_at <= :now, FALSE) AS expired";
 
-/// The first waiting row of each key.
-const NEXT: &str = "SELECT {bigint r.n} AS n, (
-        SELECT id FROM {outbox} {live_key_index}
-         WHERE finished_at IS NULL AND replay = 0 AND {same_key r.k} AND lease_token IS NULL
-         ORDER BY ordering_key, id LIMIT 1) AS id
-      FROM {key_list}";
-
-const GIVE_TURN: &str =
-    "UPDATE {outbox} SET turn_at = CASE WHEN available_at > :now THEN available_at ELSE :now END
-     WHERE id {ids} AND turn_at > :now AND turn_at > available_at";
-
-const TAKE_TURN: &str = "UPDATE {outbox} SET turn_at = :until
-     WHERE id {ids} AND turn_at <= :now AND lease_token IS NULL AND finished_at IS NULL";
+/// Locks rows, whatever their state, and returns them as they are then.
+const LOCK_ROWS: &str = "SELECT :columns FROM {outbox}{by_id} WHERE id {ids} ORDER BY id{skip_locked}";
 
 pub(super) async fn claim(
     store: &SeaOrmStore,
@@ -118,19 +106,23 @@ pub(super) async fn claim(
         let queue = look(store, request, window).await.map_err(failed)?;
         claimed.oldest = claimed.oldest.or(queue.oldest);
         let is_full = queue.len >= window;
+        let mut has_moved = false;
         if queue.needs_claim() {
             match claim_keys(store, request, recovery, &queue).await {
-                Ok(part) => claimed.extend(part),
+                Ok((part, moved)) => {
+                    has_moved = moved || !part.dead.is_empty();
+                    claimed.extend(part);
+                }
                 // What an earlier look has committed must be reported.
                 Err(_) if !claimed.dead.is_empty() => break,
                 Err(error) => return Err(error),
             }
         }
-        if is_full && !queue.needs_claim() && window == MAX_WINDOW {
-            claimed.extend(claim_hidden(store, request, recovery).await?);
+        if !is_full || !claimed.rows.is_empty() || !claimed.unreadable.is_empty() {
             break;
         }
-        if !is_full || !claimed.rows.is_empty() || !claimed.unreadable.is_empty() {
+        if !has_moved && window == MAX_WINDOW {
+            claimed.extend(claim_hidden(store, request, recovery).await?);
             break;
         }
         window = MAX_WINDOW;
@@ -138,8 +130,8 @@ pub(super) async fn claim(
     Ok(claimed)
 }
 
-/// Claims keys that are hidden in the queue: all that can be seen there are rows of keys that other relays have just
-/// claimed. So it goes from key to key instead, and continues where the last search ended.
+/// Claims keys that are hidden in the queue: all that can be seen there are rows of keys that are locked, or that other relays
+/// have just claimed. So it goes from key to key instead, and continues where the last search ended.
 async fn claim_hidden(
     store: &SeaOrmStore,
     request: &ClaimRequest<'_>,
@@ -160,7 +152,7 @@ async fn claim_hidden(
         }
         free.sort_unstable_by_key(|(_, id)| *id);
         let keys = free.into_iter().map(|(place, _)| keys[place].clone()).collect();
-        let claimed = claim_keys(store, request, recovery, &Queue::of_keys(keys)).await?;
+        let (claimed, _) = claim_keys(store, request, recovery, &Queue::of_keys(keys)).await?;
         if !claimed.rows.is_empty() || !claimed.unreadable.is_empty() || !claimed.dead.is_empty() {
             return Ok(claimed);
         }
@@ -266,19 +258,22 @@ fn queue_of(rows: &[QueryResult], heads: &HashMap<String, i64>) -> Result<Queue,
     Ok(queue)
 }
 
+/// Also returns whether rows have left the queue without being claimed.
 async fn claim_keys(
     store: &SeaOrmStore,
     request: &ClaimRequest<'_>,
     recovery: Recovery,
     queue: &Queue,
-) -> Result<Claimed, StoreError> {
+) -> Result<(Claimed, bool), StoreError> {
     let mut claimed = Claimed::default();
-    let tx = store.begin().await.map_err(failed)?;
+    let tx = store.begin_unprepared().await.map_err(failed)?;
     let lanes = lock_lanes(&tx, store, queue).await.map_err(failed)?;
     let is_locked = |key: &&String| lanes.contains(&i64::from(lane(key)));
-    let keys: Vec<&String> = queue.keys.iter().filter(is_locked).take(request.limit as usize).collect();
+    let mut keys: Vec<&String> = queue.keys.iter().filter(is_locked).take(request.limit as usize).collect();
     let each = rows_per_key(request.limit, keys.len()).min(MAX_RUN);
-    let rows = first_rows(&tx, store, request, &keys, &queue.replays, each).await.map_err(failed)?;
+    let (rows, held) = first_rows(&tx, store, request, &keys, &queue.replays, each).await.map_err(failed)?;
+    keys.retain(|key| !held.contains(*key));
+    let locked = rows.iter().map(|row| row.id.0).collect();
     let mut selection = Selection::new(request, recovery);
     selection.choose(&keys, rows, each);
     if !selection.blocked.is_empty() {
@@ -296,16 +291,17 @@ async fn claim_keys(
         add_claimed(&mut claimed, row, claimed_row(row))?;
     }
     let waiting = keys.into_iter().chain(queue.behind.iter().filter(is_locked));
-    let waiting: Vec<&String> = waiting.filter(|key| !selection.has_emptied(key, queue)).collect();
-    pass_turns(&tx, store, request.now, &waiting, &selection, queue).await.map_err(failed)?;
+    let waiting: Vec<&String> =
+        waiting.filter(|key| !held.contains(*key) && !selection.has_emptied(key, queue)).collect();
+    let has_moved = pass_turns(&tx, store, &waiting, &selection, queue, locked).await.map_err(failed)?;
     tx.commit().await.map_err(failed)?;
-    Ok(claimed)
+    Ok((claimed, has_moved))
 }
 
 /// Locks the free lanes of the keys, and prepares the transaction for a search. While other relays claim at the same time,
 /// it takes a random half, so that they don't wait for each other.
 async fn lock_lanes(
-    tx: &DatabaseTransaction,
+    tx: &GuardedTransaction,
     store: &SeaOrmStore,
     queue: &Queue,
 ) -> Result<BTreeSet<i64>, DbErr> {
@@ -326,37 +322,50 @@ async fn lock_lanes(
     locked.iter().map(|row| row.try_get::<i16>("", "lane").map(i64::from)).collect()
 }
 
-/// Locks the first rows of the keys, one more of each than a claim takes, and the replays.
+/// Locks the first rows of the keys, one more of each than a claim takes, and the replays. Also returns the keys of which
+/// another transaction holds a row, or has just deleted one.
 async fn first_rows(
-    tx: &DatabaseTransaction,
+    tx: &GuardedTransaction,
     store: &SeaOrmStore,
     request: &ClaimRequest<'_>,
     keys: &[&String],
     replays: &[RowId],
     each: usize,
-) -> Result<Vec<LockedRow>, DbErr> {
+) -> Result<(Vec<LockedRow>, BTreeSet<String>), DbErr> {
     if keys.is_empty() && replays.is_empty() {
-        return Ok(Vec::new());
+        return Ok(<_>::default());
     }
-    let mut ids: Vec<i64> = replays.iter().map(|id| id.0).collect();
-    let params = keys_params(store, request.now, keys.iter().copied(), request.proceed);
-    let params = params.with("each", i64::try_from(each + 1).unwrap_or(i64::MAX));
-    let ids = if let Some(text) = store.dialect.ids_of_runs {
-        Param::Each(text, vec![params.with("others", store.dialect.ids(ids.into_iter()))])
-    } else {
-        if !keys.is_empty() {
-            for row in tx.query_all_raw(store.statement(store.dialect.runs, &params)).await? {
-                ids.push(row.try_get("", "id")?);
-            }
-        }
-        if ids.is_empty() {
-            return Ok(Vec::new());
-        }
-        store.dialect.ids(ids.into_iter())
+    let read = |rows: &[QueryResult]| -> Result<Vec<_>, _> {
+        rows.iter().map(|row| locked_row(row, request.proceed)).collect()
     };
-    let params = store.dialect.at(request.now).with("ids", ids);
-    let rows = tx.query_all_raw(store.statement(LOCK_ROWS, &params)).await?;
-    rows.iter().map(|row| locked_row(row, request.proceed)).collect()
+    let replays = replays.iter().map(|id| id.0);
+    let params = keys_params(store, request.now, keys.iter().copied(), request.proceed)
+        .with("each", i64::try_from(each + 1).unwrap_or(i64::MAX))
+        .with("columns", Param::Each(STATE, vec![store.dialect.at(request.now)]));
+    if let Some(sql) = store.dialect.lock_runs {
+        let params = params.clone().with("others", store.dialect.ids(replays.clone()));
+        let rows = tx.query_all_raw(store.statement(sql, &params)).await?;
+        let wanted = rows.first().map(|row| row.try_get::<i32>("", "wanted")).transpose()?;
+        if wanted.is_some_and(|wanted| usize::try_from(wanted) == Ok(rows.len())) {
+            return Ok((read(&rows)?, BTreeSet::new()));
+        }
+    }
+    let mut wanted = BTreeMap::new();
+    if !keys.is_empty() {
+        for row in tx.query_all_raw(store.statement(store.dialect.runs, &params)).await? {
+            wanted.insert(row.try_get::<i64>("", "id")?, row.try_get::<String>("", "k")?);
+        }
+    }
+    let ids: Vec<_> = replays.chain(wanted.keys().copied()).collect();
+    if ids.is_empty() {
+        return Ok(<_>::default());
+    }
+    let params = params.with("ids", store.dialect.ids(ids.into_iter()));
+    let rows = read(&tx.query_all_raw(store.statement(LOCK_ROWS, &params)).await?)?;
+    for row in &rows {
+        wanted.remove(&row.id.0);
+    }
+    Ok((rows, wanted.into_values().collect()))
 }
 
 fn locked_row(row: &QueryResult, proceed: &[&str]) -> Result<LockedRow, DbErr> {
@@ -374,108 +383,6 @@ fn locked_row(row: &QueryResult, proceed: &[&str]) -> Result<LockedRow, DbErr> {
         is_claimed: row.try_get("", "claimed")?,
         is_expired: row.try_get("", "expired")?,
     })
-}
-
-/// Keys as a list for a statement, and the events whose dead letters don't block them.
-pub(super) fn keys_params<'a>(
-    store: &SeaOrmStore,
-    now: Option<DateTime<Utc>>,
-    keys: impl Iterator<Item = &'a String>,
-    proceed: &[&str],
-) -> Params {
-    let keys: Vec<_> = keys.enumerate().map(|(n, key)| json!({ "n": n, "k": key })).collect();
-    store.dialect.at(now).with("keys", json!(keys).to_string()).with("proceed", json!(proceed).to_string())
-}
-
-/// Gives the turn of each key to its first waiting row, and takes it from the others that were found.
-async fn pass_turns(
-    tx: &DatabaseTransaction,
-    store: &SeaOrmStore,
-    now: Option<DateTime<Utc>>,
-    keys: &[&String],
-    selection: &Selection<'_>,
-    queue: &Queue,
-) -> Result<(), DbErr> {
-    let stuck: Vec<_> = keys.iter().copied().filter(|key| !selection.served.contains(*key)).collect();
-    let mut behind: BTreeSet<_> = queue.rows_behind(&stuck).map(|id| id.0).collect();
-    if !behind.is_empty() {
-        // A crashed relay had claimed some of them, and not started.
-        let params = store.dialect.at(now).with("ids", store.dialect.ids(behind.iter().copied()));
-        store.execute(tx, &format!("{RESET} AND lease_expires_at <= :now"), &params).await?;
-    }
-    let params = keys_params(store, now, keys.iter().copied(), &[]);
-    let first = first_rows_of(tx, store, NEXT, &params, keys.len()).await?;
-    let (blocked, next): (Vec<_>, Vec<_>) =
-        first.into_iter().partition(|(place, _)| selection.blocked.contains(keys[*place]));
-    let ids = |rows: Vec<(usize, i64)>| rows.into_iter().map(|(_, id)| id).collect::<BTreeSet<_>>();
-    let (blocked, next) = (ids(blocked), ids(next));
-    // Rows that were stored since the look keep their turn.
-    let found: BTreeSet<_> = queue.rows_of(&stuck).map(|id| id.0).collect();
-    let blocked: BTreeSet<_> = blocked.intersection(&found).copied().collect();
-    behind.retain(|id| !next.contains(id) && !blocked.contains(id));
-    give_turns(tx, store, now, next).await?;
-    for (rows, lasts) in [(behind, WITHOUT_TURN), (blocked, BLOCKED)] {
-        if !rows.is_empty() {
-            let params = store.dialect.at(now).with("ids", store.dialect.ids(rows.into_iter()));
-            store.execute(tx, TAKE_TURN, &params.with("until", store.dialect.later(now, lasts))).await?;
-        }
-    }
-    Ok(())
-}
-
-async fn give_turns(
-    tx: &DatabaseTransaction,
-    store: &SeaOrmStore,
-    now: Option<DateTime<Utc>>,
-    rows: BTreeSet<i64>,
-) -> Result<(), DbErr> {
-    if rows.is_empty() {
-        return Ok(());
-    }
-    let params = store.dialect.at(now).with("ids", store.dialect.ids(rows.into_iter()));
-    store.execute(tx, GIVE_TURN, &params).await.map(drop)
-}
-
-/// Returns one row of each key that has one, with the place of the key.
-async fn first_rows_of(
-    db: &impl ConnectionTrait,
-    store: &SeaOrmStore,
-    sql: &str,
-    params: &Params,
-    keys: usize,
-) -> Result<Vec<(usize, i64)>, DbErr> {
-    let mut first = Vec::new();
-    if keys == 0 {
-        return Ok(first);
-    }
-    for row in db.query_all_raw(store.statement(sql, params)).await? {
-        let place = usize::try_from(row.try_get::<i64>("", "n")?).unwrap_or_default();
-        first.extend(row.try_get::<Option<i64>>("", "id")?.map(|id| (place, id)));
-    }
-    Ok(first)
-}
-
-impl SeaOrmStore {
-    /// Locks the lane of a key, before a dead letter is resolved or a waiting row is skipped.
-    pub(super) async fn lock_key(&self, tx: &DatabaseTransaction, key: Option<&str>) -> Result<(), DbErr> {
-        let Some(key) = key else { return Ok(()) };
-        let sql = "SELECT lane FROM {lanes} WHERE lane = :lane{lock}";
-        let params = Params::default().with("lane", i16::from(lane(key)));
-        tx.query_all_raw(self.statement(sql, &params)).await.map(drop)
-    }
-
-    /// Gives the turn of a key to its first waiting row. The caller holds the key's lane.
-    pub(super) async fn give_turn(
-        &self,
-        tx: &DatabaseTransaction,
-        key: Option<&str>,
-        now: Option<DateTime<Utc>>,
-    ) -> Result<(), DbErr> {
-        let Some(key) = key.map(str::to_owned) else { return Ok(()) };
-        let next =
-            first_rows_of(tx, self, NEXT, &keys_params(self, now, std::iter::once(&key), &[]), 1).await?;
-        give_turns(tx, self, now, next.into_iter().map(|(_, id)| id).collect()).await
-    }
 }
 
 fn failed(error: DbErr) -> StoreError {

@@ -2,6 +2,7 @@
 
 use super::{SeaOrmStore, convert::add_claimed};
 use crate::{
+    connection::GuardedTransaction,
     sql::template::{Param, Params},
     store::convert::{claimed_row, store_error, turn_at},
 };
@@ -10,7 +11,7 @@ use outbox_core::{
     StoreError,
     spi::{ClaimRequest, Claimed},
 };
-use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr, QueryResult};
+use sea_orm::{ConnectionTrait, DbErr, QueryResult};
 use std::sync::atomic::Ordering;
 
 /// A row that is free: no relay has it, and it wasn't running in a crash.
@@ -30,7 +31,7 @@ const PICK: &str = "SELECT id, payload_bytes, turn_at FROM {outbox} {live_index}
        AND turn_at >= :since AND turn_at <= :now AND :state
      ORDER BY turn_at, id LIMIT :limit{skip_locked}";
 
-const CLAIM: &str = "UPDATE {outbox}
+const CLAIM: &str = "UPDATE {outbox}{by_id}
        SET status = 'claimed', attempts = attempts + 1, claims = claims + 1, claimed_by = :claimed_by,
            lease_token = :token, lease_expires_at = :lease_ends,
            turn_at = CASE WHEN turn_at > :now THEN :now ELSE turn_at END
@@ -144,7 +145,7 @@ pub(super) fn fitting<T>(rows: impl Iterator<Item = (T, u64)>, max_bytes: u64) -
 
 /// Claims locked rows and returns them as they are then.
 pub(super) async fn take(
-    tx: &DatabaseTransaction,
+    tx: &GuardedTransaction,
     store: &SeaOrmStore,
     request: &ClaimRequest<'_>,
     ids: Vec<i64>,

@@ -1,9 +1,10 @@
 //! The history of failures.
 
 use super::SeaOrmStore;
+use crate::connection::GuardedTransaction;
 use chrono::{DateTime, Utc};
 use outbox_core::{RowId, spi::FailedAttempt};
-use sea_orm::{DatabaseTransaction, DbErr};
+use sea_orm::DbErr;
 use serde_json::{Value, json};
 
 const RECORD: &str = "INSERT INTO {attempts}
@@ -17,7 +18,7 @@ const RECORD: &str = "INSERT INTO {attempts}
 /// Adds failures of locked, claimed rows. A failure that the row had before is counted there.
 pub(super) async fn record(
     store: &SeaOrmStore,
-    tx: &DatabaseTransaction,
+    tx: &GuardedTransaction,
     failures: &[(RowId, &FailedAttempt)],
     now: Option<DateTime<Utc>>,
 ) -> Result<(), DbErr> {

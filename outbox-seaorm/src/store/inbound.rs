@@ -2,21 +2,19 @@
 
 use super::{SeaOrmStore, conflict::retried, convert::store_error};
 use crate::{
+    connection::GuardedTransaction,
     save::{
         SaveError,
         insert::{KeyLocks, insert},
     },
-    sql::{
-        Fault, fault, is_stored_already,
-        template::{Param, Params},
-    },
+    sql::{Fault, fault, is_stored_already, lists::one_of, template::Params},
 };
 use outbox_core::{
     Envelope, StoreError,
     consume::{InboundStore, KnownEvents, PositionChange, Positions},
     spi::StoreErrorKind,
 };
-use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr, QueryResult};
+use sea_orm::{ConnectionTrait, DbErr, QueryResult};
 
 /// Fails if there is one.
 const FIRST_POSITION: &str = "INSERT INTO {control} (kind, name, value, updated_at)
@@ -96,10 +94,10 @@ impl SeaOrmStore {
     }
 
     /// Reads the rows of which these events could be copies.
-    async fn known(&self, tx: &DatabaseTransaction, events: &[Envelope]) -> Result<KnownEvents, DbErr> {
+    async fn known(&self, tx: &GuardedTransaction, events: &[Envelope]) -> Result<KnownEvents, DbErr> {
         let mut known = KnownEvents::default();
         for ids in KnownEvents::ids_of(events).chunks(MAX_IDS) {
-            let ids = Param::Values(ids.iter().map(|id| id.as_uuid().into()).collect());
+            let ids = one_of(ids.iter().map(|id| id.as_uuid()));
             for row in tx.query_all_raw(self.statement(KNOWN, &Params::default().with("ids", ids))).await? {
                 let (id, headers): (uuid::Uuid, String) =
                     (row.try_get("", "message_id")?, row.try_get("", "headers")?);
@@ -112,7 +110,7 @@ impl SeaOrmStore {
     /// Returns whether all positions were the expected ones.
     async fn move_positions(
         &self,
-        tx: &DatabaseTransaction,
+        tx: &GuardedTransaction,
         subscription: &str,
         positions: &PositionChange,
     ) -> Result<bool, DbErr> {

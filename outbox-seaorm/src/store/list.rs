@@ -227,9 +227,9 @@ fn conditions(
         ("o.event_type = :v", &filter.event_type),
         ("o.error_class = :v", &class),
         ("COALESCE(o.error_class, '') <> :v", &not_class),
-        ("o.ordering_key = :v", &filter.ordering_key),
+        ("{is_value o.ordering_key}", &filter.ordering_key),
         ("o.aggregate_type = :v", &filter.aggregate_type),
-        ("o.aggregate_id = :v", &filter.aggregate_id),
+        ("{is_value o.aggregate_id}", &filter.aggregate_id),
         ("o.claimed_by = :v", &filter.claimed_by),
     ] {
         // No column contains NUL, and PostgreSQL rejects a comparison with it.

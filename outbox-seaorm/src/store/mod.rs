@@ -18,10 +18,13 @@ mod recover;
 mod renew;
 mod retry;
 pub(crate) mod signals;
+mod turns;
 
 use crate::{
+    connection::{GuardedTransaction, Limits, WatchedPool},
+    setup::Site,
     sql::{
-        Dialect, NEWEST, begin_relay, begin_writer,
+        Dialect, NEWEST,
         names::{QuotedNames, TableNames},
         template::{Params, statement},
     },
@@ -36,9 +39,7 @@ use outbox_core::{
         Renewal, RenewalReport, RetryFailing, RetryReport,
     },
 };
-use sea_orm::{
-    ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr, QueryResult, Statement, Value,
-};
+use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, QueryResult, Statement, Value};
 use serde_json::json;
 use std::{
     collections::BTreeSet,
@@ -55,11 +56,12 @@ use std::{
 /// one writer at a time, so more relays only wait for each other.
 #[derive(Clone)]
 pub struct SeaOrmStore {
-    pub(crate) db: DatabaseConnection,
+    pub(crate) db: WatchedPool,
     pub(crate) dialect: &'static Dialect,
     pub(crate) names: QuotedNames,
     /// Whether statements outside a transaction are READ COMMITTED. Known after `check`.
     is_read_committed: Arc<AtomicBool>,
+    setup: Arc<check::SetupState>,
     /// Whether the last claim without ordering keys found many rows, so that more are probably waiting.
     has_backlog: Arc<AtomicBool>,
     /// The same for rows with ordering keys.
@@ -92,10 +94,11 @@ impl SeaOrmStore {
                 let is_read_committed = Arc::new(AtomicBool::new(backend == DbBackend::Sqlite));
                 let names = tables.for_backend(backend);
                 Self {
-                    db,
+                    db: WatchedPool::new(db),
                     dialect,
                     names,
                     is_read_committed,
+                    setup: Arc::default(),
                     has_backlog: Arc::default(),
                     has_ordered_backlog: Arc::default(),
                     shared_claims: Arc::default(),
@@ -108,7 +111,7 @@ impl SeaOrmStore {
 
     /// The database connection.
     pub fn connection(&self) -> &DatabaseConnection {
-        &self.db
+        self.db.unwatched()
     }
 
     /// Forgets a program whose relays never come back, so that no event waits for its handlers. Returns whether it was
@@ -121,6 +124,10 @@ impl SeaOrmStore {
         control::forget_program(self, program).await
     }
 
+    pub(crate) fn site(&self) -> Site<'_, WatchedPool> {
+        Site { db: &self.db, tables: self.names.names() }
+    }
+
     pub(crate) fn statement(&self, sql: &str, params: &Params) -> Statement {
         statement(self.dialect.backend, &self.names, sql, params)
     }
@@ -129,26 +136,30 @@ impl SeaOrmStore {
         Ok(db.execute_raw(self.statement(sql, params)).await?.rows_affected())
     }
 
-    /// Begins a READ COMMITTED transaction. If that is the session's level, setting it would be one more statement.
-    async fn begin(&self) -> Result<DatabaseTransaction, DbErr> {
-        if self.is_read_committed.load(Ordering::Relaxed) {
-            begin_writer(&self.db).await
-        } else {
-            begin_relay(&self.db).await
+    /// Begins a READ COMMITTED transaction, which the server ends if this process vanishes.
+    pub(crate) async fn begin(&self) -> Result<GuardedTransaction, DbErr> {
+        self.db.begin(Limits::USUAL, None).await
+    }
+
+    /// The same for a caller that prepares a search next. That sets the limit too, which can save a round trip.
+    async fn begin_unprepared(&self) -> Result<GuardedTransaction, DbErr> {
+        if self.dialect.prepare_search.is_some() && self.is_read_committed.load(Ordering::Relaxed) {
+            return self.db.begin_plain().await;
         }
+        self.begin().await
     }
 
     /// Begins a transaction that finds a few rows in a large table.
     ///
     /// PostgreSQL keeps the plans of prepared statements. Those from when the table was empty scan all of it, until it is
     /// analysed again. It also compiles plans that seem expensive, which takes a second.
-    async fn begin_search(&self) -> Result<DatabaseTransaction, DbErr> {
-        let tx = self.begin().await?;
+    async fn begin_search(&self) -> Result<GuardedTransaction, DbErr> {
+        let tx = self.begin_unprepared().await?;
         self.prepare_search(&tx).await?;
         Ok(tx)
     }
 
-    async fn prepare_search(&self, tx: &DatabaseTransaction) -> Result<(), DbErr> {
+    async fn prepare_search(&self, tx: &GuardedTransaction) -> Result<(), DbErr> {
         let Some(sql) = self.dialect.prepare_search else { return Ok(()) };
         tx.query_all_raw(self.statement(sql, &Params::default())).await.map(drop)
     }
@@ -164,12 +175,21 @@ impl SeaOrmStore {
         Ok(rows)
     }
 
-    /// Begins the transaction that a single statement needs: to be READ COMMITTED, or to find its rows in a large table.
-    async fn begin_single(&self, is_large: bool) -> Result<Option<DatabaseTransaction>, DbErr> {
+    /// Begins a transaction whose statements soon give up waiting for a row.
+    async fn begin_brief(&self) -> Result<GuardedTransaction, DbErr> {
+        self.db.begin(Limits { waits_briefly: true, ..Limits::USUAL }, None).await
+    }
+
+    /// Begins the transaction that a single statement needs: to be READ COMMITTED, to find its rows in a large table, or to
+    /// limit its waits on MySQL.
+    async fn begin_single(&self, is_large: bool) -> Result<Option<GuardedTransaction>, DbErr> {
         if is_large && self.dialect.prepare_search.is_some() {
             return self.begin_search().await.map(Some);
         }
-        if self.is_read_committed.load(Ordering::Relaxed) { Ok(None) } else { self.begin().await.map(Some) }
+        if self.is_read_committed.load(Ordering::Relaxed) && self.dialect.backend != DbBackend::MySql {
+            return Ok(None);
+        }
+        self.begin_brief().await.map(Some)
     }
 
     /// Runs one statement, always READ COMMITTED.
@@ -241,6 +261,10 @@ impl OutboxStore for SeaOrmStore {
         check::check(self).await
     }
 
+    async fn check_setup(&self) -> Result<(), StoreError> {
+        check::check_setup(self).await
+    }
+
     async fn claim(&self, request: &ClaimRequest<'_>) -> Result<Claimed, StoreError> {
         if request.routes.is_empty() || request.limit == 0 {
             return Ok(Claimed::default());
@@ -258,7 +282,7 @@ impl OutboxStore for SeaOrmStore {
         request: &ClaimRequest<'_>,
         recovery: Recovery,
     ) -> Result<Claimed, StoreError> {
-        if request.routes.is_empty() || request.limit == 0 {
+        if request.routes.is_empty() || request.limit == 0 || self.setup.has_wrong_ids() {
             return Ok(Claimed::default());
         }
         retried(|| claim_ordered::claim(self, request, recovery)).await

@@ -7,9 +7,12 @@ use super::{
     history::record,
 };
 use crate::{
+    connection::GuardedTransaction,
+    save::insert::lock_keys,
     sql::{
         NEWEST,
         template::{Param, Params},
+        unconfirmed,
     },
     store::convert::{progress, store_error},
 };
@@ -21,7 +24,7 @@ use outbox_core::{
     },
     spi::{FailedAttempt, HandlerState, OperatorAction, Pause, Progress, SKIPPED, StoreErrorKind},
 };
-use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr};
+use sea_orm::{ConnectionTrait, DbErr};
 
 const LOCK: &str = "SELECT id FROM {outbox} WHERE id = :id{lock}";
 
@@ -102,7 +105,7 @@ impl SeaOrmStore {
             let identity = (SAME_MESSAGE, Params::default().with("progress", progress));
             let params = self.dialect.at(None).with("id", id.0).with("by", by).with("reason", reason);
             let new = self.copy(&tx, message.id, identity, params).await.map_err(failed)?;
-            tx.commit().await.map_err(failed)?;
+            tx.commit().await.map_err(commit_failed)?;
             Ok(new)
         })
         .await
@@ -134,7 +137,7 @@ impl OutboxOperator for SeaOrmStore {
             let new =
                 self.copy(&tx, new_id, (NEW_MESSAGE, identity), params.clone()).await.map_err(failed)?;
             self.resolve(&tx, RESOLVE_DEAD, &params, &message, None).await.map_err(failed)?;
-            tx.commit().await.map_err(failed)?;
+            tx.commit().await.map_err(commit_failed)?;
             Ok(new)
         })
         .await
@@ -172,7 +175,7 @@ impl OutboxOperator for SeaOrmStore {
                 .with("error", SKIPPED);
             let sql = if status == Status::Dead { RESOLVE_DEAD } else { SKIP_LIVE };
             self.resolve(&tx, sql, &params, &message, now).await.map_err(failed)?;
-            Ok(tx.commit().await.map_err(failed)?)
+            Ok(tx.commit().await.map_err(commit_failed)?)
         })
         .await
     }
@@ -182,7 +185,7 @@ impl OutboxOperator for SeaOrmStore {
             let (tx, _) = self.locked(id, now, RowState::retry_now, false).await?;
             let params = self.dialect.at(now).with("id", id.0);
             self.execute(&tx, RETRY_NOW, &params).await.map_err(failed)?;
-            Ok(tx.commit().await.map_err(failed)?)
+            Ok(tx.commit().await.map_err(commit_failed)?)
         })
         .await
     }
@@ -193,7 +196,7 @@ impl OutboxOperator for SeaOrmStore {
             record(self, &tx, &[(id, &FailedAttempt::lost())], now).await.map_err(failed)?;
             let params = self.dialect.at(now).with("id", id.0);
             self.execute(&tx, RELEASE, &params).await.map_err(failed)?;
-            Ok(tx.commit().await.map_err(failed)?)
+            Ok(tx.commit().await.map_err(commit_failed)?)
         })
         .await
     }
@@ -250,7 +253,7 @@ impl SeaOrmStore {
         now: Option<DateTime<Utc>>,
         rule: Rule,
         appends: bool,
-    ) -> Result<(DatabaseTransaction, Locked), OperateError> {
+    ) -> Result<(GuardedTransaction, Locked), OperateError> {
         let tx = self.begin().await.map_err(failed)?;
         match self.permitted(&tx, id, now, rule, appends).await {
             Ok(locked) => Ok((tx, locked)),
@@ -264,7 +267,7 @@ impl SeaOrmStore {
 
     async fn permitted(
         &self,
-        tx: &DatabaseTransaction,
+        tx: &GuardedTransaction,
         id: RowId,
         now: Option<DateTime<Utc>>,
         rule: Rule,
@@ -274,8 +277,7 @@ impl SeaOrmStore {
         let message = self.message_of(tx, id).await.map_err(failed)?.ok_or(OperateError::NotFound(id))?;
         if let Some(key) = message.key.as_deref().filter(|_| appends) {
             // Like everything that stores an ordered event, so that its id follows the order of the commits.
-            let params = Params::default().with("keys", Param::Rows(vec![vec![key.into()]]));
-            self.execute(tx, self.dialect.lock_keys, &params).await.map_err(failed)?;
+            lock_keys(tx, self.names.names(), &[key]).await.map_err(failed)?;
         }
         // Like claims, lock the lane first.
         self.lock_key(tx, message.key.as_deref()).await.map_err(failed)?;
@@ -306,7 +308,7 @@ impl SeaOrmStore {
     /// Returns the message of a row.
     pub(super) async fn message_of(
         &self,
-        tx: &DatabaseTransaction,
+        tx: &GuardedTransaction,
         id: RowId,
     ) -> Result<Option<RowMessage>, DbErr> {
         let params = Params::default().with("id", id.0);
@@ -319,7 +321,7 @@ impl SeaOrmStore {
     /// Copies a row as a message with this id, and returns the new row.
     async fn copy(
         &self,
-        tx: &DatabaseTransaction,
+        tx: &GuardedTransaction,
         message_id: MessageId,
         (identity, values): (&'static str, Params),
         params: Params,
@@ -336,7 +338,7 @@ impl SeaOrmStore {
     /// letters that it replays, and gives the turn of its key to the next row. Returns whether the statement matched.
     pub(super) async fn resolve(
         &self,
-        tx: &DatabaseTransaction,
+        tx: &GuardedTransaction,
         sql: &str,
         params: &Params,
         message: &RowMessage,
@@ -355,6 +357,11 @@ impl SeaOrmStore {
 
 fn failed(error: DbErr) -> StoreError {
     store_error("carry out the operator's action", error)
+}
+
+/// Without an answer, the error says that the action may have happened.
+pub(super) fn commit_failed(error: DbErr) -> StoreError {
+    store_error("confirm the operator's action", unconfirmed(error))
 }
 
 /// Retries conflicts with other transactions.

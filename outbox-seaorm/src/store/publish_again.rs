@@ -3,15 +3,19 @@
 //! A row keeps its id, and with it the message id and the place in its ordering key. So the events of a key are published in
 //! their order, before new ones.
 
-use super::{SeaOrmStore, operate::retry_conflicts, signals::clock};
-use crate::{sql::template::Params, store::convert::store_error};
+use super::{
+    SeaOrmStore,
+    operate::{commit_failed, retry_conflicts},
+    signals::clock,
+};
+use crate::{connection::GuardedTransaction, sql::template::Params, store::convert::store_error};
 use chrono::{DateTime, Utc};
 use outbox_core::{
     EventName, OutboxStore, StoreError,
     operate::{OperateError, PublishAgain},
     spi::{HandlerState, lane},
 };
-use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr};
+use sea_orm::{ConnectionTrait, DbErr};
 use serde_json::json;
 use std::collections::BTreeSet;
 
@@ -28,9 +32,9 @@ const DELIVERED: &str = "SELECT o.id, o.ordering_key FROM {outbox} AS o
      LIMIT :limit";
 
 /// Like claims, so that none sees only a part of the rows.
-const LOCK_LANES: &str = "SELECT lane FROM {lanes} WHERE lane {ids} ORDER BY lane{lock}";
+const LOCK_LANES: &str = "SELECT lane FROM {lanes}{by_id} WHERE lane {ids} ORDER BY lane{lock}";
 
-const PUBLISH_AGAIN: &str = "UPDATE {outbox}
+const PUBLISH_AGAIN: &str = "UPDATE {outbox}{by_id}
        SET status = 'pending', finished_at = NULL, resolved_at = NULL, error_class = NULL, last_error = NULL,
            failing_since = NULL, give_up_at = NULL, attempts = 0, crashes = 0, available_at = :now, turn_at = :now,
            handler_progress = {json :progress}, operated_by = :by, operator_reason = :reason
@@ -55,14 +59,14 @@ pub(super) async fn publish_again(
             let params = params.with("by", by).with("reason", reason);
             reopen(&tx, store, &rows, &params).await.map_err(failed)?;
         }
-        tx.commit().await.map_err(failed)?;
+        tx.commit().await.map_err(commit_failed)?;
         count
     })
     .await
 }
 
 async fn delivered(
-    tx: &DatabaseTransaction,
+    tx: &GuardedTransaction,
     store: &SeaOrmStore,
     request: &PublishAgain<'_>,
     events: &[EventName],
@@ -82,7 +86,7 @@ async fn delivered(
 }
 
 async fn reopen(
-    tx: &DatabaseTransaction,
+    tx: &GuardedTransaction,
     store: &SeaOrmStore,
     rows: &[(i64, Option<String>)],
     params: &Params,

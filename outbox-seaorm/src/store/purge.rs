@@ -2,14 +2,14 @@
 
 use super::SeaOrmStore;
 use crate::{
-    sql::template::{Param, Params},
+    sql::{lists::one_of, template::Params},
     store::convert::store_error,
 };
 use outbox_core::{
     StoreError,
     spi::{Purge, PurgeReport, PurgeTarget},
 };
-use sea_orm::{ConnectionTrait, DbErr, QueryResult, TryGetable, Value};
+use sea_orm::{ConnectionTrait, DbErr, QueryResult, TryGetable};
 
 /// Returns the statements that find and delete rows, by their ids or keys. They check the status: age alone doesn't prove
 /// that a row is finished.
@@ -18,7 +18,7 @@ fn old_rows(target: PurgeTarget) -> (&'static str, &'static str) {
         PurgeTarget::Dispatched => (
             "SELECT id FROM {outbox} WHERE finished_at < :before AND (status = 'dispatched' OR error_class = 'too-late')
              ORDER BY finished_at LIMIT :limit",
-            "DELETE FROM {outbox} WHERE id {ids}",
+            "{delete outbox} FROM {with_ids outbox}",
         ),
         PurgeTarget::Resolved => (
             // A dead letter is kept as long as its replay, because its message id must stay taken.
@@ -27,7 +27,7 @@ fn old_rows(target: PurgeTarget) -> (&'static str, &'static str) {
                 SELECT r.id FROM {outbox} AS r
                  WHERE r.message_id = d.message_id AND r.resolved_at IS NULL LIMIT 1) IS NULL
              ORDER BY d.resolved_at LIMIT :limit",
-            "DELETE FROM {outbox} WHERE id {ids}",
+            "{delete outbox} FROM {with_ids outbox}",
         ),
         PurgeTarget::History => (
             "SELECT a.id FROM {attempts} AS a WHERE a.failed_at < :before AND NOT EXISTS (
@@ -35,11 +35,11 @@ fn old_rows(target: PurgeTarget) -> (&'static str, &'static str) {
                  WHERE o.id = a.outbox_id
                    AND (o.finished_at IS NULL OR (o.status = 'dead' AND o.resolved_at IS NULL)))
              ORDER BY a.failed_at LIMIT :limit",
-            "DELETE FROM {attempts} WHERE id {ids}",
+            "{delete attempts} FROM {with_ids attempts}",
         ),
         PurgeTarget::Keys => (
             "SELECT ordering_key FROM {keys} WHERE locked_at < :before ORDER BY locked_at LIMIT :limit",
-            "DELETE FROM {keys} WHERE ordering_key IN (:keys)",
+            "{delete keys} FROM {with_keys keys}",
         ),
     }
 }
@@ -64,7 +64,7 @@ pub(super) async fn purge(store: &SeaOrmStore, purge: &Purge) -> Result<PurgeRep
         if !found.is_empty() {
             let params = if purge.target == PurgeTarget::Keys {
                 let keys = first_column::<String>(&found)?;
-                Params::default().with("keys", Param::Values(keys.into_iter().map(Value::from).collect()))
+                Params::default().with("keys", one_of(keys))
             } else {
                 Params::default().with("ids", store.dialect.ids(first_column::<i64>(&found)?.into_iter()))
             };

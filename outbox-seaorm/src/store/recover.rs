@@ -6,6 +6,7 @@ use super::{
     history::record,
 };
 use crate::{
+    connection::GuardedTransaction,
     sql::template::Param,
     store::convert::{add_claimed, claimed_row, store_error, unreadable_row},
 };
@@ -14,7 +15,7 @@ use outbox_core::{
     DeadLetter, RowId, StoreError,
     spi::{ClaimRequest, Claimed, FailedAttempt, Recovery, Selection},
 };
-use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr};
+use sea_orm::{ConnectionTrait, DbErr};
 
 /// Rows that one look examines.
 const MAX_ROWS: usize = 500;
@@ -44,14 +45,14 @@ const PICK: &str = "SELECT id, crashes, lease_token IS NOT NULL AS expired FROM 
      ORDER BY turn_at, id LIMIT :limit{skip_locked}";
 
 /// Resets rows that a crashed relay had claimed and not started.
-pub(super) const RESET: &str = "UPDATE {outbox}
+pub(super) const RESET: &str = "UPDATE {outbox}{by_id}
        SET status = 'pending', attempts = CASE WHEN attempts > 0 THEN attempts - 1 ELSE 0 END, claimed_by = NULL,
            lease_token = NULL, lease_expires_at = NULL
      WHERE id {ids}";
 
-const COUNT_CRASH: &str = "UPDATE {outbox} SET crashes = crashes + 1 WHERE id {ids}";
+const COUNT_CRASH: &str = "UPDATE {outbox}{by_id} SET crashes = crashes + 1 WHERE id {ids}";
 
-const MARK_DEAD: &str = "UPDATE {outbox}
+const MARK_DEAD: &str = "UPDATE {outbox}{by_id}
        SET status = 'dead', finished_at = :now, claimed_by = NULL, lease_token = NULL, lease_expires_at = NULL,
            error_class = :class, last_error = :error
      WHERE id {ids}";
@@ -109,7 +110,7 @@ pub(super) async fn recover(
 
 /// Writes what was decided about rows of crashed relays, before the rows are claimed again.
 pub(super) async fn settle(
-    tx: &DatabaseTransaction,
+    tx: &GuardedTransaction,
     store: &SeaOrmStore,
     selection: &Selection<'_>,
     claimed: &mut Claimed,

@@ -1,17 +1,18 @@
 //! Renews leases, if the lease token still matches.
 
 use super::{SeaOrmStore, retried};
-use crate::store::convert::store_error;
+use crate::{connection::GuardedTransaction, store::convert::store_error};
 use outbox_core::{
     RowId, StoreError,
     spi::{LeaseToken, Renewal, RenewalReport},
 };
-use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr, Statement};
+use sea_orm::{ConnectionTrait, DbErr, Statement};
 use std::collections::{BTreeMap, BTreeSet};
 
-const LOCK: &str = "SELECT id FROM {outbox} WHERE id {ids} AND lease_token = :token ORDER BY id{skip_locked}";
+const LOCK: &str =
+    "SELECT id FROM {outbox}{by_id} WHERE id {ids} AND lease_token = :token ORDER BY id{skip_locked}";
 const RENEW: &str =
-    "UPDATE {outbox} SET lease_expires_at = :lease_ends WHERE id {ids} AND lease_token = :token";
+    "UPDATE {outbox}{by_id} SET lease_expires_at = :lease_ends WHERE id {ids} AND lease_token = :token";
 const HELD: &str = "SELECT id FROM {outbox} WHERE id {ids} AND lease_token = :token";
 
 pub(super) async fn renew(store: &SeaOrmStore, renewal: &Renewal<'_>) -> Result<RenewalReport, StoreError> {
@@ -62,6 +63,6 @@ async fn renew_claim(
     Ok((rest.difference(&held).copied().collect(), held))
 }
 
-async fn ids(tx: &DatabaseTransaction, select: Statement) -> Result<Ids, DbErr> {
+async fn ids(tx: &GuardedTransaction, select: Statement) -> Result<Ids, DbErr> {
     tx.query_all_raw(select).await?.iter().map(|row| row.try_get("", "id")).collect()
 }

@@ -19,7 +19,7 @@ const PICK: &str = "SELECT id FROM {outbox} {live_index}
             OR {text handler_progress} LIKE '%\"again\"%')
      ORDER BY turn_at, id LIMIT :limit{skip_locked}";
 
-const RETRY: &str = "UPDATE {outbox}
+const RETRY: &str = "UPDATE {outbox}{by_id}
        SET available_at = :now, turn_at = :now, attempts = CASE WHEN attempts > 0 THEN attempts - 1 ELSE 0 END
      WHERE id {ids}";
 

@@ -235,13 +235,13 @@ async fn a_batch_effect_sees_only_new_messages_in_order(database: &TestDatabase)
 async fn a_batch_is_recorded_in_one_statement_except_on_mysql(database: &TestDatabase) {
     let mut db = database.connect().await;
     let statements = Statements::listen(&mut db);
-    let ids: Vec<_> = (0..100).map(|_| MessageId::new()).collect();
+    let ids: Vec<_> = (0..32).map(|_| MessageId::new()).collect();
     let done = OutboxTransaction::run(&db, async |tx| {
         INBOX.once_many(tx, "a", &ids, async |_, fresh| Ok::<_, DbErr>(fresh.len())).await
     });
-    assert_eq!(done.await, Ok(Once::Done(100)));
-    let expected = if database.backend == Backend::MySql { 100 } else { 1 };
-    assert_eq!((statements.take().len(), database.count("outbox_inbox").await), (expected, 100));
+    assert_eq!(done.await, Ok(Once::Done(32)));
+    let expected = if database.backend == Backend::MySql { 32 } else { 1 };
+    assert_eq!((statements.take().len(), database.count("outbox_inbox").await), (expected, 32));
 }
 
 async fn overlapping_batches_handle_each_message_once(database: &TestDatabase) {

@@ -161,12 +161,10 @@ async fn a_batch_is_one_claim_and_one_mark(database: &TestDatabase) {
     let updates =
         |status: &str| sent.iter().filter(|sql| sql.contains(&format!("SET status = '{status}'"))).count();
     assert_eq!((updates("claimed"), updates("dispatched")), (1, 1), "{sent:#?}");
-    let is_other = |sql: &&String| {
-        let is_of_the_start = sql.contains("WHERE 1 = 0") || sql.starts_with("SHOW");
-        // PostgreSQL gets settings for each search.
-        !is_of_the_start && !sql.contains("set_config") && !sql.contains("SET status")
-    };
-    let others: Vec<_> = sent.iter().filter(is_other).collect();
+    // PostgreSQL gets settings for each search.
+    let is_other = |sql: &&String| !sql.contains("set_config") && !sql.contains("SET status");
+    let after_the_checks = sent.iter().skip_while(|sql| !sql.contains("'pause-all'"));
+    let others: Vec<_> = after_the_checks.filter(is_other).collect();
     // Pauses, recovery and ordered rows. PostgreSQL claims in one statement. The others look for events and rows first,
     // and MySQL reads the claimed rows afterwards.
     let expected = match database.backend {

@@ -110,10 +110,10 @@ async fn a_backlog_takes_a_claim_and_a_mark_for_each_batch(database: &TestDataba
     let sent = statements.take();
     let updates =
         |status: &str| sent.iter().filter(|sql| sql.contains(&format!("SET status = '{status}'"))).count();
-    // At least four: two claims of one batch and two of two. A claim can begin when half a batch is left, so there can
+    // At least three: two claims of one batch and one of three. A claim can begin when half a batch is left, so there can
     // be twice as many.
     let (claims, marks) = (updates("claimed"), updates("dispatched"));
-    assert!((4..=10 + 10).contains(&claims), "{claims} claims");
+    assert!((3..=10 + 10).contains(&claims), "{claims} claims");
     // Marks of two batches are written together, with one statement for each claim.
     assert!((3..=claims + 10).contains(&marks), "{marks} marks of {claims} claims");
 }

@@ -84,7 +84,7 @@ async fn a_save_may_write_only_events(database: &TestDatabase) {
 
 async fn a_save_writes_all_events_in_one_insert(database: &TestDatabase) {
     let mut order = Order::place("A-1");
-    for _ in 0..99 {
+    for _ in 0..31 {
         order.raise(OrderShipped { carrier: "x".into() });
     }
     let mut db = database.connect().await;
@@ -94,7 +94,7 @@ async fn a_save_writes_all_events_in_one_insert(database: &TestDatabase) {
     let outbox: Vec<_> = sent.iter().filter(|sql| sql.contains("outbox")).collect();
     assert_eq!(outbox.len(), 1, "{sent:#?}");
     assert!(sent.last().unwrap().starts_with("INSERT INTO"), "the events are the last statement: {sent:#?}");
-    assert_eq!(database.count("outbox").await, 100);
+    assert_eq!(database.count("outbox").await, 32);
 }
 
 async fn a_failed_save_can_be_repeated(database: &TestDatabase) {

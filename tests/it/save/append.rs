@@ -19,7 +19,7 @@ for_each_database! {
     an_event_ordered_by_aggregate_needs_an_aggregate,
     events_can_be_scheduled_but_not_in_order,
     ordering_keys_are_stored_and_locked,
-    many_events_are_appended_in_one_statement,
+    many_events_are_appended_with_few_statements,
 }
 
 const PLACED: OrderPlaced = OrderPlaced { order_id: 1, total_cents: 2 };
@@ -134,13 +134,13 @@ async fn ordering_keys_are_stored_and_locked(database: &TestDatabase) {
     assert_eq!(database.count("outbox WHERE ordered = 1").await, 3);
 }
 
-async fn many_events_are_appended_in_one_statement(database: &TestDatabase) {
+async fn many_events_are_appended_with_few_statements(database: &TestDatabase) {
     let mut db = database.connect().await;
     let statements = Statements::listen(&mut db);
     let tx = db.begin().await.unwrap();
     Outbox::default().append_envelopes(&tx, &placed_many(2000)).await.unwrap();
     tx.commit().await.unwrap();
-    assert_eq!((statements.take().len(), database.count("outbox").await), (1, 2000));
+    assert_eq!((statements.take().len(), database.count("outbox").await), (9, 2000));
 }
 
 #[tokio::test]

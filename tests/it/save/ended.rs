@@ -1,10 +1,10 @@
-use outbox_seaorm::{Outbox, OutboxTransaction, SaveError};
+use outbox_seaorm::{MessageId, Outbox, OutboxTransaction, SaveError, append, hooks};
 use outbox_tests::{
     database::{Backend, TestDatabase, connect},
     entities::Order,
-    events::placed,
+    events::{OrderPlaced, placed},
 };
-use sea_orm::{ConnectionTrait, DatabaseConnection, TransactionTrait};
+use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, TransactionTrait};
 
 const REFUSED: &str = "INSERT INTO orders (code, status) VALUES ('refused', 'placed')";
 
@@ -48,6 +48,50 @@ async fn nothing_is_stored_after_sqlite_has_ended_an_outbox_transaction() {
     assert_later_writes_are_stored(database, db).await;
 }
 
+#[tokio::test]
+async fn nothing_is_appended_after_sqlite_has_ended_a_plain_transaction() {
+    let (database, db) = with_rollback_trigger("ended_plain_transaction").await;
+    let tx = db.begin().await.unwrap();
+    Order::place("first").save(&tx).await.unwrap();
+    assert!(tx.execute_unprepared(REFUSED).await.is_err());
+    assert_appends_fail(&tx).await;
+    assert!(tx.commit().await.is_err());
+    assert_eq!((database.count("orders").await, database.count("outbox").await), (0, 0));
+    assert_later_writes_are_stored(database, db).await;
+}
+
+async fn assert_appends_fail(tx: &DatabaseTransaction) {
+    let event = || OrderPlaced { order_id: 1, total_cents: 1 };
+    let ordered = Outbox::new().append_ordered(tx, "a", event()).await.unwrap_err().to_string();
+    for error in [
+        ordered,
+        append(tx, event()).await.unwrap_err().to_string(),
+        Outbox::new().append_once(tx, MessageId::new(), event()).await.unwrap_err().to_string(),
+        hooks::raise(tx, "order", 1, event()).await.unwrap_err().to_string(),
+    ] {
+        assert!(error.contains("rolled back this transaction"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn nothing_is_stored_after_a_deadlock_has_ended_a_plain_transaction_on_mysql() {
+    let database = TestDatabase::ready(Backend::MySql, "ended_by_deadlock").await;
+    let db = &database.db;
+    db.execute_unprepared("INSERT INTO notes VALUES ('a', ''), ('b', '')").await.unwrap();
+    let change = |title| format!("UPDATE notes SET body = 'x' WHERE title = '{title}'");
+    let (to_a, to_b) = (change("a"), change("b"));
+    let (first, second) = (db.begin().await.unwrap(), db.begin().await.unwrap());
+    first.execute_unprepared(&to_a).await.unwrap();
+    second.execute_unprepared(&to_b).await.unwrap();
+    let (result, _) = tokio::join!(first.execute_unprepared(&to_b), second.execute_unprepared(&to_a));
+    let (victim, winner) = if result.is_err() { (first, second) } else { (second, first) };
+    assert_appends_fail(&victim).await;
+    assert!(Order::place("a").save(&victim).await.is_err());
+    drop((victim.commit().await, winner.commit().await));
+    assert_eq!((database.count("orders").await, database.count("outbox").await), (0, 0));
+    database.drop().await;
+}
+
 /// A client gets the same error if the session ends just after the commit is on disk.
 #[tokio::test]
 async fn a_session_that_ends_during_the_commit_has_an_unknown_outcome() {
@@ -57,7 +101,8 @@ async fn a_session_that_ends_during_the_commit_has_an_unknown_outcome() {
         CREATE CONSTRAINT TRIGGER leave AFTER INSERT ON orders INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION leave()";
     database.db.execute_unprepared(trigger).await.unwrap();
     let saved = OutboxTransaction::run(&database.db, async |tx| Order::place("a").save(tx).await).await;
-    let error: SaveError = saved.unwrap_err();
-    assert!(!error.is_transient() && error.to_string().contains("either everything or nothing"), "{error}");
+    let errors: [SaveError; 2] =
+        [saved.unwrap_err(), Order::place("b").save(&database.db).await.unwrap_err()];
+    assert!(errors.iter().all(|error| error.is_unknown() && !error.is_transient()), "{errors:?}");
     database.drop().await;
 }

@@ -238,7 +238,9 @@ async fn a_save_that_failed_before_its_commit_can_be_repeated(database: &TestDat
 async fn an_ordered_event_locks_an_unchanged_root(database: &TestDatabase) {
     let mut db = database.connect().await;
     let statements = Statements::listen(&mut db);
-    let locks = || statements.take().iter().filter(|sql| sql.ends_with(" UPDATE")).count();
+    let locks = || {
+        statements.take().iter().filter(|sql| sql.trim_end_matches(" NOWAIT").ends_with(" UPDATE")).count()
+    };
     let is_server = usize::from(database.backend.has_concurrent_writers());
 
     let mut order = FullOrder::place("A-1", 1);

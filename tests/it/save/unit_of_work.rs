@@ -251,9 +251,8 @@ async fn a_unit_may_need_several_inserts(database: &TestDatabase) {
     save_all(&db, &mut all).await.unwrap();
     let sent = statements.take();
     let inserts = sent.iter().filter(|sql| is_outbox_insert(sql)).count();
-    // 3,003 rows of 13 values; SQLite takes 32,766 values in a statement.
-    assert_eq!((inserts, database.count("outbox").await), (2, 3_003));
-    assert!(sent[sent.len() - 2..].iter().all(|sql| is_outbox_insert(sql)), "the last two");
+    assert_eq!((inserts, database.count("outbox").await), (13, 3_003));
+    assert!(sent[sent.len() - inserts..].iter().all(|sql| is_outbox_insert(sql)), "the last ones");
 }
 
 const OTHER: TableNames = TableNames::new().prefix("other_");

@@ -24,7 +24,7 @@ for_each_database! {
     a_claim_respects_its_limit_with_any_statistics,
     rows_that_are_finished_cost_a_list_of_others_nothing,
     later_rows_of_a_key_cost_a_claim_nothing,
-    only_claims_without_a_key_dont_wait_for_the_disk,
+    claims_and_marks_wait_for_the_disk,
     a_single_row_with_a_key_needs_few_statements,
 }
 
@@ -463,8 +463,8 @@ const NOTE_COMMITS: &str = "
     CREATE CONSTRAINT TRIGGER note_commit AFTER UPDATE ON outbox DEFERRABLE INITIALLY DEFERRED
         FOR EACH ROW EXECUTE FUNCTION note_commit();";
 
-/// If the server loses such a claim in a crash, the row is claimed again. With a key, the order would be at risk.
-async fn only_claims_without_a_key_dont_wait_for_the_disk(database: &TestDatabase) {
+/// If the server lost a claim in a crash, its fencing token would be used again.
+async fn claims_and_marks_wait_for_the_disk(database: &TestDatabase) {
     if database.backend != Backend::Postgres {
         return; // The others have no setting for a single transaction.
     }
@@ -473,8 +473,7 @@ async fn only_claims_without_a_key_dont_wait_for_the_disk(database: &TestDatabas
     let router = Router::builder().ignore::<OrderPlaced>().build().unwrap();
     let relay = Relay::new(SeaOrmStore::new(connect(&database.url, 1).await), router);
     assert_eq!(relay.pass().await.unwrap().dispatched, 2);
-    assert_eq!(database.count("commits WHERE status = 'claimed' AND waits = 'off'").await, 1);
-    assert_eq!(database.count("commits WHERE status = 'claimed' AND waits = 'on'").await, 1);
+    assert_eq!(database.count("commits WHERE status = 'claimed' AND waits = 'on'").await, 2);
     assert_eq!(database.count("commits WHERE status = 'dispatched' AND waits = 'on'").await, 2);
 }
 

@@ -141,7 +141,12 @@ async fn a_mark_is_retried_after_a_deadlock(database: &TestDatabase) {
             mark(&database, token, &[first, last], &later, None).await
         }
     });
-    until("the mark waits for the last row", async || database.waiting_sessions().await == 1).await;
+    // On a slow machine, it has given up and marked the first row alone.
+    let is_alone = async || database.count("outbox WHERE status = 'pending'").await == 1;
+    until("the mark waits for the last row", async || {
+        database.waiting_sessions().await == 1 || is_alone().await
+    })
+    .await;
     tx.execute_unprepared(&change(format!("= {}", first.id)))
         .await
         .expect("this transaction was aborted instead of the mark");

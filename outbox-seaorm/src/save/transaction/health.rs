@@ -11,17 +11,20 @@ use std::{
 };
 
 /// Error messages, in the order of the constants below.
-const DAMAGES: [&str; 4] = [
+const DAMAGES: [&str; 5] = [
     "a save, begin, commit or rollback in this transaction was dropped half-way, so its savepoints are unreliable; roll \
      back and start again",
     "the database rolled back this transaction after an earlier error, such as a deadlock; roll back and start again",
     "the savepoints of this transaction ended in the wrong order; end them from the inside out, roll back and start again",
     "a savepoint couldn't be created, and SeaORM then rolled back what was around it; roll back and start again",
+    "a statement in this transaction was dropped half-way, so MySQL's driver can't use its connection any more; roll back and \
+     start again",
 ];
 const DROPPED: u8 = 1;
 const ROLLED_BACK: u8 = 2;
 const WRONG_ORDER: u8 = 3;
 const NO_SAVEPOINT: u8 = 4;
+const INTERRUPTED: u8 = 5;
 
 /// State shared by all levels of a transaction.
 #[derive(Debug, Default)]
@@ -75,6 +78,11 @@ impl Level {
     /// Notes that the database rolled back the whole transaction.
     pub(super) fn was_undone(&self) {
         self.health.damage(ROLLED_BACK);
+    }
+
+    /// Notes that the connection is unusable, because a statement was dropped.
+    pub(super) fn was_interrupted(&self) {
+        self.health.damage(INTERRUPTED);
     }
 
     /// Whether the database rolled back the whole transaction.

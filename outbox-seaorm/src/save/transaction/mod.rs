@@ -2,7 +2,10 @@
 
 mod health;
 
-use crate::sql::{Fault, begin_relay, begin_with, begin_writer, fault, is_from_sqlite, may_have_committed};
+use crate::{
+    connection::GuardedTransaction,
+    sql::{Fault, fault, has_no_savepoint, immediate, may_undo_transaction, unconfirmed},
+};
 use health::Level;
 use outbox_core::{
     spi::{OutcomeReader, OutcomeWriter},
@@ -53,14 +56,15 @@ use std::{cell::Cell, fmt, future::Future, pin::Pin};
 /// In three cases every later call returns an error, the commit included:
 ///
 /// * a save, `begin`, `commit` or `rollback` on it was dropped half-way (by a timeout or `select!`), because SeaORM then
-///   loses count of its savepoints. A plain `DatabaseTransaction` reports nothing and may undo more than that save;
+///   loses count of its savepoints. A plain `DatabaseTransaction` reports nothing and may undo more than that save. On MySQL, the
+///   same holds for any statement;
 /// * the database rolled back the whole transaction after an error (a deadlock on MySQL, a full disk or `RAISE(ROLLBACK)` on
 ///   SQLite). On a plain `DatabaseTransaction`, later statements would be committed one by one;
 /// * a savepoint couldn't be created, for example because an earlier error was ignored on PostgreSQL. SeaORM then rolls back
 ///   what is around it.
 pub struct OutboxTransaction {
     // Declared first, so that a drop rolls back before `level` is released.
-    inner: DatabaseTransaction,
+    inner: GuardedTransaction,
     outcome: OutcomeWriter,
     level: Level,
 }
@@ -72,7 +76,7 @@ impl OutboxTransaction {
     ///
     /// The database's error.
     pub async fn begin(db: &DatabaseConnection) -> Result<Self, DbErr> {
-        Ok(Self::top(begin_writer(db).await?))
+        Self::begin_with(db, immediate()).await
     }
 
     /// Begins a transaction with options, such as an isolation level.
@@ -81,7 +85,7 @@ impl OutboxTransaction {
     ///
     /// The database's error.
     pub async fn begin_with(db: &DatabaseConnection, options: TransactionOptions) -> Result<Self, DbErr> {
-        Ok(Self::top(begin_with(db, options).await?))
+        Ok(Self::top(GuardedTransaction::begin(db, options).await?))
     }
 
     /// Runs a closure in a transaction. Commits if it returns `Ok` and rolls back otherwise.
@@ -114,7 +118,8 @@ impl OutboxTransaction {
     /// # Errors
     ///
     /// The database's error. If the connection was lost during the COMMIT, the error says so: then it is unknown whether the
-    /// changes are stored, and repeating them could store them twice.
+    /// changes are stored, and repeating them could store them twice. [`SaveError::is_unknown`](crate::SaveError::is_unknown)
+    /// recognises it.
     pub async fn commit(self) -> Result<(), DbErr> {
         let is_savepoint = self.level.is_savepoint();
         self.commit_repeatable().await.map_err(|error| if is_savepoint { error } else { unconfirmed(error) })
@@ -122,9 +127,10 @@ impl OutboxTransaction {
 
     /// The same for changes that can be repeated safely.
     pub(crate) async fn commit_repeatable(self) -> Result<(), DbErr> {
+        let checked = self.check_end();
         let Self { inner, outcome, level } = self;
-        let must_ask = level.has_failed() && !level.is_savepoint();
-        let ready = match level.check_end() {
+        let must_ask = (level.has_failed() || inner.was_interrupted()) && !level.is_savepoint();
+        let ready = match checked {
             Ok(()) if must_ask => check_alive(&inner).await,
             checked => checked,
         };
@@ -149,9 +155,10 @@ impl OutboxTransaction {
     ///
     /// The database's error. The changes are rolled back anyway, because they were never committed.
     pub async fn rollback(self) -> Result<(), DbErr> {
+        self.notice_interruption();
         let Self { inner, outcome, level } = self;
         drop(outcome);
-        if level.is_undone() {
+        if level.is_undone() && !inner.is_out_of_step() {
             restore_savepoints(&inner).await;
             return inner.rollback().await;
         }
@@ -159,9 +166,9 @@ impl OutboxTransaction {
         if level.is_savepoint() { level.guarded(inner.rollback()).await } else { inner.rollback().await }
     }
 
-    /// Begins a transaction for a handler: READ COMMITTED, regardless of the server's default.
-    pub(crate) async fn begin_handler(db: &DatabaseConnection) -> Result<Self, DbErr> {
-        Ok(Self::top(begin_relay(db).await?))
+    /// The transaction, for the library's own statements.
+    pub(crate) fn guarded(&self) -> &GuardedTransaction {
+        &self.inner
     }
 
     /// Checks whether it can still be committed.
@@ -170,40 +177,45 @@ impl OutboxTransaction {
     ///
     /// The reason why it can't.
     pub(crate) fn check_end(&self) -> Result<(), DbErr> {
+        self.notice_interruption();
         self.level.check_end()
     }
 
-    /// Notes what the result of a statement means for the transaction.
-    async fn track<T>(&self, result: Result<T, DbErr>) -> Result<T, DbErr> {
-        // BEGIN succeeds only if the transaction has ended.
-        if result.as_ref().is_err_and(is_from_sqlite)
-            && self.inner.execute_unprepared("BEGIN; ROLLBACK").await.is_ok()
-        {
+    fn notice_interruption(&self) {
+        if self.inner.is_out_of_step() {
+            self.level.was_interrupted();
+        }
+    }
+
+    /// Runs a statement of the application, and notes what its result means for the transaction.
+    async fn track<T>(&self, statement: impl Future<Output = Result<T, DbErr>>) -> Result<T, DbErr> {
+        self.notice_interruption();
+        self.level.check()?;
+        let result = self.inner.unwatched(statement).await;
+        if result.as_ref().is_err_and(may_undo_transaction) && has_ended(&self.inner).await {
             self.level.was_undone();
         }
         self.level.track(result)
     }
 
-    fn top(inner: DatabaseTransaction) -> Self {
+    pub(crate) fn top(inner: GuardedTransaction) -> Self {
         Self { inner, outcome: OutcomeWriter::new(None), level: Level::top() }
-    }
-
-    fn savepoint(&self, inner: DatabaseTransaction) -> Self {
-        let outcome = OutcomeWriter::new(Some(self.outcome.reader()));
-        NEW_SAVEPOINT.set(Some(outcome.reader().clone()));
-        Self { inner, outcome, level: self.level.savepoint() }
     }
 }
 
-/// Explains the error of a COMMIT without an answer. It no longer counts as transient, because a repetition could store
-/// everything twice.
-pub(super) fn unconfirmed(error: DbErr) -> DbErr {
-    if !may_have_committed(&error) {
-        return error;
+/// Whether the database has rolled back the transaction by itself, so that further statements are committed at once.
+/// PostgreSQL never does that.
+pub(super) async fn has_ended(tx: &impl ConnectionTrait) -> bool {
+    match tx.get_database_backend() {
+        // BEGIN succeeds only outside a transaction.
+        DbBackend::Sqlite => tx.execute_unprepared("BEGIN; ROLLBACK").await.is_ok(),
+        // A savepoint lasts only inside one.
+        DbBackend::MySql => {
+            let answer = tx.execute_unprepared("SAVEPOINT outbox_open; RELEASE SAVEPOINT outbox_open").await;
+            answer.is_err_and(|error| has_no_savepoint(&error))
+        }
+        _ => false,
     }
-    DbErr::Custom(format!(
-        "the connection was lost during the COMMIT, so either everything or nothing is stored; look which before you repeat it ({error})"
-    ))
 }
 
 /// Returns an error if PostgreSQL will roll back instead of committing, because a statement failed and its error was
@@ -275,31 +287,27 @@ impl ConnectionTrait for OutboxTransaction {
     }
 
     async fn execute_raw(&self, statement: Statement) -> Result<ExecResult, DbErr> {
-        self.level.check()?;
-        self.track(self.inner.execute_raw(statement).await).await
+        self.track(self.inner.inner().execute_raw(statement)).await
     }
 
     async fn execute_unprepared(&self, sql: &str) -> Result<ExecResult, DbErr> {
-        self.level.check()?;
-        self.track(self.inner.execute_unprepared(sql).await).await
+        self.track(self.inner.inner().execute_unprepared(sql)).await
     }
 
     async fn query_one_raw(&self, statement: Statement) -> Result<Option<QueryResult>, DbErr> {
-        self.level.check()?;
-        self.track(self.inner.query_one_raw(statement).await).await
+        self.track(self.inner.inner().query_one_raw(statement)).await
     }
 
     async fn query_all_raw(&self, statement: Statement) -> Result<Vec<QueryResult>, DbErr> {
-        self.level.check()?;
-        self.track(self.inner.query_all_raw(statement).await).await
+        self.track(self.inner.inner().query_all_raw(statement)).await
     }
 
     fn support_returning(&self) -> bool {
-        self.inner.support_returning()
+        self.inner.inner().support_returning()
     }
 
     fn is_mock_connection(&self) -> bool {
-        self.inner.is_mock_connection()
+        self.inner.inner().is_mock_connection()
     }
 }
 
@@ -314,9 +322,13 @@ impl StreamTrait for OutboxTransaction {
         &'a self,
         statement: Statement,
     ) -> Pin<Box<dyn Future<Output = Result<Self::Stream<'a>, DbErr>> + 'a + Send>> {
+        self.notice_interruption();
+        if let Err(error) = self.level.check() {
+            return Box::pin(std::future::ready(Err(error)));
+        }
         // Errors of the stream aren't seen here.
         self.level.may_have_failed();
-        self.inner.stream_raw(statement)
+        self.inner.inner().stream_raw(statement)
     }
 }
 
@@ -336,7 +348,7 @@ impl TransactionTrait for OutboxTransaction {
     type Transaction = Self;
 
     async fn begin(&self) -> Result<Self, DbErr> {
-        Ok(self.savepoint(self.level.creates_savepoint(self.inner.begin()).await?))
+        self.begin_with_options(TransactionOptions::default()).await
     }
 
     async fn begin_with_config(
@@ -344,13 +356,17 @@ impl TransactionTrait for OutboxTransaction {
         isolation: Option<IsolationLevel>,
         access: Option<AccessMode>,
     ) -> Result<Self, DbErr> {
-        let begin = self.inner.begin_with_config(isolation, access);
-        Ok(self.savepoint(self.level.creates_savepoint(begin).await?))
+        let options =
+            TransactionOptions { isolation_level: isolation, access_mode: access, ..Default::default() };
+        self.begin_with_options(options).await
     }
 
     async fn begin_with_options(&self, options: TransactionOptions) -> Result<Self, DbErr> {
-        let begin = self.inner.begin_with_options(options);
-        Ok(self.savepoint(self.level.creates_savepoint(begin).await?))
+        self.notice_interruption();
+        let inner = self.level.creates_savepoint(self.inner.savepoint(options)).await?;
+        let outcome = OutcomeWriter::new(Some(self.outcome.reader()));
+        NEW_SAVEPOINT.set(Some(outcome.reader().clone()));
+        Ok(Self { inner, outcome, level: self.level.savepoint() })
     }
 
     async fn transaction<F, T, E>(&self, work: F) -> Result<T, TransactionError<E>>

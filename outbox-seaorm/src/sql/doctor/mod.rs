@@ -24,6 +24,15 @@ pub(crate) enum Own {
     Sqlite(Sqlite),
 }
 
+impl Own {
+    pub(crate) fn sessions(&self) -> Option<&Sessions> {
+        match self {
+            Self::Postgres(Postgres { sessions, .. }) | Self::MySql(MySql { sessions, .. }) => Some(sessions),
+            Self::Sqlite(_) => None,
+        }
+    }
+}
+
 /// Statements for the sessions of a server.
 #[derive(Debug)]
 pub(crate) struct Sessions {
@@ -33,6 +42,9 @@ pub(crate) struct Sessions {
     pub(crate) relax: &'static str,
     /// Selects other transactions that are open for longer than `:seconds`: session, user, state and age.
     pub(crate) transactions: &'static str,
+    /// Selects sessions that have been idle for a second in a transaction that may hold rows of `:table` or `:lanes`: session,
+    /// user with address, and age.
+    pub(crate) idle_with_locks: &'static str,
     /// Ends the session with the number `{}`.
     pub(crate) end_session: &'static str,
 }

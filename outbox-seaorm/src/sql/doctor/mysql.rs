@@ -22,6 +22,14 @@ pub(crate) const DOCTOR: Doctor = Doctor {
                 AND TIMESTAMPDIFF(SECOND, t.trx_started, CONVERT_TZ(UTC_TIMESTAMP(), '+00:00', 'SYSTEM')) >= :seconds
               ORDER BY t.trx_started
               LIMIT 20",
+            // Only the performance schema shows the tables of a transaction.
+            idle_with_locks: "SELECT CAST(p.ID AS SIGNED) AS session, CAST(CONCAT(p.USER, ' at ', p.HOST) AS CHAR) AS who,
+                    CAST(p.TIME AS SIGNED) AS age
+               FROM information_schema.INNODB_TRX AS t
+               JOIN /*!80022 performance_schema.processlist */ /*M! information_schema.PROCESSLIST */ AS p ON p.ID = t.trx_mysql_thread_id
+              WHERE p.DB = DATABASE() AND p.COMMAND = 'Sleep' AND p.TIME >= 1 AND t.trx_lock_structs > 0
+              ORDER BY p.TIME DESC
+              LIMIT 20",
             end_session: "KILL {}",
         },
         end_orphan: "`XA RECOVER`, then `XA COMMIT` or `XA ROLLBACK` of what it lists",

@@ -26,6 +26,15 @@ pub(crate) const DOCTOR: Doctor = Doctor {
                 AND xact_start <= statement_timestamp() - make_interval(secs => CAST(:seconds AS bigint))
               ORDER BY xact_start
               LIMIT 20",
+            idle_with_locks: "SELECT CAST(a.pid AS bigint) AS session, concat_ws(' at ', a.usename, host(a.client_addr)) AS who,
+                    CAST(EXTRACT(EPOCH FROM statement_timestamp() - a.state_change) AS bigint) AS age
+               FROM pg_stat_activity AS a
+              WHERE a.datname = current_database() AND a.state = 'idle in transaction' AND a.backend_xid IS NOT NULL
+                AND a.state_change <= statement_timestamp() - interval '1 second'
+                AND EXISTS (SELECT 1 FROM pg_locks AS l WHERE l.pid = a.pid AND l.mode <> 'AccessShareLock'
+                               AND l.relation IN (to_regclass(:table), to_regclass(:lanes)))
+              ORDER BY a.state_change
+              LIMIT 20",
             end_session: "SELECT pg_terminate_backend({})",
         },
         sees_all: "SELECT pg_has_role(current_user, 'pg_read_all_stats', 'USAGE') AS sees_all",

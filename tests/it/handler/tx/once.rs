@@ -91,7 +91,9 @@ async fn an_unused_transaction_sends_no_statement(database: &TestDatabase) {
     assert!(effects.row(&order).await.progress.is_empty(), "only the mark stores the result");
     effects.subject.append(&[placed(2)]).await;
     assert_eq!(effects.pass(count).await.dispatched, 1);
-    assert_eq!(sent.take().len(), 1, "the only recorded statement is the progress");
+    // MySQL gets it as text, which SeaORM doesn't record.
+    let expected = usize::from(database.backend != Backend::MySql);
+    assert_eq!(sent.take().len(), expected, "the only recorded statement is the progress");
 }
 
 /// A custom extractor that uses the transaction.

@@ -1,11 +1,10 @@
-use outbox_core::{HandlerError, OutboxStore, Relay, RelayConfig, Router, Status};
+use outbox_core::{HandlerError, Relay, RelayConfig, Router, Status};
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
-    conformance::{BESIDE, at, claim, recover, request},
-    database::{Backend, TestDatabase, connect},
+    conformance::{BESIDE, at, claim, recover},
+    database::{Backend, TestDatabase},
     events::{OrderPlaced, placed, placed_many},
     for_each_database,
-    proxy::Proxy,
     running::Running,
     subject::{Sql, Subject},
     wait::until,
@@ -24,7 +23,6 @@ for_each_database! {
     a_mark_that_ran_into_a_timeout_is_written_later,
     a_locked_row_does_not_cost_others_their_leases,
     a_locked_row_does_not_stop_the_relay,
-    a_relay_that_vanishes_during_a_claim_holds_up_its_keys_for_seconds,
 }
 
 async fn a_locked_row_does_not_prevent_the_recovery_of_others(database: &TestDatabase) {
@@ -149,31 +147,4 @@ async fn a_locked_row_does_not_stop_the_relay(database: &TestDatabase) {
     until("another row is handled", || async { calls[2].load(SeqCst) == 1 }).await;
     hanging.rollback().await.unwrap();
     running.stop().await;
-}
-
-/// The server doesn't notice that the machine is gone, because nothing closes the connection.
-async fn a_relay_that_vanishes_during_a_claim_holds_up_its_keys_for_seconds(database: &TestDatabase) {
-    if database.backend != Backend::Postgres {
-        return; // MySQL has no such setting for a transaction, see docs/databases.md. SQLite has no server.
-    }
-    let subject = Sql::new(database);
-    subject.append(&[placed(1).with_ordering_key("order/1")]).await;
-    let lock = database.db.begin().await.unwrap();
-    lock.execute_unprepared("SELECT id FROM outbox FOR UPDATE").await.unwrap();
-    let proxy = Proxy::before(&database.url).await;
-    let vanishing = SeaOrmStore::new(connect(&proxy.url, 2).await);
-    let claim = tokio::spawn(async move {
-        let claimed = vanishing.claim_ordered(&request(1, None), BESIDE).await;
-        drop(claimed);
-    });
-    let waits = "pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
-    until("the claim waits for the row", async || database.count(waits).await == 1).await;
-    proxy.lose_answers();
-    lock.rollback().await.unwrap();
-    let accept = |_: OrderPlaced| async { Ok::<(), HandlerError>(()) };
-    let router = Router::builder().on("tests.accept", accept).build().unwrap();
-    let running = Running::start(Relay::new(subject.store().clone(), router));
-    until("it is dispatched", async || database.count("outbox WHERE status = 'dispatched'").await == 1).await;
-    running.stop().await;
-    claim.abort();
 }

@@ -1,0 +1,96 @@
+//! Closes the connection that a transaction or a future holds, instead of returning it to its pool.
+
+use crate::sql::{explain_begin, immediate};
+use sea_orm::{ConnectionTrait, DbBackend, DbErr, TransactionTrait};
+use std::{future::Future, ops::Deref, sync::LazyLock};
+use tokio::runtime::{Builder, Handle};
+
+/// A runtime that has shut down, and so drops each new task at once.
+static ENDED: LazyLock<Option<Handle>> = LazyLock::new(|| {
+    let runtime = Builder::new_current_thread().build().ok()?;
+    let handle = runtime.handle().clone();
+    runtime.shutdown_background();
+    Some(handle)
+});
+
+/// Drops a value and closes the pooled connection in it. The server then rolls back, and the pool can open another one.
+///
+/// SeaORM gives no access to that connection. But sqlx returns it in a task, and closes it if this task is dropped. All tasks
+/// that the drop spawns are lost, so the value must not contain code of the application.
+pub(super) fn close<T>(value: T) {
+    let _entered = Handle::try_current().ok().and(ENDED.as_ref()).map(Handle::enter);
+    drop(value);
+}
+
+/// A transaction or a future of the driver. If it is dropped before it has ended, its connection can be closed.
+#[derive(Debug)]
+pub(crate) struct Closing<T> {
+    value: Option<T>,
+    closes: bool,
+}
+
+impl<T> Closing<T> {
+    pub(super) fn new(value: T, closes: bool) -> Self {
+        Self { value: Some(value), closes }
+    }
+
+    /// Closes the connection now.
+    pub(crate) fn close(mut self) {
+        self.closes = true;
+    }
+
+    /// Ends a transaction with its `commit` or `rollback`.
+    pub(crate) async fn end<F: Future>(mut self, end: impl FnOnce(T) -> F) -> F::Output {
+        let value = self.value.take().unwrap_or_else(|| unreachable!("only the end takes the value"));
+        Closing::new(Box::pin(end(value)), self.closes).finish().await
+    }
+}
+
+impl<F: Future + Unpin> Closing<F> {
+    /// Awaits the future. Cancel safe.
+    pub(super) async fn finish(&mut self) -> F::Output {
+        let Some(work) = &mut self.value else { unreachable!("only the end takes the value") };
+        let output = work.await;
+        self.closes = false;
+        output
+    }
+}
+
+impl<T> Deref for Closing<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        self.value.as_ref().unwrap_or_else(|| unreachable!("only the end takes the value"))
+    }
+}
+
+impl<T> Drop for Closing<T> {
+    fn drop(&mut self) {
+        if self.closes {
+            close(self.value.take());
+        }
+    }
+}
+
+/// Whether a connection is unusable after a statement on it was dropped. MySQL's driver then takes the rest of the answer for
+/// that of the next statement, and misses an open transaction.
+///
+/// Other connections stay: a statement of PostgreSQL would still wait on the server, outside the limit of the pool, and a
+/// SQLite database can live in its connection.
+pub(super) fn breaks_when_dropped(backend: DbBackend) -> bool {
+    backend == DbBackend::MySql
+}
+
+/// Runs statements on a pool, so that a drop leaves no broken connection there.
+pub(crate) async fn cancel_safe<F: Future>(backend: DbBackend, work: F) -> F::Output {
+    Closing::new(Box::pin(work), breaks_when_dropped(backend)).finish().await
+}
+
+/// Begins a transaction that can write, or a savepoint, on any kind of connection. Cancel safe on a pool.
+pub(crate) async fn begin_on<C: TransactionTrait>(db: &C) -> Result<Closing<C::Transaction>, DbErr> {
+    // Only the transaction shows which database it is.
+    let mut begin = Closing::new(db.begin_with_options(immediate()), cfg!(feature = "mysql"));
+    let tx = begin.finish().await.map_err(explain_begin)?;
+    let closes = breaks_when_dropped(tx.get_database_backend());
+    Ok(Closing::new(tx, closes))
+}

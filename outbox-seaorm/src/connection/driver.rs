@@ -1,0 +1,82 @@
+//! What only the driver can do with the pool of a server.
+
+use crate::sql::probe::ServerState;
+use sea_orm::DatabaseConnection;
+
+/// Evaluates an expression with the driver's pool. `None` for SQLite and mocks.
+macro_rules! with_pool {
+    ($db:expr, |$pool:ident| $body:expr) => {
+        match &$db.inner {
+            #[cfg(feature = "postgres")]
+            sea_orm::DatabaseConnectionType::SqlxPostgresPoolConnection(_) => {
+                let $pool = $db.get_postgres_connection_pool();
+                Some($body)
+            }
+            #[cfg(feature = "mysql")]
+            sea_orm::DatabaseConnectionType::SqlxMySqlPoolConnection(_) => {
+                let $pool = $db.get_mysql_connection_pool();
+                Some($body)
+            }
+            _ => None,
+        }
+    };
+}
+
+/// The size of the pool, if it is that of a server.
+pub(crate) fn max_connections(db: &DatabaseConnection) -> Option<u32> {
+    with_pool!(db, |pool| pool.options().get_max_connections())
+}
+
+/// Whether all connections that the pool may have are in use.
+pub(super) fn is_exhausted(db: &DatabaseConnection) -> bool {
+    with_pool!(db, |pool| pool.num_idle() == 0 && pool.size() >= pool.options().get_max_connections())
+        .unwrap_or(false)
+}
+
+/// Closes the connections that aren't in use, without waiting for the server. Returns their number.
+pub(super) fn close_idle(db: &DatabaseConnection) -> usize {
+    with_pool!(db, |pool| {
+        let idle = (0..pool.size()).map_while(|_| pool.try_acquire());
+        idle.map(|connection| drop(connection.detach())).count()
+    })
+    .unwrap_or(0)
+}
+
+/// An empty pool that connects in the same way.
+#[cfg_attr(not(any(feature = "mysql", feature = "postgres")), allow(unused_variables))]
+pub(super) fn similar(db: &DatabaseConnection, connections: u32) -> Option<DatabaseConnection> {
+    with_pool!(db, |pool| {
+        let options = pool.options().clone().min_connections(0).max_connections(connections);
+        options.connect_lazy_with((*pool.connect_options()).clone()).into()
+    })
+}
+
+/// Reads the state of the server on a new connection. `None` if that fails.
+#[cfg_attr(not(any(feature = "mysql", feature = "postgres")), allow(clippy::unused_async))]
+pub(super) async fn server_state(db: &DatabaseConnection) -> Option<ServerState> {
+    let own = similar(db, 1)?;
+    with_pool!(own, |pool| {
+        use sea_orm::sqlx::{Connection, Row, raw_sql};
+        let probe = &crate::sql::Dialect::of(db.get_database_backend()).ok()?.probe.as_ref()?;
+        let mut connection = pool.acquire().await.ok()?.detach();
+        let is_writable = raw_sql(probe.read_only).fetch_all(&mut connection).await.ok()?.is_empty();
+        let sessions = raw_sql(probe.sessions).fetch_all(&mut connection).await.ok();
+        drop(connection.close().await);
+        let running = sessions.and_then(|sessions| {
+            let mut running = Vec::new();
+            for session in sessions {
+                let text = |column| session.try_get_unchecked::<String, _>(column).ok();
+                if probe.running.contains(&&*text("Command")?) {
+                    // MySQL can show binary values.
+                    let sql = text("Info").or_else(|| {
+                        let bytes = session.try_get_unchecked::<Vec<u8>, _>("Info").ok()?;
+                        Some(String::from_utf8_lossy(&bytes).into_owned())
+                    });
+                    running.extend(sql.zip(text("Time").and_then(|seconds| seconds.parse().ok())));
+                }
+            }
+            Some(running)
+        });
+        ServerState { is_writable, running }
+    })
+}

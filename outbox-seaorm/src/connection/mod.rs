@@ -1,0 +1,12 @@
+//! Keeps broken connections out of pools: those that a cancelled call has left half-way, that have fallen silent, or that
+//! lead to a server which is no longer the primary.
+
+mod close;
+mod driver;
+mod pool;
+mod transaction;
+
+pub(crate) use close::{Closing, begin_on, cancel_safe};
+pub(crate) use driver::max_connections;
+pub(crate) use pool::WatchedPool;
+pub(crate) use transaction::{GuardedTransaction, Limits};

@@ -1,0 +1,235 @@
+//! A transaction that never returns a broken connection to its pool, and that the server ends if this process vanishes.
+
+use super::{
+    close::{Closing, breaks_when_dropped, cancel_safe, close},
+    pool::{WatchedPool, is_silent},
+};
+use crate::sql::{Dialect, explain_begin, immediate, is_read_only, probe::start};
+use sea_orm::{
+    ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr, ExecResult, IsolationLevel,
+    QueryResult, Statement, TransactionOptions, TransactionTrait,
+};
+use sea_orm_migration::async_trait;
+use std::{
+    future::Future,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+
+/// What the server enforces for a transaction of the library.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    /// The server ends the session if it gets no statement for this long. Otherwise it would keep the locks of a vanished
+    /// machine for hours.
+    pub(crate) idle: Duration,
+    /// Whether a statement fails after it has waited a second for a row.
+    pub(crate) waits_briefly: bool,
+}
+
+impl Limits {
+    /// For a transaction that sends one statement after the other.
+    pub(crate) const USUAL: Self = Self { idle: Duration::from_secs(15), waits_briefly: false };
+}
+
+/// A transaction or a savepoint. As a connection, it runs the library's own statements.
+#[derive(Debug)]
+pub(crate) struct GuardedTransaction {
+    /// `None` while it ends.
+    inner: Option<DatabaseTransaction>,
+    session: Arc<Session>,
+    is_savepoint: bool,
+    /// Restores the settings of the session, which the application uses next.
+    restore: Option<&'static str>,
+}
+
+/// The connection of a transaction and its savepoints.
+#[derive(Debug)]
+struct Session {
+    backend: DbBackend,
+    pool: Option<WatchedPool>,
+    /// It has fallen silent, or its server can't write.
+    is_useless: AtomicBool,
+    /// A statement was dropped before its answer.
+    was_interrupted: AtomicBool,
+}
+
+/// Notes an interruption, unless the statement is answered.
+struct Unanswered<'a>(Option<&'a Session>);
+
+impl Drop for Unanswered<'_> {
+    fn drop(&mut self) {
+        if let Some(session) = self.0 {
+            session.was_interrupted.store(true, SeqCst);
+        }
+    }
+}
+
+impl WatchedPool {
+    /// Begins a transaction with the settings of the session. Cancel safe.
+    pub(crate) async fn begin_plain(&self) -> Result<GuardedTransaction, DbErr> {
+        self.begin_with(immediate()).await
+    }
+
+    async fn begin_with(&self, options: TransactionOptions) -> Result<GuardedTransaction, DbErr> {
+        let begin = async || self.watch("BEGIN", self.current().begin_with_options(options)).await;
+        let begun = match begin().await {
+            // Nothing has happened yet.
+            Err(error) if is_silent(&error) => begin().await,
+            begun => begun,
+        };
+        Ok(GuardedTransaction::new(begun.map_err(explain_begin)?, Some(self.clone())))
+    }
+
+    /// Begins a transaction with limits. It is READ COMMITTED: with MySQL's default level, a claim would block the
+    /// application's inserts. The statement `first` shares the round trip. Cancel safe.
+    pub(crate) async fn begin(
+        &self,
+        limits: Limits,
+        first: Option<&str>,
+    ) -> Result<GuardedTransaction, DbErr> {
+        let dialect = Dialect::of(self.get_database_backend())?;
+        let isolation_level = (dialect.backend == DbBackend::MySql).then_some(IsolationLevel::ReadCommitted);
+        let mut tx = self.begin_with(TransactionOptions { isolation_level, ..immediate() }).await?;
+        tx.restore = dialect.restore_settings;
+        let settings = (dialect.settings)(limits.idle, limits.waits_briefly);
+        let statements: Vec<_> = settings.as_deref().into_iter().chain(first).collect();
+        if !statements.is_empty() {
+            tx.execute_unprepared(&statements.join("; ")).await?;
+        }
+        Ok(tx)
+    }
+}
+
+impl GuardedTransaction {
+    /// Begins a transaction of the application. Cancel safe.
+    pub(crate) async fn begin(db: &DatabaseConnection, options: TransactionOptions) -> Result<Self, DbErr> {
+        let begun = cancel_safe(db.get_database_backend(), db.begin_with_options(options)).await;
+        Ok(Self::new(begun.map_err(explain_begin)?, None))
+    }
+
+    fn new(inner: DatabaseTransaction, pool: Option<WatchedPool>) -> Self {
+        let backend = inner.get_database_backend();
+        let session = Session { backend, pool, is_useless: false.into(), was_interrupted: false.into() };
+        Self { inner: Some(inner), session: Arc::new(session), is_savepoint: false, restore: None }
+    }
+
+    /// Creates a savepoint.
+    pub(crate) async fn savepoint(&self, options: TransactionOptions) -> Result<Self, DbErr> {
+        let inner = self.unwatched(self.inner().begin_with_options(options)).await?;
+        Ok(Self { inner: Some(inner), session: self.session.clone(), is_savepoint: true, restore: None })
+    }
+
+    /// SeaORM's transaction. Pass its futures to [`unwatched`](Self::unwatched).
+    pub(crate) fn inner(&self) -> &DatabaseTransaction {
+        self.inner.as_ref().unwrap_or_else(|| unreachable!("only the end takes the transaction"))
+    }
+
+    /// Runs a statement of the application, however long it takes.
+    pub(crate) async fn unwatched<T>(
+        &self,
+        work: impl Future<Output = Result<T, DbErr>>,
+    ) -> Result<T, DbErr> {
+        let result = self.session.run(work).await;
+        match &self.session.pool {
+            Some(pool) => pool.follow_primary(result).await,
+            None => result,
+        }
+    }
+
+    async fn watched<T>(
+        &self,
+        start: &str,
+        work: impl Future<Output = Result<T, DbErr>>,
+    ) -> Result<T, DbErr> {
+        match &self.session.pool {
+            Some(pool) => self.session.run(pool.watch(start, work)).await,
+            None => self.session.run(work).await,
+        }
+    }
+
+    /// Whether a statement was dropped before its answer, so that its result is unknown.
+    pub(crate) fn was_interrupted(&self) -> bool {
+        self.session.was_interrupted.load(SeqCst)
+    }
+
+    /// Whether the driver would mix up the answers of further statements.
+    pub(crate) fn is_out_of_step(&self) -> bool {
+        self.was_interrupted() && breaks_when_dropped(self.session.backend)
+    }
+
+    fn is_broken(&self) -> bool {
+        self.is_out_of_step() || self.session.is_useless.load(SeqCst)
+    }
+
+    pub(crate) async fn commit(self) -> Result<(), DbErr> {
+        self.end("COMMIT", DatabaseTransaction::commit).await
+    }
+
+    pub(crate) async fn rollback(self) -> Result<(), DbErr> {
+        // The server rolls back when the connection is closed.
+        if self.is_broken() && !self.is_savepoint {
+            return Ok(());
+        }
+        self.end("ROLLBACK", DatabaseTransaction::rollback).await
+    }
+
+    async fn end<F>(mut self, sql: &str, end: fn(DatabaseTransaction) -> F) -> Result<(), DbErr>
+    where
+        F: Future<Output = Result<(), DbErr>>,
+    {
+        if let Some(restore) = self.restore {
+            // In one request, so that the limits hold to the end. SeaORM's rollback after the drop finds nothing to undo.
+            self.execute_unprepared(&format!("{sql}; {restore}")).await?;
+            self.restore = None;
+            return Ok(());
+        }
+        let Some(inner) = self.inner.take() else { return Ok(()) };
+        self.watched(sql, Closing::new(inner, breaks_when_dropped(self.session.backend)).end(end)).await
+    }
+}
+
+impl Session {
+    async fn run<T>(&self, work: impl Future<Output = Result<T, DbErr>>) -> Result<T, DbErr> {
+        let mut unanswered = Unanswered(Some(self));
+        let result = work.await;
+        unanswered.0 = None;
+        if result.as_ref().is_err_and(|error| is_read_only(error) || is_silent(error)) {
+            self.is_useless.store(true, SeqCst);
+        }
+        result
+    }
+}
+
+impl Drop for GuardedTransaction {
+    fn drop(&mut self) {
+        if self.is_broken() || self.restore.is_some() {
+            close(self.inner.take());
+        }
+    }
+}
+
+#[async_trait::async_trait]
+impl ConnectionTrait for GuardedTransaction {
+    fn get_database_backend(&self) -> DbBackend {
+        self.session.backend
+    }
+
+    async fn execute_raw(&self, statement: Statement) -> Result<ExecResult, DbErr> {
+        self.watched(&start(&statement.sql), self.inner().execute_raw(statement)).await
+    }
+
+    async fn execute_unprepared(&self, sql: &str) -> Result<ExecResult, DbErr> {
+        self.watched(&start(sql), self.inner().execute_unprepared(sql)).await
+    }
+
+    async fn query_one_raw(&self, statement: Statement) -> Result<Option<QueryResult>, DbErr> {
+        self.watched(&start(&statement.sql), self.inner().query_one_raw(statement)).await
+    }
+
+    async fn query_all_raw(&self, statement: Statement) -> Result<Vec<QueryResult>, DbErr> {
+        self.watched(&start(&statement.sql), self.inner().query_all_raw(statement)).await
+    }
+}

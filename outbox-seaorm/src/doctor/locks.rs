@@ -1,0 +1,82 @@
+//! Finds sessions that hold rows of the outbox and do nothing, such as that of a relay whose machine has vanished.
+
+use super::{CheckResult, Context, Finding, Subject};
+use crate::sql::{Fault, doctor::Sessions, fault, template::Params};
+use outbox_core::RowId;
+use sea_orm::{ConnectionTrait, DbErr};
+use std::{collections::BTreeSet, time::Duration};
+
+/// Rows that relays need next: claimed ones first.
+const ROWS: &str =
+    "SELECT id FROM {outbox} WHERE finished_at IS NULL ORDER BY lease_token IS NULL, id LIMIT 500";
+const FREE_ROWS: &str = "SELECT id FROM {outbox}{by_id} WHERE id {ids}{skip_locked}";
+const FREE_LANES: &str = "SELECT {bigint lane} AS id FROM {lanes}{by_id} WHERE lane {ids}{skip_locked}";
+
+/// The time between two looks at the locks. Those of a working relay are gone by then.
+const PAUSE: Duration = Duration::from_millis(300);
+
+type Ids = BTreeSet<i64>;
+
+pub(super) async fn idle_sessions(cx: &Context<'_>, sql: &Sessions) -> CheckResult {
+    let names = &cx.store.names;
+    let params = Params::default()
+        .with("table", names.qualified("outbox"))
+        .with("lanes", names.qualified("outbox_lanes"));
+    let sessions = cx.store.db.query_all_raw(cx.store.statement(sql.idle_with_locks, &params)).await?;
+    if sessions.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (held, rows) = match locked(cx).await {
+        Ok((rows, lanes)) if rows.is_empty() && lanes.is_empty() => return Ok(Vec::new()),
+        Ok((rows, _)) => ("rows of the outbox stay locked", rows),
+        Err(error) if fault(&error) == Fault::Denied => ("it may have locked rows of the outbox", Ids::new()),
+        Err(error) => return Err(error.into()),
+    };
+    let subject = Subject { rows: rows.into_iter().take(10).map(RowId).collect(), ..Subject::default() };
+    let mut findings = Vec::new();
+    for row in sessions {
+        let (session, age): (i64, i64) = (row.try_get("", "session")?, row.try_get("", "age")?);
+        let who: String = row.try_get("", "who")?;
+        let end = sql.end_session.replace("{}", &session.to_string());
+        let finding = Finding::warning(
+            "rows-locked",
+            format!("session {session} of {who} has been idle in a transaction for {age} s, and {held}"),
+            "these events and later ones of their ordering keys wait until the transaction ends",
+            format!(
+                "the server soon ends the session of a vanished relay; end any other in its application, or run `{end}`"
+            ),
+        );
+        findings.push(finding.about(subject.clone()));
+    }
+    Ok(findings)
+}
+
+/// Returns the rows and the lanes that stay locked.
+async fn locked(cx: &Context<'_>) -> Result<(Ids, Ids), DbErr> {
+    let mut rows = select(cx, &cx.store.db, ROWS, &Ids::new()).await?;
+    let mut lanes: Ids = (0..256).collect();
+    for pause in [Duration::ZERO, PAUSE] {
+        tokio::time::sleep(pause).await;
+        let tx = cx.store.begin().await?;
+        for (sql, ids) in [(FREE_ROWS, &mut rows), (FREE_LANES, &mut lanes)] {
+            if !ids.is_empty() {
+                *ids = &*ids - &select(cx, &tx, sql, ids).await?;
+            }
+        }
+        tx.rollback().await?;
+    }
+    // Others were deleted.
+    if !rows.is_empty() {
+        rows = select(cx, &cx.store.db, "SELECT id FROM {outbox} WHERE id {ids}", &rows).await?;
+    }
+    Ok((rows, lanes))
+}
+
+async fn select(cx: &Context<'_>, db: &impl ConnectionTrait, sql: &str, ids: &Ids) -> Result<Ids, DbErr> {
+    let params = Params::default().with("ids", cx.store.dialect.ids(ids.iter().copied()));
+    db.query_all_raw(cx.store.statement(sql, &params))
+        .await?
+        .iter()
+        .map(|row| row.try_get("", "id"))
+        .collect()
+}

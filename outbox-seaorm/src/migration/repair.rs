@@ -1,0 +1,86 @@
+//! Restores what the migrations have set up, after a test has emptied the tables or a tool has copied only their rows.
+
+use super::{
+    exclusive::{begin_locked, end_locked},
+    expected::seeds,
+    run::run,
+    script::{Block, Instruction, Target},
+};
+use crate::{
+    connection::cancel_safe,
+    setup::{Site, behind_sequences, lacks_rows},
+    sql::{Fault, fault, is_read_only, names::TableNames},
+};
+use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr};
+
+/// Moves the sequence of a table past its ids. `late` is the last id that it had returned.
+const ADVANCE: &str = "DECLARE sequence text := pg_get_serial_sequence({name}, 'id'); late bigint; old bigint; new bigint; BEGIN
+    LOCK TABLE {table} IN EXCLUSIVE MODE;
+    EXECUTE 'SELECT last_value - 1 + CAST(is_called AS integer) FROM ' || sequence INTO late;
+    IF late >= (SELECT max(id) FROM {table}) THEN RETURN; END IF;
+    PERFORM setval(sequence, (SELECT max(id) FROM {table}));";
+
+/// Gives new ids to the ordered rows that got theirs while the sequence was behind, so that they follow the older ones.
+const RENUMBER: &str = "
+    FOR old IN SELECT id FROM {outbox}
+        WHERE id <= late AND ordering_key IS NOT NULL AND created_at > (SELECT created_at FROM {outbox} ORDER BY id DESC LIMIT 1)
+        ORDER BY id LOOP
+        UPDATE {outbox} SET id = DEFAULT WHERE id = old RETURNING id INTO new;
+        UPDATE {attempts} SET outbox_id = new
+         WHERE outbox_id = old AND message_id = (SELECT message_id FROM {outbox} WHERE id = new);
+    END LOOP;";
+
+/// Makes the repairs that are needed, as far as this login may. If there are none, it only reads, on `reader`.
+pub(crate) async fn repair(
+    db: &DatabaseConnection,
+    reader: &impl ConnectionTrait,
+    tables: TableNames,
+) -> Result<(), DbErr> {
+    let target = Target { backend: db.get_database_backend(), tables };
+    let site = Site { db: reader, tables };
+    if checked(lacks_rows(&site).await)? {
+        let statements = ["lanes", "control"].into_iter().flat_map(|table| seeds(target.backend, table));
+        let statements = statements.map(|sql| target.fill(&sql)).collect();
+        apply(db, target, statements, "rows that relays lock were deleted, and are inserted again").await?;
+    }
+    for table in checked(behind_sequences(&site).await)? {
+        let quoted = tables.for_backend(target.backend).qualified(table);
+        let body = [ADVANCE, if table == "outbox" { RENUMBER } else { "" }, " END"].concat();
+        let body = tables.for_backend(target.backend).fill_with(&body, |placeholder| match placeholder {
+            "table" => Some(quoted.clone()),
+            "name" => Some(target.literal(&quoted)),
+            _ => None,
+        });
+        let done = format!("the sequence of {quoted} was behind its ids, and continues after them");
+        apply(db, target, vec![format!("DO {}", target.literal(&body))], &done).await?;
+    }
+    Ok(())
+}
+
+async fn apply(
+    db: &DatabaseConnection,
+    target: Target,
+    statements: Vec<String>,
+    done: &str,
+) -> Result<(), DbErr> {
+    let block =
+        Block { condition: None, instructions: statements.into_iter().map(Instruction::Execute).collect() };
+    let write = async {
+        let tx = begin_locked(db).await?;
+        let result = run(&tx, target, &[block]).await;
+        end_locked(tx, result).await
+    };
+    match cancel_safe(target.backend, write).await {
+        // A relay reports what this login can't repair.
+        Err(error) if fault(&error) == Fault::Denied || is_read_only(&error) => Ok(()),
+        written => written.inspect(|()| tracing::warn!("{done}")),
+    }
+}
+
+/// A check finds nothing if the login lacks a right, or the server a catalogue.
+fn checked<T: Default>(result: Result<T, DbErr>) -> Result<T, DbErr> {
+    match result {
+        Err(error) if fault(&error) != Fault::Unavailable => Ok(T::default()),
+        result => result,
+    }
+}

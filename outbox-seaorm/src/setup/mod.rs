@@ -1,0 +1,78 @@
+//! Finds setups of a database with which events would be hidden, stuck or out of order. Relays and `outbox doctor` report them.
+
+mod postgres;
+mod server;
+mod tables;
+
+pub(crate) use postgres::{
+    behind_sequences, encoding, is_only_in_later_schema, row_security, search_path, sequences,
+};
+pub(crate) use server::server_kind;
+pub(crate) use tables::{lacks_rows, lanes, storage, unique_index};
+
+use crate::sql::{
+    names::TableNames,
+    template::{Params, statement},
+};
+use sea_orm::{ConnectionTrait, DbBackend, DbErr, QueryResult};
+use std::fmt;
+
+/// What a problem means for a relay, the worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Effect {
+    /// It doesn't start, and isn't healthy if it runs already.
+    Stops,
+    /// It runs, but probably delivers nothing, so it isn't healthy.
+    Hides,
+    /// It works, with a warning.
+    Risks,
+}
+
+/// One problem, in the words of a finding of the doctor.
+#[derive(Clone, Debug)]
+pub(crate) struct Problem {
+    pub(crate) code: &'static str,
+    pub(crate) effect: Effect,
+    pub(crate) what: String,
+    pub(crate) why: &'static str,
+    pub(crate) fix: String,
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}, so {}; {}", self.what, self.why, self.fix)
+    }
+}
+
+pub(crate) type Problems = Result<Vec<Problem>, DbErr>;
+
+/// The tables that are checked.
+pub(crate) struct Site<'a, C> {
+    pub(crate) db: &'a C,
+    pub(crate) tables: TableNames,
+}
+
+impl<C: ConnectionTrait> Site<'_, C> {
+    fn is_postgres(&self) -> bool {
+        self.db.get_database_backend() == DbBackend::Postgres
+    }
+
+    fn quoted(&self, table: &str) -> String {
+        self.tables.for_backend(self.db.get_database_backend()).qualified(table)
+    }
+
+    /// Runs a query, in which `:table`, `:bare` and `:schema` name this table.
+    async fn query(&self, sql: &str, table: &str) -> Result<Vec<QueryResult>, DbErr> {
+        let backend = self.db.get_database_backend();
+        let params = Params::default()
+            .with("table", self.quoted(table))
+            .with("bare", self.tables.raw(table))
+            .with("schema", self.tables.schema_name());
+        self.db.query_all_raw(statement(backend, &self.tables.for_backend(backend), sql, &params)).await
+    }
+
+    /// Whether a query about the outbox table returns a row.
+    async fn finds(&self, sql: &str) -> Result<bool, DbErr> {
+        Ok(!self.query(sql, "outbox").await?.is_empty())
+    }
+}

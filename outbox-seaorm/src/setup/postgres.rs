@@ -1,0 +1,145 @@
+//! Row-level security, sequences, the search path and the encoding. Other databases have none of these problems.
+
+use super::{Effect, Problem, Problems, Site};
+use crate::sql::{Fault, fault, setup as sql};
+use sea_orm::{ConnectionTrait, DbErr};
+
+/// Reports the logins from which policies can hide rows: this one, and with `of_all` others that could run a relay.
+pub(crate) async fn row_security(site: &Site<'_, impl ConnectionTrait>, of_all: bool) -> Problems {
+    let mut problems = Vec::new();
+    for name in ["outbox", "outbox_lanes", "outbox_control"].into_iter().filter(|_| site.is_postgres()) {
+        for row in site.query(sql::ROW_SECURITY, name).await? {
+            let (login, is_own): (String, bool) = (row.try_get("", "login")?, row.try_get("", "is_own")?);
+            if !is_own && !of_all {
+                continue;
+            }
+            let table = site.quoted(name);
+            let has_policy: bool = row.try_get("", "has_policy")?;
+            let effect = match (is_own, has_policy) {
+                (true, false) => Effect::Stops,
+                (true, true) if name == "outbox" && site.finds(sql::ALL_HIDDEN).await? => Effect::Hides,
+                _ => Effect::Risks,
+            };
+            let hides = if has_policy && effect == Effect::Risks { "can hide" } else { "hides" };
+            problems.push(Problem {
+                code: "row-security",
+                effect,
+                what: format!("row-level security {hides} rows of {table} from the login {login}"),
+                why: "a relay with this login doesn't deliver their events",
+                fix: format!("run `CREATE POLICY relay ON {table} TO {login} USING (true)`, and drop restrictive policies"),
+            });
+        }
+    }
+    Ok(problems)
+}
+
+/// The tables whose next id is lower than one that they contain. The login must be allowed to read their sequences.
+pub(crate) async fn behind_sequences(
+    site: &Site<'_, impl ConnectionTrait>,
+) -> Result<Vec<&'static str>, DbErr> {
+    let mut behind = Vec::new();
+    for table in ["outbox", "outbox_attempts"].into_iter().filter(|_| site.is_postgres()) {
+        if is_behind(site, table).await? == Some(true) {
+            behind.push(table);
+        }
+    }
+    Ok(behind)
+}
+
+/// `None` if the login can't read the sequence.
+async fn is_behind(site: &Site<'_, impl ConnectionTrait>, table: &str) -> Result<Option<bool>, DbErr> {
+    let Some(row) = site.query(sql::SEQUENCE, table).await?.pop() else { return Ok(None) };
+    if !row.try_get::<bool>("", "is_readable")? {
+        return Ok(None);
+    }
+    let sql = sql::is_behind(&row.try_get::<String>("", "name")?, &site.quoted(table));
+    Ok(Some(site.db.execute_unprepared(&sql).await?.rows_affected() > 0))
+}
+
+pub(crate) async fn sequences(site: &Site<'_, impl ConnectionTrait>) -> Problems {
+    let mut problems = Vec::new();
+    if !site.is_postgres() {
+        return Ok(problems);
+    }
+    let Some(row) = site.query(sql::SEQUENCE, "outbox").await?.pop() else { return Ok(problems) };
+    let (name, cache): (String, i64) = (row.try_get("", "name")?, row.try_get("", "cache")?);
+    let why = "new events can be delivered before older ones of their key";
+    let mut fix = "run `outbox migrate up` as the owner of the tables".to_owned();
+    let is_behind = if let Some(is_behind) = is_behind(site, "outbox").await? {
+        is_behind
+    } else {
+        fix = format!(
+            "{fix}. If only the server's clock was set back, run `GRANT SELECT ON {name} TO` this login"
+        );
+        site.finds(sql::NEWER_ROWS_FIRST).await?
+    };
+    if is_behind {
+        let what =
+            format!("the sequence {name} is behind the ids of the outbox, as after logical replication");
+        problems.push(Problem { code: "sequence-behind", effect: Effect::Stops, what, why, fix });
+    }
+    if cache > 1 {
+        let what = format!("each session takes {cache} ids at once from the sequence {name}");
+        let fix = format!("run `ALTER SEQUENCE {name} CACHE 1`");
+        problems.push(Problem { code: "sequence-cached", effect: Effect::Risks, what, why, fix });
+    }
+    Ok(problems)
+}
+
+/// Whether the connection finds an outbox only because it searches on after a schema that was chosen for it.
+pub(crate) async fn is_only_in_later_schema(site: &Site<'_, impl ConnectionTrait>) -> Result<bool, DbErr> {
+    Ok(site.is_postgres() && site.tables.schema_name().is_none() && site.finds(sql::NEEDS_OWN_TABLES).await?)
+}
+
+pub(crate) async fn search_path(site: &Site<'_, impl ConnectionTrait>) -> Problems {
+    let mut problems = Vec::new();
+    if !site.is_postgres() || site.tables.schema_name().is_some() {
+        return Ok(problems);
+    }
+    for (place, row) in site.query(sql::SCHEMAS, "outbox").await?.iter().enumerate() {
+        let (schema, first): (String, String) = (row.try_get("", "name")?, row.try_get("", "first")?);
+        if place == 0 && schema != first {
+            problems.push(Problem {
+                code: "outbox-shared",
+                effect: Effect::Risks,
+                what: format!("the outbox is in the schema {schema}, not in {first}, which is first in the search path"),
+                why: "relays handle the events of all logins and tenants that find it there",
+                fix: format!("if that is intended, name the schema in `TableNames`; otherwise run `outbox --schema {first} migrate up`"),
+            });
+        } else if place > 0 && is_abandoned(site, &schema).await? {
+            problems.push(Problem {
+                code: "outbox-hidden",
+                effect: Effect::Risks,
+                what: format!("events wait in the outbox of the schema {schema}, which has no relay and is later in the search path"),
+                why: "relays with this search path don't deliver them",
+                fix: format!("run a relay with the schema {schema} in its `TableNames`"),
+            });
+        }
+    }
+    Ok(problems)
+}
+
+async fn is_abandoned(site: &Site<'_, impl ConnectionTrait>, quoted_schema: &str) -> Result<bool, DbErr> {
+    let names = site.tables.for_backend(site.db.get_database_backend());
+    let [outbox, control] =
+        ["outbox", "outbox_control"].map(|table| format!("{quoted_schema}.{}", names.bare(table)));
+    match site.db.execute_unprepared(&sql::is_abandoned(&outbox, &control)).await {
+        // It belongs to others.
+        Err(error) if matches!(fault(&error), Fault::Denied | Fault::Schema) => Ok(false),
+        found => Ok(found?.rows_affected() > 0),
+    }
+}
+
+pub(crate) async fn encoding(site: &Site<'_, impl ConnectionTrait>) -> Problems {
+    if !site.is_postgres() {
+        return Ok(Vec::new());
+    }
+    let Some(row) = site.query(sql::NARROW_ENCODING, "outbox").await?.pop() else { return Ok(Vec::new()) };
+    Ok(vec![Problem {
+        code: "encoding",
+        effect: Effect::Risks,
+        what: format!("the encoding of the database is {}", row.try_get_by_index::<String>(0)?),
+        why: "events with other characters can't be saved, and such a message stops its consumer",
+        fix: "use a database with the encoding UTF8".to_owned(),
+    }])
+}

@@ -1,0 +1,68 @@
+//! Tables that other tools have changed or emptied.
+
+use super::{Effect, Problem, Problems, Site};
+use crate::sql::{Dialect, setup};
+use sea_orm::{ConnectionTrait, DbBackend, DbErr};
+
+const LACKS_LANES: &str = "SELECT n FROM (SELECT COUNT(*) AS n FROM {lanes}) AS lanes WHERE n < 256";
+
+const LACKS_CONTROL: &str = "SELECT n FROM (
+        SELECT COUNT(*) AS n FROM {control}
+         WHERE (kind = 'lock' AND name = 'purge') OR (kind = 'version' AND name = 'relays')) AS control
+     WHERE n < 2";
+
+/// Whether rows are missing that the migrations insert.
+pub(crate) async fn lacks_rows(site: &Site<'_, impl ConnectionTrait>) -> Result<bool, DbErr> {
+    site.finds(&format!("{LACKS_LANES} UNION ALL {LACKS_CONTROL}")).await
+}
+
+pub(crate) async fn lanes(site: &Site<'_, impl ConnectionTrait>) -> Problems {
+    let problem = || Problem {
+        code: "lanes-missing",
+        effect: Effect::Stops,
+        what: format!("rows of {} were deleted", site.quoted("outbox_lanes")),
+        why: "ordered events are never claimed",
+        fix: "run `outbox migrate up` as the owner of the tables".to_owned(),
+    };
+    Ok(site.finds(LACKS_LANES).await?.then(problem).into_iter().collect())
+}
+
+pub(crate) async fn unique_index(site: &Site<'_, impl ConnectionTrait>) -> Problems {
+    let indexes = site.query(Dialect::of(site.db.get_database_backend())?.doctor.indexes, "outbox").await?;
+    let columns: Vec<Option<String>> =
+        indexes.iter().map(|index| index.try_get("", "columns")).collect::<Result<_, _>>()?;
+    // Without any, the login can't see them.
+    if columns.is_empty() || columns.contains(&Some("message_id, replay".to_owned())) {
+        return Ok(Vec::new());
+    }
+    Ok(vec![Problem {
+        code: "index-missing",
+        effect: Effect::Stops,
+        what: format!("{} has lost its unique index on (message_id, replay)", site.quoted("outbox")),
+        why: "a message can be stored and handled twice",
+        fix: "create it with the statement that `outbox doctor` prints".to_owned(),
+    }])
+}
+
+/// Tables that don't take part in transactions, or don't survive a crash.
+pub(crate) async fn storage(site: &Site<'_, impl ConnectionTrait>) -> Problems {
+    let (sql, effect, why, change) = match site.db.get_database_backend() {
+        DbBackend::Postgres => {
+            (setup::UNLOGGED, Effect::Risks, "a crash or a failover empties it", "SET LOGGED")
+        }
+        DbBackend::MySql => {
+            (setup::OTHER_ENGINE, Effect::Stops, "it has no rollback and no row locks", "ENGINE = InnoDB")
+        }
+        _ => return Ok(Vec::new()),
+    };
+    let mut problems = Vec::new();
+    for name in ["outbox", "outbox_inbox", "outbox_keys", "outbox_lanes", "outbox_control"] {
+        for row in site.query(sql, name).await? {
+            let (table, kind) = (site.quoted(name), row.try_get_by_index::<String>(0)?);
+            let (what, fix) =
+                (format!("table {table} is {kind}"), format!("run `ALTER TABLE {table} {change}`"));
+            problems.push(Problem { code: "table-unsafe", effect, what, why, fix });
+        }
+    }
+    Ok(problems)
+}

@@ -1,0 +1,41 @@
+//! Asks a server on a new connection why a statement fails, or has no answer.
+
+use std::time::Duration;
+
+/// The statements for that.
+#[derive(Debug)]
+#[cfg_attr(not(any(feature = "mysql", feature = "postgres")), allow(dead_code))]
+pub(crate) struct Probe {
+    /// Returns a row if the server can't write.
+    pub(crate) read_only: &'static str,
+    /// Lists sessions: what each does as `Command`, which is NULL if that is hidden, its statement as `Info`, and for how
+    /// many seconds as `Time`.
+    pub(crate) sessions: &'static str,
+    /// The commands of sessions that work on a statement.
+    pub(crate) running: &'static [&'static str],
+}
+
+/// The answer.
+#[derive(Clone, Debug)]
+pub(crate) struct ServerState {
+    pub(crate) is_writable: bool,
+    /// The running statements, each with its age in seconds. `None` if the login can't see them.
+    pub(crate) running: Option<Vec<(String, u64)>>,
+}
+
+impl ServerState {
+    /// Whether the statement with this [`start`] that was sent this long ago can be running. A busy server always has equal
+    /// ones that have just begun.
+    pub(crate) fn may_run(&self, start: &str, age: Duration) -> bool {
+        // MySQL counts the changes of the second, not the time.
+        let ages = 2..=age.as_secs() + 1;
+        let is_it = |(sql, seconds): &(String, u64)| ages.contains(seconds) && sql.contains(start);
+        self.running.as_ref().is_none_or(|running| running.iter().any(is_it))
+    }
+}
+
+/// The first words of a statement, as its server shows them: MySQL can drop a comment, insert values, and split statements.
+pub(crate) fn start(sql: &str) -> String {
+    let sql = sql.strip_prefix("/*").and_then(|rest| rest.split_once("*/")).map_or(sql, |(_, sql)| sql);
+    sql.trim_start().chars().take(48).take_while(|c| !"?;/".contains(*c)).collect()
+}

@@ -1,0 +1,89 @@
+//! The SQL that checks a setup. `:table` is a quoted table with its schema, `:bare` its name alone, `:schema` the schema.
+
+pub(crate) const VERSION: &str = "SELECT version()";
+
+// MySQL and MariaDB.
+
+/// Returns a row for Galera, and for Group Replication with several primaries.
+pub(crate) const CLUSTER: &str = "SHOW VARIABLES
+     WHERE (Variable_name = 'wsrep_provider' AND Value NOT IN ('', 'none'))
+        OR (Variable_name = 'group_replication_single_primary_mode' AND Value = 'OFF')";
+
+pub(crate) const OTHER_ENGINE: &str = "SELECT CAST(t.ENGINE AS CHAR) FROM information_schema.TABLES AS t
+     WHERE t.TABLE_SCHEMA = COALESCE(:schema, DATABASE()) AND t.TABLE_NAME = :bare
+       AND t.ENGINE IN ('Aria', 'MEMORY', 'MyISAM')";
+
+// PostgreSQL.
+
+pub(crate) const UNLOGGED: &str =
+    "SELECT CAST('unlogged' AS text) FROM pg_class WHERE oid = to_regclass(:table) AND relpersistence = 'u'";
+
+/// `SQL_ASCII` stores any bytes.
+pub(crate) const NARROW_ENCODING: &str = "SELECT name FROM current_setting('server_encoding') AS name
+     WHERE name NOT IN ('UTF8', 'SQL_ASCII')";
+
+/// Selects logins that may change rows of a table, but for which no policy shows all of them.
+pub(crate) const ROW_SECURITY: &str = "SELECT quote_ident(r.rolname) AS login, r.rolname = current_user AS is_own, p.has_policy
+      FROM pg_class AS c
+      JOIN pg_roles AS r ON (r.rolcanlogin OR r.rolname = current_user) AND NOT r.rolsuper AND NOT r.rolbypassrls
+     CROSS JOIN LATERAL (
+        SELECT COUNT(*) FILTER (WHERE polpermissive AND polcmd IN ('*', 'r')) > 0
+               AND COUNT(*) FILTER (WHERE polpermissive AND polcmd IN ('*', 'w')) > 0 AS has_policy,
+               COUNT(*) FILTER (WHERE polpermissive AND is_true AND polcmd IN ('*', 'r')) > 0
+               AND COUNT(*) FILTER (WHERE polpermissive AND is_true AND polcmd IN ('*', 'w')) > 0
+               AND COUNT(*) FILTER (WHERE NOT polpermissive AND NOT is_true) = 0 AS shows_all
+          FROM pg_policy, LATERAL (SELECT pg_get_expr(polqual, polrelid) = 'true' AS is_true) AS qual
+         WHERE polrelid = c.oid AND polqual IS NOT NULL AND EXISTS (
+            SELECT 1 FROM unnest(polroles) AS role
+             WHERE CASE WHEN role = 0 THEN TRUE ELSE pg_has_role(r.oid, role, 'USAGE') END)) AS p
+     WHERE c.oid = to_regclass(:table) AND c.relrowsecurity AND NOT p.shows_all
+       AND (c.relforcerowsecurity OR NOT pg_has_role(r.oid, c.relowner, 'USAGE'))
+       AND (r.rolname = current_user OR has_any_column_privilege(r.oid, c.oid, 'UPDATE'))
+     ORDER BY r.rolname <> current_user, r.rolname
+     LIMIT 5";
+
+/// Returns a row if the outbox has pages, but the login sees no row.
+pub(crate) const ALL_HIDDEN: &str =
+    "SELECT 1 WHERE pg_relation_size(to_regclass(:table)) > 0 AND NOT EXISTS (SELECT 1 FROM {outbox})";
+
+pub(crate) const SEQUENCE: &str =
+    "SELECT name, seqcache AS cache, has_sequence_privilege(name, 'SELECT') AS is_readable
+      FROM pg_get_serial_sequence(:table, 'id') AS name JOIN pg_sequence ON seqrelid = to_regclass(name)";
+
+/// Returns a row if the sequence would return an id that isn't above those of the table.
+pub(crate) fn is_behind(sequence: &str, table: &str) -> String {
+    format!(
+        "SELECT 1 FROM {sequence} WHERE last_value + CAST(is_called AS integer) <= (SELECT max(id) FROM {table})"
+    )
+}
+
+/// The traces of that: one of the lowest ids is newer than the last row of its key, or clearly newer than the highest id.
+pub(crate) const NEWER_ROWS_FIRST: &str = "SELECT 1
+      FROM (SELECT ordering_key, replay, created_at, finished_at FROM {outbox} ORDER BY id LIMIT 100) AS low
+     WHERE low.created_at > (SELECT created_at FROM {outbox} ORDER BY id DESC LIMIT 1) + interval '1 minute'
+        OR low.finished_at IS NULL AND low.replay = 0 AND low.created_at > (
+            SELECT o.created_at FROM {outbox} AS o
+             WHERE o.finished_at IS NULL AND o.replay = 0
+               AND o.ordering_key >= low.ordering_key AND o.ordering_key <= low.ordering_key
+             ORDER BY o.ordering_key DESC, o.id DESC LIMIT 1)
+     LIMIT 1";
+
+/// Selects the schemas of the search path that have the table, in their order, and the first one of all.
+pub(crate) const SCHEMAS: &str = "SELECT quote_ident(s.name) AS name, quote_ident(current_schema()) AS first
+      FROM unnest(current_schemas(FALSE)) WITH ORDINALITY AS s (name, place)
+     WHERE to_regclass(quote_ident(s.name) || '.' || :table) IS NOT NULL
+     ORDER BY s.place";
+
+/// Returns a row if the first schema of the search path lacks the table, and the login can create it. The default path doesn't
+/// count: a schema with the name of the login can appear there at any time.
+pub(crate) const NEEDS_OWN_TABLES: &str = r#"SELECT 1
+     WHERE to_regclass(quote_ident(current_schema()) || '.' || :table) IS NULL
+       AND has_schema_privilege(current_schema(), 'CREATE') AND current_setting('search_path') NOT LIKE '"$user"%'"#;
+
+/// Returns a row if events wait in an outbox without a relay.
+pub(crate) fn is_abandoned(outbox: &str, control: &str) -> String {
+    format!(
+        "SELECT 1 WHERE EXISTS (SELECT 1 FROM {outbox} WHERE finished_at IS NULL)
+            AND NOT EXISTS (SELECT 1 FROM {control} WHERE kind = 'relay' AND expires_at > statement_timestamp())"
+    )
+}

@@ -1,0 +1,149 @@
+//! Passes the turn of an ordering key to its first waiting row. `claim_ordered` explains the queue.
+
+use super::{SeaOrmStore, recover::RESET};
+use crate::{connection::GuardedTransaction, sql::template::Params};
+use chrono::{DateTime, Utc};
+use outbox_core::spi::{BLOCKED, Queue, Selection, WITHOUT_TURN, lane};
+use sea_orm::{ConnectionTrait, DbErr};
+use serde_json::json;
+use std::collections::BTreeSet;
+
+/// The first waiting row of each key.
+const NEXT: &str = "SELECT {bigint r.n} AS n, (
+        SELECT id FROM {outbox} {live_key_index}
+         WHERE finished_at IS NULL AND replay = 0 AND {same_key r.k} AND lease_token IS NULL
+         ORDER BY ordering_key, id LIMIT 1) AS id
+      FROM {key_list}";
+
+const LOCK_FREE: &str = "SELECT id FROM {outbox}{by_id} WHERE id {ids} ORDER BY id{skip_locked}";
+
+const GIVE_TURN: &str =
+    "UPDATE {outbox}{by_id} SET turn_at = CASE WHEN available_at > :now THEN available_at ELSE :now END
+     WHERE id {ids} AND turn_at > :now AND turn_at > available_at";
+
+const TAKE_TURN: &str = "UPDATE {outbox}{by_id} SET turn_at = :until
+     WHERE id {ids} AND turn_at <= :now AND lease_token IS NULL AND finished_at IS NULL";
+
+type Ids = BTreeSet<i64>;
+
+/// Keys as a list for a statement, and the events whose dead letters don't block them.
+pub(super) fn keys_params<'a>(
+    store: &SeaOrmStore,
+    now: Option<DateTime<Utc>>,
+    keys: impl Iterator<Item = &'a String>,
+    proceed: &[&str],
+) -> Params {
+    let keys: Vec<_> = keys.enumerate().map(|(n, key)| json!({ "n": n, "k": key })).collect();
+    store.dialect.at(now).with("keys", json!(keys).to_string()).with("proceed", json!(proceed).to_string())
+}
+
+/// Gives the turn of each key to its first waiting row, and takes it from the others that were found. Waits for no row;
+/// `locked` are those that the transaction has. Returns whether rows have left the queue.
+pub(super) async fn pass_turns(
+    tx: &GuardedTransaction,
+    store: &SeaOrmStore,
+    keys: &[&String],
+    selection: &Selection<'_>,
+    queue: &Queue,
+    mut locked: Ids,
+) -> Result<bool, DbErr> {
+    let now = selection.request().now;
+    let write = async |sql: &str, rows: &Ids, params: Params| {
+        if rows.is_empty() {
+            return Ok(0);
+        }
+        store.execute(tx, sql, &params.with("ids", store.dialect.ids(rows.iter().copied()))).await
+    };
+    let stuck: Vec<_> = keys.iter().copied().filter(|key| !selection.served.contains(*key)).collect();
+    lock_free(tx, store, queue.rows_of(&stuck).map(|id| id.0), &mut locked).await?;
+    let mut behind: Ids = queue.rows_behind(&stuck).map(|id| id.0).filter(|id| locked.contains(id)).collect();
+    // A crashed relay had claimed some of them, and not started.
+    write(&format!("{RESET} AND lease_expires_at <= :now"), &behind, store.dialect.at(now)).await?;
+    let params = keys_params(store, now, keys.iter().copied(), &[]);
+    let first = first_rows_of(tx, store, NEXT, &params, keys.len()).await?;
+    lock_free(tx, store, first.iter().map(|(_, id)| *id), &mut locked).await?;
+    let (mut next, mut blocked) = (Ids::new(), Ids::new());
+    for (place, id) in first {
+        let key = &keys[place..=place];
+        behind.remove(&id);
+        if !locked.contains(&id) {
+            // This row can't get the turn, so the others keep it.
+            queue.rows_of(key).for_each(|row| _ = behind.remove(&row.0));
+        } else if !selection.blocked.contains(key[0]) {
+            next.insert(id);
+        } else if queue.rows_of(key).any(|row| row.0 == id) {
+            // A row that was stored since the look keeps its turn.
+            blocked.insert(id);
+        }
+    }
+    write(GIVE_TURN, &next, store.dialect.at(now)).await?;
+    let mut moved = 0;
+    for (rows, lasts) in [(behind, WITHOUT_TURN), (blocked, BLOCKED)] {
+        moved +=
+            write(TAKE_TURN, &rows, store.dialect.at(now).with("until", store.dialect.later(now, lasts)))
+                .await?;
+    }
+    Ok(moved > 0)
+}
+
+/// Locks those of the rows that no other transaction has locked, and adds them to `locked`.
+pub(super) async fn lock_free(
+    tx: &GuardedTransaction,
+    store: &SeaOrmStore,
+    rows: impl Iterator<Item = i64>,
+    locked: &mut Ids,
+) -> Result<(), DbErr> {
+    let rows: Ids = rows.filter(|id| !locked.contains(id)).collect();
+    if !rows.is_empty() {
+        let params = Params::default().with("ids", store.dialect.ids(rows.into_iter()));
+        for row in tx.query_all_raw(store.statement(LOCK_FREE, &params)).await? {
+            locked.insert(row.try_get("", "id")?);
+        }
+    }
+    Ok(())
+}
+
+/// Returns one row of each key that has one, with the place of the key.
+pub(super) async fn first_rows_of(
+    db: &impl ConnectionTrait,
+    store: &SeaOrmStore,
+    sql: &str,
+    params: &Params,
+    keys: usize,
+) -> Result<Vec<(usize, i64)>, DbErr> {
+    let mut first = Vec::new();
+    if keys == 0 {
+        return Ok(first);
+    }
+    for row in db.query_all_raw(store.statement(sql, params)).await? {
+        let place = usize::try_from(row.try_get::<i64>("", "n")?).unwrap_or_default();
+        first.extend(row.try_get::<Option<i64>>("", "id")?.map(|id| (place, id)));
+    }
+    Ok(first)
+}
+
+impl SeaOrmStore {
+    /// Locks the lane of a key, before a dead letter is resolved or a waiting row is skipped.
+    pub(super) async fn lock_key(&self, tx: &GuardedTransaction, key: Option<&str>) -> Result<(), DbErr> {
+        let Some(key) = key else { return Ok(()) };
+        let sql = "SELECT lane FROM {lanes} WHERE lane = :lane{lock}";
+        let params = Params::default().with("lane", i16::from(lane(key)));
+        tx.query_all_raw(self.statement(sql, &params)).await.map(drop)
+    }
+
+    /// Gives the turn of a key to its first waiting row. The caller holds the key's lane.
+    pub(super) async fn give_turn(
+        &self,
+        tx: &GuardedTransaction,
+        key: Option<&str>,
+        now: Option<DateTime<Utc>>,
+    ) -> Result<(), DbErr> {
+        let Some(key) = key.map(str::to_owned) else { return Ok(()) };
+        let params = keys_params(self, now, std::iter::once(&key), &[]);
+        for (_, id) in first_rows_of(tx, self, NEXT, &params, 1).await? {
+            let params = self.dialect.at(now).with("ids", self.dialect.ids([id].into_iter()));
+            self.execute(tx, GIVE_TURN, &params).await?;
+        }
+        Ok(())
+    }
+}

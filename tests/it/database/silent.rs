@@ -1,0 +1,118 @@
+use super::{booked, booking, execute, findings, keyed, mixed, short_lease, texts, until_unfinished};
+use outbox_core::{OutboxOperator, RelayConfig};
+use outbox_seaorm::SeaOrmStore;
+use outbox_tests::{
+    database::{Backend, TestDatabase, connect},
+    for_each_server,
+    running::Running,
+    subject::append,
+    wait::until,
+    wire::Wire,
+};
+use sea_orm::{ConnectOptions, Database, DatabaseConnection, TransactionTrait};
+use std::{cell::RefCell, time::Duration};
+
+for_each_server! {
+    a_relay_replaces_connections_that_fall_silent,
+    a_statement_that_waits_for_a_lock_keeps_its_connection,
+    the_session_of_a_vanished_handler_holds_up_only_its_key,
+    the_server_ends_the_transactions_of_vanished_relays,
+}
+
+/// A pool that never gives up a connection by itself, with all of them open.
+async fn patient_pool(url: &str, connections: u32) -> DatabaseConnection {
+    let mut options = ConnectOptions::new(url);
+    options.max_connections(connections).acquire_timeout(Duration::from_hours(1)).sqlx_logging(false);
+    let db = Database::connect(options).await.unwrap();
+    let mut open = Vec::new();
+    for _ in 0..connections {
+        open.push(db.begin().await.unwrap());
+    }
+    db
+}
+
+async fn a_relay_replaces_connections_that_fall_silent(database: &TestDatabase) {
+    let wire = Wire::before(&database.url).await;
+    // The relay's connections are idle. The only one of the handlers never comes back.
+    let (db, handlers) = (patient_pool(&wire.url, 30).await, patient_pool(&wire.url, 1).await);
+    let relay = booking(&db, &handlers);
+    let (health, running) = (relay.health(), Running::start(relay));
+    append(&database.db, &mixed(0..2)).await;
+    until_unfinished(&database.db, 0).await;
+    let returned = handlers.begin().await.unwrap();
+    wire.silence();
+    drop(returned);
+    append(&database.db, &mixed(2..22)).await;
+    until_unfinished(&database.db, 0).await;
+    assert_eq!(booked(&database.db).await.len(), 22);
+    until("it is healthy", async || health.is_healthy()).await;
+    // The application's requests get new connections too.
+    execute(&db, "SELECT 1").await;
+    running.stop().await;
+}
+
+async fn a_statement_that_waits_for_a_lock_keeps_its_connection(database: &TestDatabase) {
+    let wire = Wire::before(&database.url).await;
+    let store = SeaOrmStore::new(connect(&wire.url, 1).await);
+    let event = keyed(1, "a");
+    append(&database.db, &[event]).await;
+    let id = texts(&database.db, "id", "FROM outbox").await[0].parse().map(outbox_core::RowId).unwrap();
+    let holder = database.db.begin().await.unwrap();
+    execute(&holder, "SELECT id FROM outbox FOR UPDATE").await;
+    let skip = tokio::spawn(async move { store.skip(id, "tests", None).await });
+    until("the server was asked three times", async || wire.connections() >= 4 || skip.is_finished()).await;
+    holder.rollback().await.unwrap();
+    skip.await.unwrap().unwrap();
+}
+
+/// Runs a relay until its machine vanishes, just before the COMMIT that follows this text.
+async fn vanish(database: &TestDatabase, text: &'static str, handler_timeout: Duration) {
+    let wire = Wire::before(&database.url).await;
+    wire.vanish_after(text);
+    let db = connect(&wire.url, 5).await;
+    let relay = booking(&db, &db).with_config(RelayConfig { handler_timeout, ..short_lease() });
+    let running = tokio::spawn(relay.run(std::future::pending()));
+    until("the machine has vanished", async || wire.has_vanished()).await;
+    running.abort();
+}
+
+const HANDLER: &str = "RELEASE SAVEPOINT outbox_handler";
+
+async fn the_session_of_a_vanished_handler_holds_up_only_its_key(database: &TestDatabase) {
+    let db = &database.db;
+    append(db, &[keyed(100, "held"), keyed(101, "held")]).await;
+    vanish(database, HANDLER, Duration::from_hours(1)).await;
+    let now = if database.backend == Backend::MySql { "UTC_TIMESTAMP(6)" } else { "now()" };
+    let expired = format!("outbox WHERE lease_expires_at < {now}");
+    until("the leases have expired", async || database.count(&expired).await == 2).await;
+    let running = Running::start(booking(db, db));
+    append(db, &mixed(0..20)).await;
+    until_unfinished(db, 2).await;
+    assert_eq!(booked(db).await.len(), 20);
+    let found = RefCell::new(None);
+    // The claims of the other relay lock the next row for a moment, and MySQL's list of transactions can be old.
+    until("the doctor names the session and the row", async || {
+        let finding =
+            findings(db, "rows-locked").await.pop().filter(|finding| finding.subject.rows.len() == 1);
+        found.replace(finding);
+        found.borrow().is_some()
+    })
+    .await;
+    let finding = found.take().unwrap();
+    execute(db, finding.fix.split('`').nth(1).unwrap()).await;
+    until_unfinished(db, 0).await;
+    assert_eq!(booked(db).await[20..], ["100", "101"]);
+    running.stop().await;
+}
+
+async fn the_server_ends_the_transactions_of_vanished_relays(database: &TestDatabase) {
+    let db = &database.db;
+    append(db, &[keyed(1, "in a handler")]).await;
+    vanish(database, HANDLER, Duration::from_secs(3)).await;
+    append(db, &[keyed(2, "in a claim")]).await;
+    vanish(database, "WHERE lane", Duration::from_secs(3)).await;
+    let running = Running::start(booking(db, db));
+    until_unfinished(db, 0).await;
+    assert_eq!(booked(db).await.len(), 2);
+    running.stop().await;
+}
