@@ -16,6 +16,9 @@ use tokio::time::Instant;
 /// A handler that didn't succeed for this long was down. After shorter failures, the normal retries come soon enough.
 const OUTAGE: Duration = Duration::from_secs(5);
 
+/// A publication that has published within this time works, although some of its destinations refuse events.
+const QUIET: Duration = Duration::from_mins(1);
+
 /// How long a row with a paused handler waits before the pause is checked again, at least.
 const PAUSED_WAIT: Duration = Duration::from_secs(10);
 
@@ -55,7 +58,7 @@ struct Calls {
     error: String,
     refused: Spread,
     postponed: Postponed,
-    /// Why the destination of the last call has refused its event, if it has.
+    /// Why the destination of the last call has refused its event, if no other one was accepted lately.
     refusal: Option<String>,
     /// When all rows are marked that wait for the handler.
     marked_at: Option<Instant>,
@@ -225,7 +228,8 @@ impl HandlerGates {
             calls.insert(id.to_owned(), Calls::default());
         }
         let Some(calls) = calls.get_mut(id) else { return };
-        let refused = result.as_ref().err().filter(|failure| failure.only_this_event);
+        let is_quiet = || calls.succeeded_at.is_none_or(|at| at.elapsed() >= QUIET);
+        let refused = result.as_ref().err().filter(|failure| failure.only_this_event && is_quiet());
         calls.refusal = refused.map(|failure| failure.error.clone());
         match result {
             Ok(()) => {

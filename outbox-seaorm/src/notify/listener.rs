@@ -9,7 +9,7 @@ use std::{future::Future, io::ErrorKind, time::Duration};
 use tokio::time::timeout;
 
 /// How long the connection can be quiet before it is tested, and how long the server can take to answer.
-const QUIET: Duration = Duration::from_secs(10);
+const QUIET: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(crate) struct Listener(PgListener);

@@ -1,6 +1,6 @@
 use super::{booked, booking, execute, findings, keyed, mixed, short_lease, texts, until_unfinished};
 use outbox_core::{OutboxOperator, RelayConfig};
-use outbox_seaorm::SeaOrmStore;
+use outbox_seaorm::{SeaOrmStore, notify};
 use outbox_tests::{
     database::{Backend, TestDatabase, connect},
     for_each_server,
@@ -63,6 +63,20 @@ async fn a_statement_that_waits_for_a_lock_keeps_its_connection(database: &TestD
     until("the server was asked three times", async || wire.connections() >= 4 || skip.is_finished()).await;
     holder.rollback().await.unwrap();
     skip.await.unwrap().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wake_ups_are_received_on_a_new_connection_after_theirs_fell_silent() {
+    let database = TestDatabase::ready(Backend::Postgres, "silent_listener").await;
+    let wire = Wire::before(&database.url).await;
+    let receiving = tokio::spawn(notify::receive_wakeups(connect(&wire.url, 1).await));
+    let listening =
+        "pg_stat_activity WHERE datname = current_database() AND query LIKE 'LISTEN%' AND state = 'idle'";
+    until("it listens", async || database.count(listening).await == 1).await;
+    wire.silence();
+    until("it listens again", async || database.count(listening).await == 2).await;
+    receiving.abort();
+    database.drop().await;
 }
 
 /// Runs a relay until its machine vanishes, just before the COMMIT that follows this text.

@@ -1,6 +1,6 @@
 use outbox_core::{
-    Envelope, ErrorClass, EventName, HandlerError, MessageContext, OutboxEvent, OutboxOperator, Relay,
-    RelayConfig, RelayError, Router, RouterError, Status,
+    Envelope, ErrorClass, EventName, HandlerError, HealthStatus, MessageContext, OutboxEvent, OutboxOperator,
+    Relay, RelayConfig, RelayError, Router, RouterError, Status,
     operate::PublishAgain,
     publish::{DestinationProblem, Outgoing, Publication, PublishError, Publisher},
     spi::OutboxRow,
@@ -295,9 +295,13 @@ impl Queues {
 
     /// Starts a relay that publishes to them.
     fn publish_from(&self, store: &MemoryStore) -> Running {
+        Running::start(self.relay(store))
+    }
+
+    fn relay(&self, store: &MemoryStore) -> Relay<MemoryStore> {
         let publication = Publication::new("tests.publish", self.clone()).events("*");
         let router = Router::builder().discover_only([]).publish(publication).build().unwrap();
-        Running::start(Relay::new(store.clone(), router))
+        Relay::new(store.clone(), router)
     }
 }
 
@@ -339,6 +343,19 @@ async fn events_without_a_destination_wait_and_delay_no_others() {
     queues.bind(NoteTaken::NAME);
     until("all are published", || async { store.rows().iter().all(|row| row.status == Status::Dispatched) })
         .await;
+    running.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_relay_is_not_working_while_its_destination_refuses_all_events() {
+    let (store, queues) = (MemoryStore::default(), Queues::default());
+    store.append_envelopes(&notes(1)).unwrap();
+    let relay = queues.relay(&store);
+    let (health, running) = (relay.health(), Running::start(relay));
+    let is_blocked = |status| matches!(status, HealthStatus::Blocked { reason, .. } if reason.contains("no queue is bound"));
+    until("it is blocked", async || is_blocked(health.status())).await;
+    queues.bind(NoteTaken::NAME);
+    until("it works", async || health.is_healthy()).await;
     running.stop().await;
 }
 

@@ -2,7 +2,7 @@ use super::*;
 use outbox_core::{Call, FromMessage, MessageContext, OutboxStore, State, Status};
 use outbox_seaorm::{TableNames, append, migrate_for};
 use outbox_tests::{
-    database::{connect, count as count_rows},
+    database::{Backend, connect, count as count_rows},
     entities::Order,
     events::{OrderShipped, placed_many},
     for_each_database,
