@@ -20,9 +20,9 @@ pub use crate::{
     },
     store::{
         Announcement, BLOCKED, Behind, ClaimRequest, Claimed, Control, HandlerSets, JUST_CLAIMED, LiveRelay,
-        LockedRow, Mark, MarkReport, OutboxStore, Pause, PauseEntry, Purge, PurgeReport, PurgeTarget, Queue,
-        QueuedRow, Renewal, RenewalReport, RetryFailing, RetryReport, Selection, StoreError, StoreErrorKind,
-        WITHOUT_TURN,
+        LockedRow, Mark, MarkReport, MarksHeldUp, OutboxStore, Pause, PauseEntry, Purge, PurgeReport,
+        PurgeTarget, Queue, QueuedRow, Renewal, RenewalReport, RetryFailing, RetryReport, Selection,
+        StoreError, StoreErrorKind, WITHOUT_TURN,
     },
     wake::{LocalCommits, wake_local_relays},
 };

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     observe::{AttemptResult, Observed},
     row::{LeaseToken, Transition, UnreadableRow, decide_unreadable},
-    store::{Mark, OutboxStore, StoreError},
+    store::{LOCK_TIMEOUT, Mark, OutboxStore, StoreError, StoreErrorKind},
 };
 use std::{future::Future, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -160,16 +160,25 @@ impl<S: OutboxStore> Engine<S> {
             let finished = self.in_flight.next().await;
             self.finish(finished);
         }
-        self.marks.write();
-        while self.marks.is_writing() {
-            let mut written = self.marks.next_written().await;
-            let error = written.error.take();
-            let _ = self.written(written);
-            if let Some(error) = error {
-                return Err(error);
+        let deadline = Instant::now() + LOCK_TIMEOUT;
+        loop {
+            self.marks.write();
+            while self.marks.is_writing() {
+                let mut written = self.marks.next_written().await;
+                let error = written.error.take();
+                let _ = self.written(written);
+                if let Some(error) = error {
+                    return Err(error);
+                }
+            }
+            if !self.marks.until_held_due().await {
+                return Ok(());
+            }
+            if Instant::now() >= deadline {
+                let text = "cannot mark rows: another transaction keeps them locked; run `outbox doctor`";
+                return Err(StoreError::new(StoreErrorKind::Conflict, text));
             }
         }
-        Ok(())
     }
 
     /// Ends gracefully; see [`Relay::run`](super::Relay::run).

@@ -4,10 +4,10 @@ use super::log::log_failure;
 use crate::{
     observe::AttemptResult,
     row::{DeadLetter, Status},
-    store::{LOCK_TIMEOUT, Mark, OutboxStore, STORE_TIMEOUT, StoreError, with_time_limit},
+    store::{LOCK_TIMEOUT, Mark, MarksHeldUp, OutboxStore, STORE_TIMEOUT, StoreError, with_time_limit},
 };
 use chrono::{DateTime, Utc};
-use std::{sync::Arc, time::Duration};
+use std::{error::Error, sync::Arc, time::Duration};
 use tokio::{
     task::JoinSet,
     time::{Instant, timeout_at},
@@ -41,6 +41,10 @@ pub(crate) struct Marks<S> {
     waiting: Vec<PendingMark>,
     flush_at: Instant,
     writes: JoinSet<Written>,
+    /// Marks of rows that another transaction has locked. They share one write, however many there are.
+    held: Vec<PendingMark>,
+    /// When to try them again; `None` while that write runs.
+    held_at: Option<Instant>,
 }
 
 /// The result of a write.
@@ -55,12 +59,24 @@ pub(crate) struct Written {
     /// Whether there were rows with an ordering key, so that the next rows of their keys can be claimed.
     pub(crate) has_ordered: bool,
     retry: Vec<PendingMark>,
+    held: Vec<PendingMark>,
+    /// Whether it was the write of the marks that are held up.
+    was_held: bool,
 }
 
 impl<S: OutboxStore> Marks<S> {
     pub(crate) fn new(store: Arc<S>, batch: usize, now: Option<DateTime<Utc>>) -> Self {
         let (waiting, writes) = (Vec::new(), JoinSet::new());
-        Self { store, now, batch, waiting, flush_at: Instant::now(), writes }
+        Self {
+            store,
+            now,
+            batch,
+            waiting,
+            flush_at: Instant::now(),
+            writes,
+            held: Vec::new(),
+            held_at: Some(Instant::now()),
+        }
     }
 
     pub(crate) fn push(&mut self, mark: Mark, result: Option<AttemptResult>, is_ordered: bool) {
@@ -75,7 +91,7 @@ impl<S: OutboxStore> Marks<S> {
         self.waiting.len()
     }
 
-    /// Whether everything is written.
+    /// Whether everything is written, except the marks of locked rows.
     pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty() && self.writes.is_empty()
     }
@@ -90,7 +106,13 @@ impl<S: OutboxStore> Marks<S> {
 
     /// When to write the waiting marks.
     pub(crate) fn due(&self) -> Option<Instant> {
-        (!self.waiting.is_empty() && self.may_write()).then_some(self.flush_at)
+        let waiting = (!self.waiting.is_empty()).then_some(self.flush_at);
+        waiting.into_iter().chain(self.held_due()).min().filter(|_| self.may_write())
+    }
+
+    /// When to try the marks of locked rows again.
+    fn held_due(&self) -> Option<Instant> {
+        self.held_at.filter(|_| !self.held.is_empty())
     }
 
     /// Whether to write at once, because there are two batches, or no more marks can come.
@@ -103,18 +125,29 @@ impl<S: OutboxStore> Marks<S> {
 
     pub(crate) fn postpone(&mut self) {
         self.flush_at = Instant::now() + RETRY_DELAY;
+        self.held_at = self.held_at.and(Some(self.flush_at));
     }
 
     /// Starts to write the waiting marks.
     pub(crate) fn write(&mut self) {
-        if !self.waiting.is_empty() {
-            let (store, now) = (self.store.clone(), self.now);
-            let marks = std::mem::take(&mut self.waiting);
-            let span = tracing::debug_span!("outbox.mark", rows = marks.len());
-            let has_ordered = marks.iter().any(|pending| pending.is_ordered);
-            let write = async move { Written { has_ordered, ..write_batch(&*store, marks, now).await } };
-            self.writes.spawn(write.instrument(span));
+        if self.held_due().is_some_and(|due| due <= Instant::now()) {
+            let held = std::mem::take(&mut self.held);
+            self.held_at = None;
+            self.spawn(held, true);
         }
+        if !self.waiting.is_empty() {
+            let waiting = std::mem::take(&mut self.waiting);
+            self.spawn(waiting, false);
+        }
+    }
+
+    fn spawn(&mut self, marks: Vec<PendingMark>, was_held: bool) {
+        let (store, now) = (self.store.clone(), self.now);
+        let span = tracing::debug_span!("outbox.mark", rows = marks.len());
+        let has_ordered = marks.iter().any(|pending| pending.is_ordered);
+        let write =
+            async move { Written { has_ordered, was_held, ..write_batch(&*store, marks, now).await } };
+        self.writes.spawn(write.instrument(span));
     }
 
     /// Returns the next write that ended; pending while there is none. Failed marks are queued again. Cancel safe.
@@ -128,6 +161,16 @@ impl<S: OutboxStore> Marks<S> {
             }
             None => std::future::pending().await,
         };
+        if written.was_held || (self.held_at.is_none() && self.writes.is_empty()) {
+            self.held_at = Some(Instant::now() + RETRY_DELAY);
+        }
+        if !written.held.is_empty() && !written.was_held {
+            tracing::warn!(
+                rows = written.held.len(),
+                "results wait for rows that another transaction has locked; `outbox doctor` names an idle session"
+            );
+        }
+        self.held.append(&mut written.held);
         if !written.retry.is_empty() {
             self.waiting.append(&mut written.retry);
             self.postpone();
@@ -135,10 +178,17 @@ impl<S: OutboxStore> Marks<S> {
         written
     }
 
+    /// Waits until the marks of locked rows are to be tried again. Returns false if there are none.
+    pub(crate) async fn until_held_due(&self) -> bool {
+        let Some(due) = self.held_due() else { return false };
+        tokio::time::sleep_until(due).await;
+        true
+    }
+
     /// Writes all marks until the deadline. Returns how many are left.
     pub(crate) async fn write_all(&mut self, deadline: Instant) -> usize {
         let all = async {
-            while !self.is_empty() {
+            while !self.is_empty() || self.until_held_due().await {
                 if self.may_write() {
                     self.write();
                 }
@@ -156,19 +206,24 @@ async fn write_batch<S: OutboxStore>(
     marks: Vec<PendingMark>,
     now: Option<DateTime<Utc>>,
 ) -> Written {
-    let list: Vec<_> = marks.iter().map(|pending| pending.mark.clone()).collect();
-    match with_time_limit(LOCK_TIMEOUT, store.mark(&list, now)).await {
-        Ok(report) => {
+    let batch: Vec<_> = marks.iter().map(|pending| pending.mark.clone()).collect();
+    let written = with_time_limit(LOCK_TIMEOUT, store.mark(&batch, now)).await;
+    let held_up = written.as_ref().err().and_then(|error| error.source()?.downcast_ref::<MarksHeldUp>());
+    let is_held = |pending: &PendingMark| held_up.is_some_and(|held| held.rows.contains(&pending.mark.id));
+    let (held, marks): (Vec<_>, Vec<_>) = marks.into_iter().partition(is_held);
+    let lost_beside = held_up.map(|held| held.lost);
+    match written.map(|report| report.lost).or_else(|error| lost_beside.ok_or(error)) {
+        Ok(lost) => {
             // A retried mark without a lease was probably written by the earlier attempt.
             let is_first = marks.iter().all(|pending| pending.retries == 0);
-            if report.lost > 0 && !is_first {
+            if lost > 0 && !is_first {
                 tracing::info!(
-                    rows = report.lost,
+                    rows = lost,
                     "leases of retried marks are gone; an earlier attempt has probably written the marks"
                 );
             }
-            let results = stored_results(store, marks, report.lost).await;
-            Written { lost: if is_first { report.lost } else { 0 }, results, ..Written::default() }
+            let results = stored_results(store, marks, lost).await;
+            Written { lost: if is_first { lost } else { 0 }, results, held, ..Written::default() }
         }
         // A mark that the database rejects must not prevent the others.
         Err(error) if !error.is_transient() && !error.needs_setup() => {

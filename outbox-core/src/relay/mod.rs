@@ -241,7 +241,7 @@ impl<S: OutboxStore> Relay<S> {
         tokio::select! {
             // Boxed to keep the caller's future small.
             () = Box::pin(maintenance.run(stopped)) => {}
-            () = work => {}
+            () = Box::pin(work) => {}
         }
         Ok(())
     }
@@ -296,7 +296,8 @@ impl<S: OutboxStore> Relay<S> {
         let mut engine = Engine::new(&maintenance.context);
         let (_stop, stopped) = watch::channel(false);
         tokio::select! {
-            report = engine.one_pass() => Ok(report?),
+            // Boxed to keep the caller's future small.
+            report = Box::pin(engine.one_pass()) => Ok(report?),
             () = maintenance.renew_leases(stopped) => unreachable!("the sender lives as long as this pass"),
         }
     }
@@ -323,7 +324,7 @@ impl<S: OutboxStore> Relay<S> {
             others: Mutex::default(),
             now,
         }));
-        match with_time_limit(LOCK_TIMEOUT, self.store.check_setup()).await {
+        match with_time_limit(LOCK_TIMEOUT, Box::pin(self.store.check_setup())).await {
             Err(error) if error.kind() == StoreErrorKind::Setup => return Err(error.into()),
             checked => drop(maintenance.context.record(CHECK_SETUP, checked)),
         }

@@ -1,6 +1,7 @@
 //! Errors of a store.
 
-use std::{error::Error, fmt, future::Future, time::Duration};
+use crate::row::RowId;
+use std::{collections::BTreeSet, error::Error, fmt, future::Future, time::Duration};
 use tokio::time::timeout;
 
 /// The kind of a [`StoreError`], which decides what the relay does about it.
@@ -55,6 +56,16 @@ impl StoreError {
     pub(crate) fn needs_setup(&self) -> bool {
         matches!(self.kind, StoreErrorKind::Setup | StoreErrorKind::Denied)
     }
+}
+
+/// The source of the error of a store that has written all marks except those of locked rows.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("another transaction has locked {} rows, or earlier ones of their ordering keys", rows.len())]
+pub struct MarksHeldUp {
+    /// The rows whose marks have to be written again.
+    pub rows: BTreeSet<RowId>,
+    /// How many of the others had lost their leases.
+    pub lost: u64,
 }
 
 /// The time limit for queries other than claims and marks.

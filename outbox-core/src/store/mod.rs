@@ -10,7 +10,7 @@ mod queue;
 pub use crate::compat::store::*;
 pub use control::{Announcement, Control, HandlerSets, LiveRelay, Pause, PauseEntry};
 pub(crate) use error::{LOCK_TIMEOUT, STORE_TIMEOUT, with_time_limit};
-pub use error::{StoreError, StoreErrorKind};
+pub use error::{MarksHeldUp, StoreError, StoreErrorKind};
 pub use queue::{BLOCKED, Behind, JUST_CLAIMED, LockedRow, Queue, QueuedRow, Selection, WITHOUT_TURN};
 
 use crate::{
@@ -91,7 +91,7 @@ pub trait OutboxStore: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// The database's error; the marks can be written again.
+    /// The database's error; the marks can be written again. If its source is [`MarksHeldUp`], only some have to be.
     fn mark(
         &self,
         marks: &[Mark],

@@ -74,10 +74,10 @@ impl WatchedPool {
     }
 
     async fn begin_with(&self, options: TransactionOptions) -> Result<GuardedTransaction, DbErr> {
-        let begin = async || self.watch("BEGIN", self.current().begin_with_options(options)).await;
-        let begun = match begin().await {
+        let attempt = async || self.watch("BEGIN", self.current().begin_with_options(options)).await;
+        let begun = match attempt().await {
             // Nothing has happened yet.
-            Err(error) if is_silent(&error) => begin().await,
+            Err(error) if is_silent(&error) => attempt().await,
             begun => begun,
         };
         Ok(GuardedTransaction::new(begun.map_err(explain_begin)?, Some(self.clone())))
@@ -150,14 +150,9 @@ impl GuardedTransaction {
         }
     }
 
-    /// Whether a statement was dropped before its answer, so that its result is unknown.
-    pub(crate) fn was_interrupted(&self) -> bool {
-        self.session.was_interrupted.load(SeqCst)
-    }
-
     /// Whether the driver would mix up the answers of further statements.
     pub(crate) fn is_out_of_step(&self) -> bool {
-        self.was_interrupted() && breaks_when_dropped(self.session.backend)
+        self.session.was_interrupted.load(SeqCst) && breaks_when_dropped(self.session.backend)
     }
 
     fn is_broken(&self) -> bool {

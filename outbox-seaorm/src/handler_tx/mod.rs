@@ -85,7 +85,8 @@ impl fmt::Debug for HandlerPool {
 ///   commits. The handler never runs again for that message, even if the relay crashes right after it.
 /// * If the handler returns an error, panics or exceeds its time limit, or if the relay stops or crashes, everything is
 ///   rolled back.
-/// * If the relay's machine vanishes, the server rolls back at the latest 15 seconds after the handler's time limit.
+/// * If the relay's machine vanishes, the server rolls back once the transaction has been idle for the handler's time limit
+///   and 15 seconds.
 /// * If the lease was lost to another relay, everything is rolled back. Two relays may run a handler for one message at the
 ///   same time, but only the one with the lease can commit.
 /// * If the answer to the COMMIT is lost, the message is retried. The handler runs again only if its changes aren't stored.

@@ -21,9 +21,11 @@ const ADVANCE: &str = "DECLARE sequence text := pg_get_serial_sequence({name}, '
     PERFORM setval(sequence, (SELECT max(id) FROM {table}));";
 
 /// Gives new ids to the ordered rows that got theirs while the sequence was behind, so that they follow the older ones.
+/// A row that a relay is handling keeps its id, or its mark would miss it.
 const RENUMBER: &str = "
     FOR old IN SELECT id FROM {outbox}
-        WHERE id <= late AND ordering_key IS NOT NULL AND created_at > (SELECT created_at FROM {outbox} ORDER BY id DESC LIMIT 1)
+        WHERE id <= late AND ordering_key IS NOT NULL AND (lease_expires_at > now()) IS NOT TRUE
+          AND created_at > (SELECT created_at FROM {outbox} ORDER BY id DESC LIMIT 1)
         ORDER BY id LOOP
         UPDATE {outbox} SET id = DEFAULT WHERE id = old RETURNING id INTO new;
         UPDATE {attempts} SET outbox_id = new

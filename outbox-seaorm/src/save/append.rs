@@ -206,7 +206,7 @@ async fn insert_if_open(
     if let Some(guard) = guard.filter(|_| !LACKS_GUARD.load(Relaxed)) {
         match insert_guarded(tx, tables, envelopes, KeyLocks::All, guard).await {
             Err(SaveError::Database(error)) if is_unknown_variable(&error) => {
-                LACKS_GUARD.store(true, Relaxed)
+                LACKS_GUARD.store(true, Relaxed);
             }
             Err(SaveError::Database(error)) if fails_check(&error) => {
                 return Err(require_open(tx).await.err().unwrap_or(error).into());

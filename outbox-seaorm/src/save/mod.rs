@@ -150,17 +150,14 @@ async fn save_members<C: TransactionTrait, M: Members<C::Transaction>>(
 
 /// Rolls a failed save back.
 async fn undo<T: ConnectionTrait + TransactionSession>(tx: Closing<T>, error: &WriteError) {
-    match error {
-        // After a failover, the next try needs a new connection to reach the primary.
-        WriteError::Save(SaveError::Database(error)) if is_read_only(error) => return tx.close(),
-        WriteError::Save(SaveError::Database(error)) => {
-            if undoes_transaction(error)
-                || (may_undo_transaction(error) && transaction::has_ended(&*tx).await)
-            {
-                transaction::restore_savepoints(&*tx).await;
-            }
+    if let WriteError::Save(SaveError::Database(error)) = error {
+        if is_read_only(error) {
+            // After a failover, the next try needs a new connection to reach the primary.
+            return tx.close();
         }
-        _ => {}
+        if undoes_transaction(error) || (may_undo_transaction(error) && transaction::has_ended(&*tx).await) {
+            transaction::restore_savepoints(&*tx).await;
+        }
     }
     // The first error matters more than that of a failing rollback; a lost connection rolls back by itself.
     drop(tx.end(TransactionSession::rollback).await);

@@ -24,18 +24,25 @@ pub(crate) struct ServerState {
 }
 
 impl ServerState {
-    /// Whether the statement with this [`start`] that was sent this long ago can be running. A busy server always has equal
+    /// Whether the request with this [`start`] that was sent this long ago can be running. A busy server always has equal
     /// ones that have just begun.
     pub(crate) fn may_run(&self, start: &str, age: Duration) -> bool {
         // MySQL counts the changes of the second, not the time.
         let ages = 2..=age.as_secs() + 1;
-        let is_it = |(sql, seconds): &(String, u64)| ages.contains(seconds) && sql.contains(start);
+        let is_it = |(sql, seconds): &(String, u64)| {
+            ages.contains(seconds) && first_words(start).any(|words| sql.contains(words))
+        };
         self.running.as_ref().is_none_or(|running| running.iter().any(is_it))
     }
 }
 
-/// The first words of a statement, as its server shows them: MySQL can drop a comment, insert values, and split statements.
+/// As much of a request as is needed to recognise it.
 pub(crate) fn start(sql: &str) -> String {
-    let sql = sql.strip_prefix("/*").and_then(|rest| rest.split_once("*/")).map_or(sql, |(_, sql)| sql);
-    sql.trim_start().chars().take(48).take_while(|c| !"?;/".contains(*c)).collect()
+    sql[..sql.floor_char_boundary(128)].to_owned()
+}
+
+/// The first words of each statement, as its server shows them: MySQL can drop a comment, and insert values.
+fn first_words(start: &str) -> impl Iterator<Item = &str> {
+    let start = start.strip_prefix("/*").and_then(|rest| rest.split_once("*/")).map_or(start, |(_, sql)| sql);
+    start.split("; ").filter_map(|sql| sql.split(['?', '/']).next()).map(str::trim)
 }

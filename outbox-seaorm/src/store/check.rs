@@ -45,8 +45,6 @@ impl SetupState {
 pub(super) async fn check_setup(store: &SeaOrmStore) -> Result<(), StoreError> {
     let is_first = !store.setup.has_passed.load(Ordering::Relaxed);
     let problems = problems(store, is_first).await.map_err(|error| store_error("check the setup", error))?;
-    let has_wrong_ids = problems.iter().any(|problem| problem.code == "sequence-behind");
-    store.setup.has_wrong_ids.store(has_wrong_ids, Ordering::Relaxed);
     let error = |kind, problem: &Problem| {
         Err(StoreError::new(
             kind,
@@ -66,12 +64,28 @@ pub(super) async fn check_setup(store: &SeaOrmStore) -> Result<(), StoreError> {
         .map_or(Ok(()), |problem| error(StoreErrorKind::Denied, problem))
 }
 
+async fn check_ids(store: &SeaOrmStore) -> Problems {
+    let problems = setup::sequences(&store.site()).await?;
+    let has_wrong_ids = problems.iter().any(|problem| problem.effect == Effect::Stops);
+    store.setup.has_wrong_ids.store(has_wrong_ids, Ordering::Relaxed);
+    Ok(problems)
+}
+
 async fn problems(store: &SeaOrmStore, is_first: bool) -> Problems {
-    let site = store.site();
-    let repaired = Box::pin(repair(store.connection(), &store.db, site.tables)).await;
+    let (site, had_wrong_ids) = (store.site(), store.setup.has_wrong_ids());
+    let mut ids = check_ids(store).await;
+    // The repair can wait for a lock. So a running relay first reports wrong ids, and repairs them the next time.
+    let is_news = store.setup.has_wrong_ids() && !had_wrong_ids;
+    let mut repaired = Ok(());
+    if is_first || !is_news {
+        repaired = Box::pin(repair(store.connection(), &store.db, site.tables)).await;
+        if store.setup.has_wrong_ids() {
+            ids = check_ids(store).await;
+        }
+    }
     // First, because it can hide the rows that the others count.
     let mut results = vec![setup::row_security(&site, false).await, repaired.map(|()| Vec::new())];
-    results.extend([setup::lanes(&site).await, setup::sequences(&site).await]);
+    results.extend([setup::lanes(&site).await, ids]);
     if is_first {
         results.extend([setup::unique_index(&site).await, setup::storage(&site).await]);
         results.extend([setup::server_kind(&site).await, setup::encoding(&site).await]);

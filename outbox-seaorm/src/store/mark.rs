@@ -1,7 +1,7 @@
 //! Writes the results of deliveries. Each statement checks the lease token, so a relay can't mark a row that it lost.
 //!
 //! A statement waits at most a second for a row that another transaction has locked. Then the other rows are marked without
-//! it.
+//! it, and the relay tries it again later.
 
 use super::{SeaOrmStore, conflict::retry_conflicts, history::record, turns::lock_free};
 use crate::{
@@ -11,14 +11,14 @@ use crate::{
 use chrono::{DateTime, Utc};
 use outbox_core::{
     RowId, Status, StoreError,
-    spi::{FailedAttempt, LeaseToken, MAX_ERROR_CHARS, Mark, MarkReport, Progress, TOO_LATE, Transition},
+    spi::{
+        FailedAttempt, LeaseToken, MAX_ERROR_CHARS, Mark, MarkReport, MarksHeldUp, Progress, StoreErrorKind,
+        TOO_LATE, Transition,
+    },
 };
 use sea_orm::{ConnectionTrait, DbErr};
 use serde_json::{Value, json};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of failed rows in one transaction.
 const MAX_FAILED: usize = 50;
@@ -26,8 +26,8 @@ const MAX_FAILED: usize = 50;
 /// So many rows are marked at once only while there is a backlog.
 const MANY: usize = 20;
 
-/// How often locked rows are tried again.
-const LOCKED_INTERVAL: Duration = Duration::from_millis(250);
+/// How often the marks are written without the rows that were found to be locked. More can be locked meanwhile.
+const MAX_TRIES: u32 = 3;
 
 const DISPATCHED: &str = "UPDATE {outbox}{by_id}
        SET status = 'dispatched', finished_at = :now, claimed_by = NULL, lease_token = NULL, lease_expires_at = NULL,
@@ -50,7 +50,7 @@ const GIVEN_UP: &str = "UPDATE {outbox}{by_id}
 /// Locks failed rows, so that history and marks are written for the same rows.
 const LOCK_FAILED: &str = "SELECT id FROM {with_ids outbox} AND lease_token = :token ORDER BY id{lock}";
 
-const KEYS: &str = "SELECT id, ordering_key FROM {outbox} WHERE id {ids} ORDER BY id";
+const KEYS: &str = "SELECT id, ordering_key, lease_token FROM {outbox} WHERE id {ids} ORDER BY id";
 
 /// The marks of one claim.
 #[derive(Default)]
@@ -69,36 +69,40 @@ pub(super) async fn mark(
     marks: &[Mark],
     now: Option<DateTime<Utc>>,
 ) -> Result<MarkReport, StoreError> {
-    let mut marked = 0;
-    let written: Result<(), DbErr> = async {
-        let (mut free, mut waiting): (Vec<_>, Vec<_>) = (marks.iter().collect(), Vec::new());
-        loop {
-            match mark_all(store, &free, now, &mut marked).await {
-                Ok(()) if waiting.is_empty() => return Ok(()),
-                Ok(()) => tokio::time::sleep(LOCKED_INTERVAL).await,
-                // Marks that were written match no row the next time.
-                Err(error) if is_lock_conflict(&error) => waiting.append(&mut free),
-                Err(error) => return Err(error),
+    let failed = |error| store_error("mark rows", error);
+    let (mut marked, mut held) = (0, BTreeSet::new());
+    for tries in 0.. {
+        let free: Vec<_> = marks.iter().filter(|mark| !held.contains(&mark.id)).collect();
+        match mark_all(store, &free, now, &mut marked).await {
+            Ok(()) => break,
+            // Marks that were written match no row the next time.
+            Err(error) if is_lock_conflict(&error) && tries < MAX_TRIES => {
+                held = held_rows(store, marks).await.map_err(failed)?;
             }
-            let held = held_rows(store, &waiting).await?;
-            (waiting, free) = waiting.into_iter().partition(|mark| held.contains(&mark.id.0));
+            Err(error) => return Err(failed(error)),
         }
     }
-    .await;
-    written.map_err(|error| store_error("mark rows", error))?;
-    Ok(MarkReport { marked, lost: marks.len() as u64 - marked })
+    let lost = (marks.len() as u64).saturating_sub(marked + held.len() as u64);
+    if held.is_empty() {
+        return Ok(MarkReport { marked, lost });
+    }
+    Err(StoreError::new(StoreErrorKind::Conflict, "cannot mark all rows")
+        .with_source(MarksHeldUp { rows: held, lost }))
 }
 
 /// Returns the rows that another transaction has locked, and those behind them in their keys.
-async fn held_rows(store: &SeaOrmStore, marks: &[&Mark]) -> Result<BTreeSet<i64>, DbErr> {
+async fn held_rows(store: &SeaOrmStore, marks: &[Mark]) -> Result<BTreeSet<RowId>, DbErr> {
+    let leases: BTreeSet<_> = marks.iter().map(|mark| (mark.id, Some(mark.token.0))).collect();
     let ids = || marks.iter().map(|mark| mark.id.0);
     let tx = store.begin_search().await?;
     let (mut free, mut held, mut keys) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     lock_free(&tx, store, ids(), &mut free).await?;
     let params = Params::default().with("ids", store.dialect.ids(ids()));
     for row in tx.query_all_raw(store.statement(KEYS, &params)).await? {
-        let (id, key): (i64, Option<String>) = (row.try_get("", "id")?, row.try_get("", "ordering_key")?);
-        if !free.contains(&id) || key.as_ref().is_some_and(|key| keys.contains(key)) {
+        let (id, key): (_, Option<String>) =
+            (RowId(row.try_get("", "id")?), row.try_get("", "ordering_key")?);
+        let waits = !free.contains(&id.0) || key.as_ref().is_some_and(|key| keys.contains(key));
+        if waits && leases.contains(&(id, row.try_get("", "lease_token")?)) {
             held.insert(id);
             keys.extend(key);
         }

@@ -123,7 +123,7 @@ impl Call {
                 Inbox::new().purge(db, Duration::ZERO).await?;
             }
             Self::Receive => {
-                store.store_received("tests", &mixed(3..5), &PositionChange::default()).await.map(drop)?
+                store.store_received("tests", &mixed(3..5), &PositionChange::default()).await.map(drop)?;
             }
             Self::Replay => store.replay(dead, "tests", None).await.map(drop)?,
             Self::Skip => store.skip(dead, "tests", None).await?,

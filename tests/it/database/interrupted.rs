@@ -1,10 +1,10 @@
 use super::{
     booked, booking,
     calls::{Call, Write},
-    execute, keyed, texts,
+    execute, keyed, mixed, texts,
 };
 use chrono::{TimeDelta, Utc};
-use outbox_seaorm::{OutboxTransaction, migration::exclusively};
+use outbox_seaorm::{Outbox, OutboxTransaction, migration::exclusively};
 use outbox_tests::{
     database::{Backend, TestDatabase, connect},
     entities::Order,
@@ -20,6 +20,7 @@ for_each_database! {
     a_dropped_write_stores_both_or_neither_and_leaves_its_pool_usable,
     a_dropped_call_leaves_its_pool_usable,
     a_transaction_with_a_dropped_statement_commits_all_or_reports_an_error,
+    a_transaction_with_a_dropped_append_is_not_committed,
 }
 
 for_each_server! {
@@ -127,12 +128,29 @@ async fn a_transaction_with_a_dropped_statement_commits_all_or_reports_an_error(
         let code = waits.to_string();
         let tx = OutboxTransaction::begin(&db).await.unwrap();
         Order::place(&code).save(&tx).await.unwrap();
-        let failing = format!("INSERT INTO orders (code, status) VALUES ('{code}', 'twice')");
-        let statement = Statement::from_string(db.get_database_backend(), failing);
+        // A new text, so that it is prepared.
+        let (backend, value) =
+            (db.get_database_backend(), if database.backend == Backend::MySql { "?" } else { "$1" });
+        let failing = format!("INSERT INTO orders (code, status) VALUES ('{code}', {value})");
+        let statement = Statement::from_sql_and_values(backend, failing, ["twice".into()]);
         let has_ended = polls(waits, tx.execute_raw(statement)).await.is_some();
-        let committed = tx.commit().await;
+        let committed = timeout(TIMEOUT, tx.commit()).await.unwrap();
         assert_usable(database, &db, &code).await;
         assert_eq!(is_stored(database, &code).await, committed.is_ok(), "{code}: {committed:?}");
+        if has_ended {
+            break;
+        }
+    }
+    db.close().await.unwrap();
+}
+
+async fn a_transaction_with_a_dropped_append_is_not_committed(database: &TestDatabase) {
+    let db = slow_pool(database).await;
+    for waits in 1.. {
+        let tx = OutboxTransaction::begin(&db).await.unwrap();
+        let has_ended = polls(waits, Outbox::new().append_envelopes(&tx, &mixed(0..100))).await.is_some();
+        assert_eq!(tx.commit().await.is_ok(), has_ended, "{waits}");
+        assert_eq!(database.count("outbox").await, if has_ended { 100 } else { 0 }, "{waits}");
         if has_ended {
             break;
         }

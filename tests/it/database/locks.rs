@@ -3,26 +3,28 @@ use super::{
     until_unfinished,
 };
 use outbox_core::{
-    OutboxStore, RelayConfig, Retention,
-    spi::{AttemptOutcome, Mark, MarkReport, Purge, PurgeTarget, Transition},
+    HandlerError, OutboxStore, Relay, RelayConfig, Retention, Router,
+    spi::{AttemptOutcome, Mark, MarksHeldUp, Purge, PurgeTarget, Transition},
 };
-use outbox_seaorm::Outbox;
+use outbox_seaorm::{Outbox, SeaOrmStore};
 use outbox_tests::{
     conformance::{at, claim, mark},
     database::{Backend, TestDatabase, connect},
-    events::{placed, placed_many},
+    events::{OrderPlaced, placed, placed_many},
     for_each_server,
-    running::Running,
+    running::{Running, fast},
     subject::{Sql, Subject, append},
     wait::{TIMEOUT, until},
 };
-use sea_orm::{DatabaseTransaction, TransactionTrait};
-use std::time::Duration;
+use sea_orm::{DatabaseTransaction, IsolationLevel, TransactionTrait};
+use std::{error::Error, sync::Arc, time::Duration};
+use tokio::{sync::mpsc, time::timeout};
 
 for_each_server! {
     an_open_save_holds_up_no_delivery,
     an_open_save_holds_up_no_mark_and_no_purge,
     a_locked_row_holds_up_only_the_marks_behind_it,
+    many_locked_rows_hold_up_no_others_and_are_marked_later,
     a_locked_key_with_a_backlog_hides_no_other_key,
     a_key_keeps_its_order_whichever_of_its_rows_is_locked,
 }
@@ -67,7 +69,7 @@ async fn an_open_save_holds_up_no_mark_and_no_purge(database: &TestDatabase) {
         for transition in [Transition::Release, retry.clone(), Transition::Dispatched] {
             let (token, claimed) = claim(&subject, rows, at(0)).await;
             let report = mark(&subject, token, &claimed, &transition, at(0));
-            let report = tokio::time::timeout(TIMEOUT, report).await.unwrap();
+            let report = timeout(TIMEOUT, report).await.unwrap();
             assert_eq!(report.marked, u64::from(rows), "{transition:?}");
         }
         let purge =
@@ -92,14 +94,46 @@ async fn a_locked_row_holds_up_only_the_marks_behind_it(database: &TestDatabase)
     }
     marks[4].transition = Transition::Release;
     let holder = lock(database, ids[1]).await;
-    let store = subject.store().clone();
-    let marking = tokio::spawn(async move { store.mark(&marks, at(0)).await });
-    until("the others are marked", async || database.count("outbox WHERE status = 'claimed'").await <= 2)
-        .await;
+    let error = subject.store().mark(&marks, at(0)).await.unwrap_err();
+    let held_up = error.source().unwrap().downcast_ref::<MarksHeldUp>();
+    assert_eq!(held_up, Some(&MarksHeldUp { rows: [ids[1], ids[2]].into(), lost: 0 }));
     let waiting = texts(&database.db, "id", "FROM outbox WHERE status = 'claimed' ORDER BY id").await;
     assert_eq!(waiting, [ids[1].to_string(), ids[2].to_string()]);
     holder.rollback().await.unwrap();
-    assert_eq!(marking.await.unwrap().unwrap(), MarkReport { marked: 6, lost: 0 });
+}
+
+/// More rows than a relay has writes of marks.
+async fn many_locked_rows_hold_up_no_others_and_are_marked_later(database: &TestDatabase) {
+    let db = &database.db;
+    let holder = Arc::new(db.begin_with_config(Some(IsolationLevel::ReadCommitted), None).await.unwrap());
+    let (calls, mut called) = mpsc::unbounded_channel();
+    let locking = Arc::downgrade(&holder);
+    let handler = move |event: OrderPlaced| {
+        let (calls, locking) = (calls.clone(), locking.clone());
+        async move {
+            if let Some(holder) = locking.upgrade().filter(|_| event.order_id < 8) {
+                execute(
+                    &*holder,
+                    &format!("SELECT id FROM outbox WHERE id = {} FOR UPDATE", event.order_id + 1),
+                )
+                .await;
+            }
+            calls.send(event.order_id).map_err(HandlerError::transient)
+        }
+    };
+    let router = Router::builder().on("tests.lock", handler).build().unwrap();
+    let config = RelayConfig { lease: Duration::from_hours(1), ..fast() };
+    let running = Running::start(Relay::new(SeaOrmStore::new(db.clone()), router).with_config(config));
+    for order in 0..8 {
+        append(db, &[placed(order)]).await;
+        assert_eq!(timeout(TIMEOUT, called.recv()).await.unwrap(), Some(order));
+    }
+    append(db, &mixed(8..28)).await;
+    until_unfinished(db, 8).await;
+    Arc::into_inner(holder).unwrap().rollback().await.unwrap();
+    until_unfinished(db, 0).await;
+    running.stop().await;
+    assert_eq!(called.len(), 20, "nothing ran twice");
 }
 
 async fn a_locked_key_with_a_backlog_hides_no_other_key(database: &TestDatabase) {

@@ -3,7 +3,7 @@ use super::{
     until_unfinished,
 };
 use outbox_core::{
-    ErrorClass, HandlerError, HealthStatus, MessageId, OutboxOperator, Relay, Router,
+    ErrorClass, HandlerError, HealthStatus, MessageId, OutboxOperator, OutboxStore, Relay, Router,
     operate::{ListFilter, ListRequest},
     spi::{AttemptOutcome, FailedAttempt, Pause, Transition},
 };
@@ -184,6 +184,25 @@ async fn a_sequence_that_is_behind_is_repaired_with_the_order_of_its_rows() {
 }
 
 #[tokio::test]
+async fn a_running_relay_stops_ordered_claims_before_it_repairs_the_sequence() {
+    let database = TestDatabase::ready(Backend::Postgres, "sequence_while_running").await;
+    let subject = Sql::new(&database);
+    subject.store().check_setup().await.unwrap();
+    execute(&database.db, "ALTER TABLE outbox ALTER COLUMN id RESTART WITH 1000").await;
+    subject.append(&[keyed(1, "a")]).await;
+    execute(&database.db, "ALTER TABLE outbox ALTER COLUMN id RESTART WITH 1").await;
+    subject.append(&[keyed(2, "b")]).await;
+    let (token, running) = claim_ordered(&subject, 9, None).await;
+    subject.append(&[keyed(3, "c")]).await;
+    assert!(subject.store().check_setup().await.is_err());
+    assert_eq!(claim_ordered(&subject, 9, None).await.1, []);
+    subject.store().check_setup().await.unwrap();
+    assert_eq!(mark(&subject, token, &running, &Transition::Dispatched, None).await.marked, 2);
+    assert_eq!(claim_ordered(&subject, 9, None).await.1[0].id.0, 1001);
+    database.drop().await;
+}
+
+#[tokio::test]
 async fn a_relay_that_cannot_repair_the_sequence_claims_no_ordered_event() {
     let database = with_sequence_behind("sequence_refused").await;
     let logins = Logins::create(&database).await;
@@ -191,7 +210,7 @@ async fn a_relay_that_cannot_repair_the_sequence_claims_no_ordered_event() {
     assert!(refusal(&db).await.contains("is behind the ids of the outbox"));
     // As for a relay that was running.
     let subject = Sql::on(db.clone());
-    assert!(outbox_core::OutboxStore::check_setup(subject.store()).await.is_err());
+    assert!(subject.store().check_setup().await.is_err());
     assert_eq!(claim_ordered(&subject, 9, at(0)).await.1, []);
     migrate(&database.db).await.unwrap();
     let running = Running::start(booking(&db, &database.db));

@@ -1,8 +1,9 @@
-use super::{booked, booking, execute, findings, keyed, mixed, short_lease, texts, until_unfinished};
-use outbox_core::{OutboxOperator, RelayConfig};
-use outbox_seaorm::{SeaOrmStore, notify};
+use super::{booked, booking, execute, findings, keyed, mixed, short_lease, until_unfinished};
+use outbox_core::{HandlerError, Relay, RelayConfig, Router};
+use outbox_seaorm::{HandlerPool, SeaOrmStore, Tx, notify};
 use outbox_tests::{
     database::{Backend, TestDatabase, connect},
+    events::OrderPlaced,
     for_each_server,
     running::Running,
     subject::append,
@@ -10,7 +11,7 @@ use outbox_tests::{
     wire::Wire,
 };
 use sea_orm::{ConnectOptions, Database, DatabaseConnection, TransactionTrait};
-use std::{cell::RefCell, time::Duration};
+use std::{cell::RefCell, sync::Arc, time::Duration};
 
 for_each_server! {
     a_relay_replaces_connections_that_fall_silent,
@@ -53,16 +54,25 @@ async fn a_relay_replaces_connections_that_fall_silent(database: &TestDatabase) 
 
 async fn a_statement_that_waits_for_a_lock_keeps_its_connection(database: &TestDatabase) {
     let wire = Wire::before(&database.url).await;
-    let store = SeaOrmStore::new(connect(&wire.url, 1).await);
-    let event = keyed(1, "a");
-    append(&database.db, &[event]).await;
-    let id = texts(&database.db, "id", "FROM outbox").await[0].parse().map(outbox_core::RowId).unwrap();
-    let holder = database.db.begin().await.unwrap();
-    execute(&holder, "SELECT id FROM outbox FOR UPDATE").await;
-    let skip = tokio::spawn(async move { store.skip(id, "tests", None).await });
-    until("the server was asked three times", async || wire.connections() >= 4 || skip.is_finished()).await;
-    holder.rollback().await.unwrap();
-    skip.await.unwrap().unwrap();
+    let holder = Arc::new(database.db.begin().await.unwrap());
+    // The relay's statement for the progress waits.
+    let locking = Arc::downgrade(&holder);
+    let handler = move |_: OrderPlaced, tx: Tx| {
+        let locking = locking.clone();
+        async move {
+            tx.begin().await?;
+            execute(&*locking.upgrade().unwrap(), "SELECT id FROM outbox FOR UPDATE").await;
+            Ok::<(), HandlerError>(())
+        }
+    };
+    let router =
+        Router::builder().state(HandlerPool::new(connect(&wire.url, 1).await)).on("tests.lock", handler);
+    let relay = Relay::new(SeaOrmStore::new(database.db.clone()), router.build().unwrap());
+    append(&database.db, &[keyed(1, "a")]).await;
+    let pass = tokio::spawn(async move { relay.pass().await });
+    until("the server was asked three times", async || wire.connections() >= 4 || pass.is_finished()).await;
+    Arc::into_inner(holder).unwrap().rollback().await.unwrap();
+    assert_eq!(pass.await.unwrap().unwrap().dispatched, 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,10 +1,10 @@
 use outbox_core::{
     HandlerError, OutboxOperator, OutboxStore, Relay, RelayConfig, Router,
-    spi::{AttemptOutcome, MarkReport, Purge, PurgeTarget, Transition},
+    spi::{AttemptOutcome, Mark, MarksHeldUp, Purge, PurgeTarget, Transition},
 };
 use outbox_seaorm::{Outbox, SeaOrmStore};
 use outbox_tests::{
-    conformance::{at, claim, mark},
+    conformance::{at, claim},
     database::{Backend, TestDatabase, connect},
     entities::Order,
     events::{OrderPlaced, placed, placed_many},
@@ -14,6 +14,7 @@ use outbox_tests::{
     wait::until,
 };
 use sea_orm::{ConnectionTrait, Statement, TransactionTrait};
+use std::error::Error;
 use std::{
     sync::{
         Arc,
@@ -138,7 +139,12 @@ async fn a_mark_is_retried_after_a_deadlock(database: &TestDatabase) {
         let (database, first, last) = (Sql::new(database), first.clone(), last.clone());
         async move {
             let later = Transition::Retry { delay: Duration::ZERO, outcome: AttemptOutcome::default() };
-            mark(&database, token, &[first, last], &later, None).await
+            let mark = |id| Mark { id, token, transition: later.clone(), is_replay: false };
+            // The other transaction can have locked the rows again by the second try.
+            let marks = [mark(first.id), mark(last.id)];
+            while let Err(error) = database.store().mark(&marks, None).await {
+                assert!(error.source().is_some_and(<dyn Error>::is::<MarksHeldUp>), "{error}");
+            }
         }
     });
     // On a slow machine, it has given up and marked the first row alone.
@@ -151,7 +157,8 @@ async fn a_mark_is_retried_after_a_deadlock(database: &TestDatabase) {
         .await
         .expect("this transaction was aborted instead of the mark");
     tx.rollback().await.unwrap();
-    assert_eq!(marking.await.unwrap(), MarkReport { marked: 2, lost: 0 });
+    marking.await.unwrap();
+    assert_eq!(database.count("outbox WHERE status = 'pending'").await, 2);
     db.close().await.unwrap();
 }
 

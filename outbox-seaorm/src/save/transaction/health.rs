@@ -17,8 +17,7 @@ const DAMAGES: [&str; 5] = [
     "the database rolled back this transaction after an earlier error, such as a deadlock; roll back and start again",
     "the savepoints of this transaction ended in the wrong order; end them from the inside out, roll back and start again",
     "a savepoint couldn't be created, and SeaORM then rolled back what was around it; roll back and start again",
-    "a statement in this transaction was dropped half-way, so MySQL's driver can't use its connection any more; roll back and \
-     start again",
+    "an append, or on MySQL any statement, was dropped half-way in this transaction; roll back and start again",
 ];
 const DROPPED: u8 = 1;
 const ROLLED_BACK: u8 = 2;
@@ -80,7 +79,7 @@ impl Level {
         self.health.damage(ROLLED_BACK);
     }
 
-    /// Notes that the connection is unusable, because a statement was dropped.
+    /// Notes that a statement was dropped without which the transaction can't continue.
     pub(super) fn was_interrupted(&self) {
         self.health.damage(INTERRUPTED);
     }
@@ -105,6 +104,20 @@ impl Level {
         let result = work.await;
         let _ = self.health.damage.compare_exchange(DROPPED, 0, SeqCst, SeqCst);
         self.track(result)
+    }
+
+    /// Runs a statement. If it is dropped, the transaction is damaged. Others can run meanwhile.
+    pub(super) async fn uninterrupted<T>(&self, work: impl Future<Output = T>) -> T {
+        struct Running<'a>(Option<&'a Level>);
+        impl Drop for Running<'_> {
+            fn drop(&mut self) {
+                self.0.inspect(|level| level.was_interrupted());
+            }
+        }
+        let mut running = Running(Some(self));
+        let output = work.await;
+        running.0 = None;
+        output
     }
 
     /// Runs an operation that creates a savepoint. If that fails, SeaORM rolls back the level around it, and later statements

@@ -56,8 +56,8 @@ use std::{cell::Cell, fmt, future::Future, pin::Pin};
 /// In three cases every later call returns an error, the commit included:
 ///
 /// * a save, `begin`, `commit` or `rollback` on it was dropped half-way (by a timeout or `select!`), because SeaORM then
-///   loses count of its savepoints. A plain `DatabaseTransaction` reports nothing and may undo more than that save. On MySQL, the
-///   same holds for any statement;
+///   loses count of its savepoints. A plain `DatabaseTransaction` reports nothing and may undo more than that save. The same
+///   holds for an append, and on MySQL for any statement;
 /// * the database rolled back the whole transaction after an error (a deadlock on MySQL, a full disk or `RAISE(ROLLBACK)` on
 ///   SQLite). On a plain `DatabaseTransaction`, later statements would be committed one by one;
 /// * a savepoint couldn't be created, for example because an earlier error was ignored on PostgreSQL. SeaORM then rolls back
@@ -129,7 +129,7 @@ impl OutboxTransaction {
     pub(crate) async fn commit_repeatable(self) -> Result<(), DbErr> {
         let checked = self.check_end();
         let Self { inner, outcome, level } = self;
-        let must_ask = (level.has_failed() || inner.was_interrupted()) && !level.is_savepoint();
+        let must_ask = level.has_failed() && !level.is_savepoint();
         let ready = match checked {
             Ok(()) if must_ask => check_alive(&inner).await,
             checked => checked,
@@ -187,6 +187,15 @@ impl OutboxTransaction {
         }
     }
 
+    /// Runs a write. A part of an append mustn't be dropped, or the change could be committed without all of its events.
+    async fn write<T>(
+        &self,
+        is_append: bool,
+        write: impl Future<Output = Result<T, DbErr>>,
+    ) -> Result<T, DbErr> {
+        if is_append { self.level.uninterrupted(self.track(write)).await } else { self.track(write).await }
+    }
+
     /// Runs a statement of the application, and notes what its result means for the transaction.
     async fn track<T>(&self, statement: impl Future<Output = Result<T, DbErr>>) -> Result<T, DbErr> {
         self.notice_interruption();
@@ -201,6 +210,11 @@ impl OutboxTransaction {
     pub(crate) fn top(inner: GuardedTransaction) -> Self {
         Self { inner, outcome: OutcomeWriter::new(None), level: Level::top() }
     }
+}
+
+/// Whether a write belongs to an append, which knows its transaction only as a connection.
+fn names_outbox(sql: &str) -> bool {
+    sql.split(['(', ';']).next().is_some_and(|start| start.contains("outbox"))
 }
 
 /// Whether the database has rolled back the transaction by itself, so that further statements are committed at once.
@@ -287,11 +301,11 @@ impl ConnectionTrait for OutboxTransaction {
     }
 
     async fn execute_raw(&self, statement: Statement) -> Result<ExecResult, DbErr> {
-        self.track(self.inner.inner().execute_raw(statement)).await
+        self.write(names_outbox(&statement.sql), self.inner.inner().execute_raw(statement)).await
     }
 
     async fn execute_unprepared(&self, sql: &str) -> Result<ExecResult, DbErr> {
-        self.track(self.inner.inner().execute_unprepared(sql)).await
+        self.write(names_outbox(sql), self.inner.inner().execute_unprepared(sql)).await
     }
 
     async fn query_one_raw(&self, statement: Statement) -> Result<Option<QueryResult>, DbErr> {
