@@ -7,6 +7,10 @@ use sea_orm::{
 };
 use std::{env, path::PathBuf, time::Duration};
 
+/// The sessions of MySQL or MariaDB. MySQL's `information_schema` fails while a statement has a binary value.
+pub const SESSIONS: &str =
+    "/*!80022 performance_schema.processlist */ /*M! information_schema.processlist */";
+
 /// A supported database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Backend {
@@ -105,17 +109,16 @@ impl TestDatabase {
         }
         // InnoDB caches this table, and refreshes it only if nobody on the server has read it for 0.1 s.
         tokio::time::sleep(Duration::from_millis(270)).await;
-        let waiting = |sessions: &str| {
-            format!(
-                "information_schema.innodb_trx AS t JOIN {sessions} AS p ON p.id = t.trx_mysql_thread_id
-                  WHERE t.trx_state = 'LOCK WAIT' AND p.db = DATABASE()"
-            )
-        };
-        // MySQL can't show statements that contain binary values, and MariaDB has no list of threads by default.
-        let threads = "(SELECT processlist_id AS id, processlist_db AS db FROM performance_schema.threads)";
-        match count(&self.db, &waiting("information_schema.processlist")).await {
+        let waiting = format!(
+            "information_schema.innodb_trx AS t JOIN {SESSIONS} AS p ON p.id = t.trx_mysql_thread_id
+              WHERE t.trx_state = 'LOCK WAIT' AND p.db = DATABASE()"
+        );
+        // MySQL can't show transactions while a statement has a binary value, and MariaDB lacks these tables.
+        let threads = "performance_schema.threads WHERE processlist_db = DATABASE()
+            AND thread_id IN (SELECT requesting_thread_id FROM performance_schema.data_lock_waits)";
+        match count(&self.db, &waiting).await {
             Ok(waiting) => waiting,
-            Err(_) => self.count(&waiting(threads)).await,
+            Err(_) => self.count(threads).await,
         }
     }
 

@@ -178,7 +178,7 @@ impl<S: OutboxStore> Marks<S> {
         written
     }
 
-    /// Waits until the marks of locked rows are to be tried again. Returns false if there are none.
+    /// Waits until the marks of locked rows are to be tried again. Returns false without such marks.
     pub(crate) async fn until_held_due(&self) -> bool {
         let Some(due) = self.held_due() else { return false };
         tokio::time::sleep_until(due).await;

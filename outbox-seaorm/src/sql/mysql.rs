@@ -136,7 +136,8 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("by_id", " FORCE INDEX (PRIMARY)"),
         (
             "with_ids",
-            "JSON_TABLE(JSON_ARRAY(:ids), '$[*]' COLUMNS (wanted BIGINT PATH '$')) AS list \
+            // MySQL rejects FOR UPDATE if JSON_TABLE isn't in a subquery.
+            "(SELECT wanted FROM JSON_TABLE(JSON_ARRAY(:ids), '$[*]' COLUMNS (wanted BIGINT PATH '$')) AS ids) AS list \
             STRAIGHT_JOIN @ FORCE INDEX (PRIMARY) WHERE id = wanted",
         ),
         (

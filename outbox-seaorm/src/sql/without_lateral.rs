@@ -1,4 +1,6 @@
 //! Statements for databases that have no LATERAL: MySQL (MariaDB) and SQLite.
+//!
+//! Without the key in `ORDER BY`, MySQL would read and sort all rows of that key.
 
 /// The first live row of each key, unless a dead letter blocks it.
 pub(super) const HEADS: &str = "SELECT picked.k, h.id, h.event_type, h.event_version,
@@ -6,7 +8,7 @@ pub(super) const HEADS: &str = "SELECT picked.k, h.id, h.event_type, h.event_ver
           FROM (SELECT r.n AS n, r.k AS k,
                        (SELECT o.id FROM {outbox} AS o {live_key_index}
                          WHERE o.finished_at IS NULL AND o.ordering_key = r.k{and_same_length r.k} AND o.replay = 0
-                         ORDER BY o.id LIMIT 1) AS id
+                         ORDER BY o.ordering_key, o.id LIMIT 1) AS id
                   FROM {key_list}) AS picked
           JOIN {outbox} AS h ON h.id = picked.id
          WHERE NOT EXISTS (
@@ -20,7 +22,7 @@ pub(super) const HEADS: &str = "SELECT picked.k, h.id, h.event_type, h.event_ver
 pub(super) const RUNS: &str = "WITH RECURSIVE walk (k, id, n) AS (
             SELECT r.k, (SELECT o.id FROM {outbox} AS o {live_key_index}
                           WHERE o.finished_at IS NULL AND o.ordering_key = r.k{and_same_length r.k} AND o.replay = 0
-                          ORDER BY o.id LIMIT 1), 1
+                          ORDER BY o.ordering_key, o.id LIMIT 1), 1
               FROM {key_list}
              WHERE NOT EXISTS (
                SELECT 1 FROM {outbox} AS d
@@ -31,7 +33,7 @@ pub(super) const RUNS: &str = "WITH RECURSIVE walk (k, id, n) AS (
             SELECT walk.k, (SELECT o.id FROM {outbox} AS o {live_key_index}
                              WHERE o.finished_at IS NULL AND o.ordering_key = walk.k{and_same_length walk.k} AND o.replay = 0
                                AND o.id > walk.id
-                             ORDER BY o.id LIMIT 1), walk.n + 1
+                             ORDER BY o.ordering_key, o.id LIMIT 1), walk.n + 1
               FROM walk
              WHERE walk.id IS NOT NULL AND walk.n < :each)
         SELECT k, id FROM walk WHERE id IS NOT NULL";

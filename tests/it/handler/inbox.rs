@@ -1,7 +1,7 @@
 use outbox_core::MessageId;
 use outbox_seaorm::{Inbox, InboxError, Once, OutboxTransaction, SaveError, TableNames, migrate_for};
 use outbox_tests::{
-    database::{Backend, TestDatabase, begin_immediate},
+    database::{Backend, SESSIONS, TestDatabase, begin_immediate},
     entities::{Order, notes},
     for_each_database,
     statements::Statements,
@@ -177,8 +177,8 @@ async fn waiting(database: &TestDatabase) -> i64 {
             database.count(waits).await
         }
         Backend::MySql => {
-            let waits = "information_schema.processlist WHERE db = DATABASE() AND info LIKE 'INSERT INTO `outbox_inbox`%'";
-            database.count(waits).await
+            let waits = "db = DATABASE() AND info LIKE 'INSERT INTO `outbox_inbox`%'";
+            database.count(&format!("{SESSIONS} WHERE {waits}")).await
         }
         Backend::Sqlite => 5,
     }

@@ -7,7 +7,7 @@ use outbox_core::{
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
     conformance::{BESIDE, at, recover, request},
-    database::{Backend, TestDatabase, begin_immediate},
+    database::{Backend, SESSIONS, TestDatabase, begin_immediate},
     events::{OrderPlaced, placed, placed_many, route},
     for_each_database,
     interposed::{Asked, Interposed},
@@ -188,17 +188,17 @@ async fn a_database_that_does_not_respond_does_not_delay_the_stop(database: &Tes
     let waits = match database.backend {
         Backend::Postgres => {
             lock.execute_unprepared("LOCK TABLE outbox IN ACCESS EXCLUSIVE MODE").await.unwrap();
-            Some("pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'")
+            Some("pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'".into())
         }
         Backend::MySql => {
             lock.execute_unprepared("LOCK TABLES outbox WRITE").await.unwrap();
-            Some("information_schema.processlist WHERE db = DATABASE() AND state LIKE 'Waiting for table%'")
+            Some(format!("{SESSIONS} WHERE db = DATABASE() AND state LIKE 'Waiting for table%'"))
         }
         // SQLite doesn't report waiting connections.
         Backend::Sqlite => None,
     };
     if let Some(waits) = waits {
-        until("the relay waits", || async { database.count(waits).await > 0 }).await;
+        until("the relay waits", || async { database.count(&waits).await > 0 }).await;
     }
     drop(stop);
     timeout(TIMEOUT / 2, running)

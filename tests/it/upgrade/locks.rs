@@ -3,7 +3,7 @@
 use super::service::{FORMAT_1, FORMAT_2, Site};
 use outbox_seaorm::migration::exclusively;
 use outbox_tests::{
-    database::{Backend, TestDatabase, count},
+    database::{Backend, SESSIONS, TestDatabase, count},
     wait::until,
 };
 use sea_orm::{ConnectionTrait, TransactionTrait};
@@ -19,9 +19,7 @@ async fn assert_saves_pass(site: Site<'_>, release: &str, migration: impl Future
     let report = database.db.begin().await.unwrap();
     count(&report, &site.table("outbox")).await.unwrap();
     let waiting = match database.backend {
-        Backend::MySql => {
-            "information_schema.processlist WHERE db = DATABASE() AND state LIKE '%metadata lock'"
-        }
+        Backend::MySql => &format!("{SESSIONS} WHERE db = DATABASE() AND state LIKE '%metadata lock'"),
         _ => "pg_stat_activity WHERE datname = current_database() AND wait_event = 'relation'",
     };
     tokio::join!(migration, async {
