@@ -32,7 +32,7 @@ const RENUMBER: &str = "
          WHERE outbox_id = old AND message_id = (SELECT message_id FROM {outbox} WHERE id = new);
     END LOOP;";
 
-/// Makes the repairs that are needed, as far as this login may. If there are none, it only reads, on `reader`.
+/// Makes the repairs that are needed, as far as this login may. Otherwise it only reads, on `reader`.
 pub(crate) async fn repair(
     db: &DatabaseConnection,
     reader: &impl ConnectionTrait,
