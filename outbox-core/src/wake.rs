@@ -6,65 +6,91 @@
 
 #[doc(hidden)]
 pub use crate::compat::wake::*;
-use std::{future::pending, sync::LazyLock};
-use tokio::sync::watch;
+use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::sync::Notify;
 
-static COMMITS: LazyLock<watch::Sender<u64>> = LazyLock::new(|| watch::Sender::new(0));
-static REMOTE_COMMITS: LazyLock<watch::Sender<u64>> = LazyLock::new(|| watch::Sender::new(0));
+static COMMITS: Counter = Counter::new();
+static REMOTE_COMMITS: Counter = Counter::new();
+
+/// Counts commits. Unlike a `watch` channel, it wakes tasks in a fixed order, so that a simulation repeats exactly.
+#[derive(Debug)]
+struct Counter {
+    count: AtomicU64,
+    changed: Notify,
+}
+
+impl Counter {
+    const fn new() -> Self {
+        Self { count: AtomicU64::new(0), changed: Notify::const_new() }
+    }
+
+    fn get(&self) -> u64 {
+        self.count.load(Ordering::SeqCst)
+    }
+
+    fn add(&self) {
+        self.count.fetch_add(1, Ordering::SeqCst);
+        self.changed.notify_waiters();
+    }
+
+    /// Waits until the count differs from `seen`, and updates that. Cancel safe.
+    async fn next(&self, seen: &mut u64) {
+        // Created first, so that it gets a notification that follows the comparison.
+        let changed = self.changed.notified();
+        if self.get() == *seen {
+            changed.await;
+        }
+        *seen = self.get();
+    }
+}
 
 /// Wakes the relays of this process after outbox rows were committed here, and other processes if wake-ups are
 /// forwarded.
 pub fn wake_relays() {
-    COMMITS.send_modify(|commits| *commits = commits.wrapping_add(1));
+    COMMITS.add();
 }
 
 /// Wakes the relays of this process after a commit in another process. It is not forwarded, so wake-ups cannot
 /// circulate between processes.
 pub fn wake_local_relays() {
-    REMOTE_COMMITS.send_modify(|heard| *heard = heard.wrapping_add(1));
+    REMOTE_COMMITS.add();
 }
 
 /// Receives the commits of this process, to forward them to other processes.
 #[derive(Debug)]
-pub struct LocalCommits(watch::Receiver<u64>);
+pub struct LocalCommits(u64);
 
 impl LocalCommits {
     /// Subscribes to commits from now on.
     pub fn subscribe() -> Self {
-        Self(COMMITS.subscribe())
+        Self(COMMITS.get())
     }
 
     /// Waits for a commit since the last call. Several commits count as one. Cancel safe.
     pub async fn next(&mut self) {
-        changed(&mut self.0).await;
+        COMMITS.next(&mut self.0).await;
     }
 }
 
 /// Receives commits of this process and of others.
 #[derive(Debug)]
 pub(crate) struct Commits {
-    local: watch::Receiver<u64>,
-    remote: watch::Receiver<u64>,
+    local: u64,
+    remote: u64,
 }
 
 impl Commits {
     pub(crate) fn subscribe() -> Self {
-        Self { local: COMMITS.subscribe(), remote: REMOTE_COMMITS.subscribe() }
+        Self { local: COMMITS.get(), remote: REMOTE_COMMITS.get() }
     }
 
     /// Waits for a commit since the last call. Cancel safe.
     pub(crate) async fn next(&mut self) {
         tokio::select! {
-            () = changed(&mut self.local) => {}
-            () = changed(&mut self.remote) => {}
+            biased;
+            () = COMMITS.next(&mut self.local) => {}
+            () = REMOTE_COMMITS.next(&mut self.remote) => {}
         }
-    }
-}
-
-async fn changed(receiver: &mut watch::Receiver<u64>) {
-    if receiver.changed().await.is_err() {
-        // The sender is a static and is never dropped.
-        pending::<()>().await;
     }
 }
 
@@ -76,10 +102,9 @@ mod tests {
     async fn a_remote_commit_wakes_relays_and_is_not_forwarded() {
         const MANY: u64 = 10_000;
         let (mut relay, forwarder) = (Commits::subscribe(), LocalCommits::subscribe());
-        let before = *forwarder.0.borrow();
         (0..MANY).for_each(|_| wake_local_relays());
         relay.next().await;
         // Other tests of this process commit as well.
-        assert!(forwarder.0.borrow().wrapping_sub(before) < MANY);
+        assert!(COMMITS.get() - forwarder.0 < MANY);
     }
 }

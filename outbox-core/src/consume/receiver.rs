@@ -17,11 +17,11 @@ use std::{
     convert::Infallible,
     future::Future,
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 use tokio::{
     sync::watch,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 /// Names of events with their versions.

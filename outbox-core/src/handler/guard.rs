@@ -59,9 +59,10 @@ async fn wait_for_lease_end(lease_ends: &mut watch::Receiver<Instant>) {
     loop {
         let ends = *lease_ends.borrow_and_update();
         tokio::select! {
-            () = sleep_until(ends.into()) => return,
+            biased;
             // If the sender is gone, the end no longer changes.
             Ok(()) = lease_ends.changed() => {}
+            () = sleep_until(ends.into()) => return,
         }
     }
 }

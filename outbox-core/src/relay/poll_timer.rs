@@ -38,9 +38,10 @@ impl PollTimer {
     /// Waits until the next claim is due, or until events are committed in this process. Cancel safe.
     pub(crate) async fn next(&self, commits: &mut Commits) {
         tokio::select! {
-            () = sleep_until(self.next) => {}
+            biased;
             // Commits don't shorten the wait after a failure.
             () = commits.next(), if !self.failing => {}
+            () = sleep_until(self.next) => {}
         }
     }
 

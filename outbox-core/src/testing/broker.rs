@@ -5,7 +5,7 @@ use crate::{
     publish::{DestinationProblem, Outgoing, PublishError, Publisher},
 };
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use tokio::sync::watch;
+use tokio::sync::Notify;
 
 /// A message broker in memory, which shows what is published. Clones share the messages.
 ///
@@ -36,8 +36,8 @@ use tokio::sync::watch;
 #[derive(Clone, Debug, Default)]
 pub struct MemoryBroker {
     state: Arc<Mutex<State>>,
-    /// Changes with the state.
-    changed: watch::Sender<()>,
+    /// Notified when the state changes. It wakes subscriptions in a fixed order.
+    changed: Arc<Notify>,
 }
 
 #[derive(Debug, Default)]
@@ -59,15 +59,13 @@ impl MemoryBroker {
     /// Starts or ends an outage.
     pub fn set_down(&self, is_down: bool) {
         self.lock().is_down = is_down;
-        self.changed.send_replace(());
+        self.changed.notify_waiters();
     }
 
     /// Subscribes a [`Consumer`](crate::consume::Consumer) to a destination.
     pub fn subscribe(&self, name: &str, destination: &str) -> MemorySubscription {
-        let (broker, changed) = (self.clone(), self.changed.subscribe());
         MemorySubscription {
-            broker,
-            changed,
+            broker: self.clone(),
             name: name.to_owned(),
             destination: destination.to_owned(),
             next: 0,
@@ -83,7 +81,7 @@ impl Publisher for MemoryBroker {
         }
         state.messages.push(message);
         drop(state);
-        self.changed.send_replace(());
+        self.changed.notify_waiters();
         Ok(())
     }
 
@@ -96,7 +94,6 @@ impl Publisher for MemoryBroker {
 #[derive(Debug)]
 pub struct MemorySubscription {
     broker: MemoryBroker,
-    changed: watch::Receiver<()>,
     name: String,
     destination: String,
     next: u64,
@@ -132,13 +129,13 @@ impl Source for MemorySubscription {
 
     async fn receive(&mut self, limit: usize) -> Result<Vec<Received>, SourceError> {
         loop {
-            self.changed.mark_unchanged();
+            let changed = self.broker.changed.notified();
             let messages = self.arrived(limit)?;
             if !messages.is_empty() {
                 self.next += messages.len() as u64;
                 return Ok(messages);
             }
-            self.changed.changed().await.map_err(SourceError::unavailable)?;
+            changed.await;
         }
     }
 
