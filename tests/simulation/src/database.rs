@@ -1,0 +1,71 @@
+//! The tables of a run: in memory, or in a real database.
+
+use crate::{scenario::Side, stage::Stage};
+use chrono::{DateTime, Utc};
+use outbox_core::{Envelope, OutboxOperator, consume::InboundStore, testing::MemoryStore};
+use std::sync::Arc;
+
+/// Two empty sets of tables.
+pub trait Database: Send + Sync + 'static {
+    /// The store of one set.
+    type Store: InboundStore + OutboxOperator;
+
+    /// Returns the store of a set.
+    fn store(&self, side: Side) -> &Self::Store;
+
+    /// Saves events to the outbox in one transaction.
+    fn save(&self, events: &[Envelope]) -> impl Future<Output = ()> + Send;
+
+    /// Runs a call of a store. It must not wait for I/O on the current runtime, whose clock would jump meanwhile.
+    fn complete<T: Send>(&self, call: impl Future<Output = T> + Send) -> impl Future<Output = T> + Send;
+
+    /// The time at which the run begins, if virtual time has to replace the database's clock.
+    fn epoch(&self) -> Option<DateTime<Utc>>;
+}
+
+#[derive(Default)]
+pub(crate) struct InMemory([MemoryStore; 2]);
+
+impl Database for InMemory {
+    type Store = MemoryStore;
+
+    fn store(&self, side: Side) -> &MemoryStore {
+        &self.0[side as usize]
+    }
+
+    async fn save(&self, events: &[Envelope]) {
+        self.store(Side::Outbox).append_envelopes(events).expect("the events are valid");
+    }
+
+    fn complete<T: Send>(&self, call: impl Future<Output = T> + Send) -> impl Future<Output = T> + Send {
+        call
+    }
+
+    fn epoch(&self) -> Option<DateTime<Utc>> {
+        None
+    }
+}
+
+/// One set of tables, without faults.
+pub(crate) struct Tables<D> {
+    pub(crate) database: Arc<D>,
+    pub(crate) stage: Arc<Stage>,
+    pub(crate) side: Side,
+}
+
+impl<D> Clone for Tables<D> {
+    fn clone(&self) -> Self {
+        Self { database: self.database.clone(), stage: self.stage.clone(), side: self.side }
+    }
+}
+
+impl<D: Database> Tables<D> {
+    /// Calls the store. The closure also gets the time that replaces the database's clock.
+    pub(crate) async fn call<'a, T: Send, F: Future<Output = T> + Send>(
+        &'a self,
+        call: impl FnOnce(&'a D::Store, Option<DateTime<Utc>>) -> F,
+    ) -> T {
+        let now = self.database.epoch().map(|epoch| epoch + self.stage.elapsed());
+        self.database.complete(call(self.database.store(self.side), now)).await
+    }
+}

@@ -1,0 +1,120 @@
+//! The router of a build. Its handlers end as the scenario says, and record their calls.
+
+use crate::{
+    events::{self, PlacedV1, PlacedV2, Reserved, Shipped, VisitedV1, VisitedV2},
+    history::{Entry, Process},
+    scenario::{Build, Handler, Kind, Outcome},
+    stage::Stage,
+};
+use outbox_core::{
+    HandlerError, MessageContext, OutboxEvent, Router, RouterBuilder,
+    publish::{DestinationProblem, Outgoing, PUBLISH_TIMEOUT, Publication, PublishError, Publisher},
+};
+use std::{future::pending, sync::Arc};
+use tokio::time::sleep;
+
+pub(crate) const TOPIC: &str = "orders";
+
+/// A handler in one process.
+#[derive(Clone)]
+struct Actor {
+    stage: Arc<Stage>,
+    process: Process,
+    handler: Handler,
+}
+
+pub(crate) fn router(stage: &Arc<Stage>, process: Process, build: &Build) -> Router {
+    let mut router = Router::builder().discover_only([]);
+    for handler in &build.handlers {
+        router = Actor { stage: stage.clone(), process, handler: *handler }.register(router, build);
+    }
+    for kind in Kind::ALL {
+        if build.ignores_others && build.handlers_of(kind).next().is_none() {
+            router = router.ignore_versions(events::name(kind), 1..=1 + u16::from(kind.has_v2()));
+        }
+    }
+    router.build().expect("all builds are valid")
+}
+
+impl Actor {
+    fn register(self, router: RouterBuilder, build: &Build) -> RouterBuilder {
+        let id = self.handler.id();
+        match (self.handler, build.reads_v2) {
+            (Handler::Mail | Handler::Sms, false) => self.on::<PlacedV1>(router, id),
+            (Handler::Mail | Handler::Sms, true) => self.on::<PlacedV2>(router, id),
+            (Handler::Search, _) => router.on_events(id, "sim-stock.*", move |cx| self.clone().handle(cx)),
+            (Handler::Ledger, _) => self.on::<Shipped>(router, id),
+            (Handler::Stats, false) => self.on::<VisitedV1>(router, id),
+            (Handler::Stats, true) => self.on::<VisitedV2>(router, id),
+            (Handler::Broker, reads_v2) => {
+                let publication = Publication::new(id, self).to(TOPIC).event::<Reserved>().event::<Shipped>();
+                router.publish(if reads_v2 {
+                    publication.event::<PlacedV2>().event::<VisitedV2>()
+                } else {
+                    publication.event::<PlacedV1>().event::<VisitedV1>()
+                })
+            }
+        }
+    }
+
+    fn on<E: OutboxEvent>(self, router: RouterBuilder, id: &str) -> RouterBuilder {
+        router.on(id, move |_: E, cx: MessageContext| self.clone().handle(cx))
+    }
+
+    async fn handle(self, cx: MessageContext) -> Result<(), HandlerError> {
+        match self.act(events::number(cx.payload())).await {
+            Outcome::Ok | Outcome::Slow(_) => Ok(()),
+            Outcome::Delayed(delay) => Err(HandlerError::transient("busy").retry_after(delay)),
+            Outcome::Terminal => Err(HandlerError::terminal("refused")),
+            Outcome::Uncertain => Err(HandlerError::uncertain("no answer")),
+            Outcome::Unavailable => Err(HandlerError::unavailable("down")),
+            _ => Err(HandlerError::transient("failed")),
+        }
+    }
+
+    /// Takes the time of a call. A call that is cancelled meanwhile has no effect.
+    async fn act(&self, event: usize) -> Outcome {
+        let Self { stage, process, handler } = self;
+        stage.record(Entry::Called(*process, *handler, event));
+        let outcome = stage.outcome(process.program.side(), *handler);
+        let time = match outcome {
+            Outcome::Slow(time) => time,
+            // Longer than the time limit of handlers. A publisher has to end by itself.
+            Outcome::Timeout => PUBLISH_TIMEOUT,
+            _ => stage.up_to(stage.settings.handler_time),
+        };
+        if !time.is_zero() {
+            sleep(time).await;
+        }
+        stage.record(Entry::Returned(*process, *handler, event, outcome));
+        match outcome {
+            // Unlike `panic!`, this prints nothing.
+            Outcome::Panic => std::panic::resume_unwind(Box::new("simulated panic")),
+            Outcome::Kill => {
+                stage.state().killed.push(*process);
+                stage.changed.notify_waiters();
+                pending().await
+            }
+            outcome => outcome,
+        }
+    }
+}
+
+impl Publisher for Actor {
+    async fn publish(&self, message: Outgoing) -> Result<(), PublishError> {
+        match self.act(events::number(&message.text())).await {
+            Outcome::Ok | Outcome::Slow(_) => self.stage.broker.publish(message).await,
+            Outcome::Uncertain => {
+                self.stage.broker.publish(message).await?;
+                Err(PublishError::unavailable("no confirmation"))
+            }
+            Outcome::Terminal => Err(PublishError::rejected("too large")),
+            Outcome::Delayed(_) => Err(PublishError::no_destination("no topic")),
+            _ => Err(PublishError::unavailable("down")),
+        }
+    }
+
+    async fn check(&self, destinations: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+        self.stage.broker.check(destinations).await
+    }
+}

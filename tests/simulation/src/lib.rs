@@ -1,0 +1,27 @@
+//! A seeded simulation of relays, consumers and operators on virtual time. `docs/simulation.md` describes it.
+//!
+//! A seed chooses a [`Scenario`]. [`run`] plays it with the product's own code and records a history, which a checker
+//! judges. [`shrink`] reduces a scenario that fails.
+
+mod checker;
+mod database;
+mod events;
+mod faulty_store;
+mod generate;
+mod handlers;
+mod history;
+mod operator;
+mod processes;
+mod run;
+mod scenario;
+mod shrink;
+mod stage;
+#[cfg(test)]
+mod tests;
+
+pub use checker::{Broken, Violation};
+pub use database::Database;
+pub use run::{Report, run, run_on};
+pub use scenario::{Scenario, Side};
+pub use shrink::shrink;
+pub use stage::Detail;

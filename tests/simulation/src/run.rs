@@ -1,0 +1,192 @@
+//! Plays a scenario: its steps, then a calm time with the relays that are left, then a complete build.
+
+use crate::{
+    checker::{Broken, Checker, Violation},
+    database::{Database, InMemory, Tables},
+    events,
+    history::Entry,
+    processes::Processes,
+    scenario::{Build, Command, Program, Rollout, Scenario, Side, Step},
+    stage::{Detail, Stage},
+};
+use outbox_core::{Relay, Router, testing::MemoryStore, wake_relays};
+use std::{
+    fmt,
+    sync::{Arc, Mutex, Once, PoisonError},
+    time::Duration,
+};
+use tokio::{runtime::Runtime, time::sleep};
+
+/// How long the system gets to deliver after the faults have stopped.
+const PATIENCE: Duration = Duration::from_mins(15);
+
+/// The result of a run. `Display` prints its history.
+#[derive(Debug, PartialEq)]
+pub struct Report {
+    /// The first promise that was broken.
+    pub violation: Option<Violation>,
+    /// The virtual time that the run took.
+    pub took: Duration,
+    history: Vec<(Duration, Entry)>,
+}
+
+/// Plays a scenario with the memory store. The same scenario gives the same report.
+pub fn run(scenario: &Scenario, detail: Detail) -> Report {
+    // A commit wakes all relays of the process, so two runs would change each other's timing.
+    static ALONE: Mutex<()> = Mutex::new(());
+    static FIRST: Once = Once::new();
+    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    FIRST.call_once(warm_up);
+    runtime().block_on(async { play(scenario, detail, InMemory::default()).await })
+}
+
+/// Plays a scenario with other tables. It blocks, so call it outside a runtime.
+pub fn run_on(scenario: &Scenario, detail: Detail, database: impl Database) -> Report {
+    runtime().block_on(play(scenario, detail, database))
+}
+
+/// The first relay of a process draws a random number that later ones don't.
+fn warm_up() {
+    let router = Router::builder().build().expect("an empty router is valid");
+    let pass = async { Relay::new(MemoryStore::default(), router).pass().await };
+    runtime().block_on(pass).expect("the memory store works");
+}
+
+fn runtime() -> Runtime {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.expect("a runtime without I/O needs no resources")
+}
+
+async fn play<D: Database>(scenario: &Scenario, detail: Detail, database: D) -> Report {
+    fastrand::seed(scenario.noise);
+    let (database, stage) =
+        (Arc::new(database), Arc::new(Stage::new(scenario.settings, scenario.noise, detail)));
+    let mut run = Run {
+        tables: Side::ALL.map(|side| Tables { database: database.clone(), stage: stage.clone(), side }),
+        processes: Processes::new(database, stage.clone()),
+        stage: stage.clone(),
+        checker: Checker::default(),
+        saved: 0,
+    };
+    let violation = run.all(scenario).await.err();
+    Report { violation, took: stage.elapsed(), history: std::mem::take(&mut stage.state().history) }
+}
+
+struct Run<D> {
+    stage: Arc<Stage>,
+    tables: [Tables<D>; 2],
+    processes: Processes<D>,
+    checker: Checker,
+    saved: usize,
+}
+
+impl<D: Database> Run<D> {
+    async fn all(&mut self, scenario: &Scenario) -> Result<(), Violation> {
+        for (wait, step) in &scenario.steps {
+            if !wait.is_zero() {
+                sleep(*wait).await;
+            }
+            self.step(step, &scenario.builds).await;
+        }
+        self.calm().await?;
+        self.finish().await
+    }
+
+    async fn step(&mut self, step: &Step, builds: &[Build]) {
+        match *step {
+            Step::Save(ref events) => {
+                let numbered: Vec<_> = (self.saved + 1..).zip(events.iter().copied()).collect();
+                self.saved += events.len();
+                let envelopes: Vec<_> =
+                    numbered.iter().map(|(n, event)| events::envelope(*n, *event)).collect();
+                let database = &self.tables[0].database;
+                database.complete(database.save(&envelopes)).await;
+                for (number, event) in numbered {
+                    self.stage.record(Entry::Saved(number, event));
+                }
+                wake_relays();
+            }
+            Step::Deploy(program, build, rollout) => {
+                self.processes.deploy(program, builds[build].clone(), rollout);
+            }
+            Step::RollBack(program, rollout) => self.processes.roll_back(program, rollout),
+            Step::Stop(nth) => self.processes.stop(nth),
+            Step::Crash { nth, restarts } => self.processes.crash(nth, restarts),
+            Step::Calls { side, handler, outcome, times } => {
+                self.stage.state().outcomes.insert((side, handler), (outcome, times));
+            }
+            Step::Store { side, call, fault, times } => {
+                self.stage.state().faults.insert((side, call), (fault, times));
+            }
+            Step::Outage(side, time) => {
+                self.stage.note(|| format!("{side:?}: the store is down for {time:?}"));
+                self.stage.state().outages.insert(side, self.stage.elapsed() + time);
+            }
+            Step::Operate(side, command) => self.tables[side as usize].operate(command).await,
+        }
+    }
+
+    /// Ends the faults. The relays that are left have to deliver what they can.
+    async fn calm(&mut self) -> Result<(), Violation> {
+        // The faults of the last steps get time to meet a call.
+        sleep(Duration::from_secs(2)).await;
+        self.stage.note(|| "the faults stop".to_owned());
+        let running = self.processes.running();
+        {
+            let mut state = self.stage.state();
+            state.outcomes.clear();
+            state.faults.clear();
+            state.outages.clear();
+        }
+        for tables in &self.tables {
+            tables.operate(Command::Resume).await;
+        }
+        self.settle(async |run| run.checker.check_running(&running)).await
+    }
+
+    /// Replaces all relays by a complete build, which has to deliver everything.
+    async fn finish(&mut self) -> Result<(), Violation> {
+        self.stage.note(|| "all handlers return".to_owned());
+        self.processes.stop_all();
+        self.processes.deploy(Program::Shop, Build::complete(), Rollout::Beside);
+        if self.processes.has_deployed(Program::Consumer) {
+            self.processes.deploy(Program::Consumer, Build::complete(), Rollout::Beside);
+        }
+        self.settle(async |run| {
+            let mut open = run.tables[0].open_rows().await;
+            open.extend(run.tables[1].open_rows().await);
+            run.checker.check_end(&open)?;
+            let is_quiet = run.processes.is_steady() && run.stage.state().late_calls == 0;
+            is_quiet
+                .then_some(())
+                .ok_or_else(|| Violation::new(Broken::RelayFails, "a relay doesn't stop".to_owned()))
+        })
+        .await
+    }
+
+    /// Replays dead letters until a check passes.
+    async fn settle(&mut self, check: impl AsyncFn(&Self) -> Result<(), Violation>) -> Result<(), Violation> {
+        let (deadline, mut pause) = (self.stage.elapsed() + PATIENCE, Duration::from_millis(250));
+        loop {
+            for tables in &self.tables {
+                tables.replay_all().await;
+            }
+            sleep(pause).await;
+            pause = (pause * 2).min(Duration::from_secs(4));
+            self.checker.read(&self.stage.state().history)?;
+            let result = check(self).await;
+            if result.is_ok() || self.stage.elapsed() >= deadline {
+                return result;
+            }
+        }
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (time, entry) in &self.history {
+            writeln!(f, "{:>9.3} {entry}", time.as_secs_f64())?;
+        }
+        self.violation.as_ref().map_or(Ok(()), |violation| writeln!(f, "{violation}"))
+    }
+}

@@ -1,0 +1,290 @@
+//! What a seed chooses: settings, builds and steps. Plain data, without a type of the product.
+
+use std::{collections::BTreeSet, fmt, time::Duration};
+
+/// The choices of one seed.
+#[derive(Clone, Debug)]
+pub struct Scenario {
+    pub(crate) settings: Settings,
+    pub(crate) builds: Vec<Build>,
+    /// Each step with the wait before it.
+    pub(crate) steps: Vec<(Duration, Step)>,
+    /// Seeds latencies and the product's random delays.
+    pub(crate) noise: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Settings {
+    pub(crate) lease: Duration,
+    pub(crate) batch_size: u32,
+    pub(crate) concurrency: usize,
+    pub(crate) max_attempts: u32,
+    pub(crate) max_crashes: u32,
+    /// Of dispatched rows in the outbox; `None` keeps them.
+    pub(crate) retention: Option<Duration>,
+    /// The longest time that a healthy handler takes.
+    pub(crate) handler_time: Duration,
+    /// The longest time that a healthy claim or mark takes.
+    pub(crate) store_time: Duration,
+    pub(crate) parallel_claims: bool,
+}
+
+/// A set of tables.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Side {
+    /// The tables of the service's own events.
+    Outbox,
+    /// The tables of the consumer.
+    Inbound,
+}
+
+impl Side {
+    pub(crate) const ALL: [Self; 2] = [Self::Outbox, Self::Inbound];
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Program {
+    Shop,
+    Worker,
+    Consumer,
+}
+
+impl Program {
+    pub(crate) fn side(self) -> Side {
+        if self == Self::Consumer { Side::Inbound } else { Side::Outbox }
+    }
+}
+
+/// The name of an event. All but `Visited` are ordered, and share their keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kind {
+    Placed,
+    Reserved,
+    Shipped,
+    Visited,
+}
+
+impl Kind {
+    pub(crate) const ALL: [Self; 4] = [Self::Placed, Self::Reserved, Self::Shipped, Self::Visited];
+
+    pub(crate) fn has_v2(self) -> bool {
+        matches!(self, Self::Placed | Self::Visited)
+    }
+}
+
+/// An event without its number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Event {
+    pub(crate) kind: Kind,
+    pub(crate) is_v2: bool,
+    pub(crate) key: Option<u8>,
+}
+
+/// A handler, under any of its ids. `Broker` is a publication.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Handler {
+    Mail,
+    Sms,
+    Search,
+    Ledger,
+    Stats,
+    Broker,
+}
+
+impl Handler {
+    pub(crate) const ALL: [Self; 6] =
+        [Self::Mail, Self::Sms, Self::Search, Self::Ledger, Self::Stats, Self::Broker];
+
+    /// The id that is stored.
+    pub(crate) fn id(self) -> &'static str {
+        match self {
+            Self::Mail => "mail.send",
+            Self::Sms => "sms.send",
+            Self::Search => "search.index",
+            Self::Ledger => "ledger.book",
+            Self::Stats => "stats.count",
+            Self::Broker => "broker.orders",
+        }
+    }
+
+    pub(crate) fn handles(self, kind: Kind) -> bool {
+        match self {
+            Self::Mail | Self::Sms => kind == Kind::Placed,
+            Self::Search => matches!(kind, Kind::Reserved | Kind::Shipped),
+            Self::Ledger => kind == Kind::Shipped,
+            Self::Stats => kind == Kind::Visited,
+            Self::Broker => true,
+        }
+    }
+}
+
+/// A version of a program.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Build {
+    pub(crate) handlers: BTreeSet<Handler>,
+    pub(crate) reads_v2: bool,
+    /// Whether it ignores the events for which it has no handler.
+    pub(crate) ignores_others: bool,
+}
+
+impl Build {
+    /// A build with all handlers that reads all versions.
+    pub(crate) fn complete() -> Self {
+        Self { handlers: Handler::ALL.into(), reads_v2: true, ..Self::default() }
+    }
+
+    /// The build as this program runs it. A consumer publishes nothing.
+    pub(crate) fn of(mut self, program: Program) -> Self {
+        self.handlers.retain(|handler| program != Program::Consumer || *handler != Handler::Broker);
+        self
+    }
+
+    pub(crate) fn handlers_of(&self, kind: Kind) -> impl Iterator<Item = Handler> {
+        self.handlers.iter().copied().filter(move |handler| handler.handles(kind))
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Step {
+    /// Saves events in one transaction.
+    Save(Vec<Event>),
+    Deploy(Program, usize, Rollout),
+    /// Deploys the build that the program had before.
+    RollBack(Program, Rollout),
+    /// Stops one of the running relays, counted from the newest.
+    Stop(usize),
+    /// Kills one of them.
+    Crash {
+        nth: usize,
+        restarts: bool,
+    },
+    /// The next calls of a handler end like this. Without a number, all do until the next such step.
+    Calls {
+        side: Side,
+        handler: Handler,
+        outcome: Outcome,
+        times: Option<u32>,
+    },
+    /// The next calls of the store meet a fault.
+    Store {
+        side: Side,
+        call: StoreCall,
+        fault: Fault,
+        times: u32,
+    },
+    /// All calls of the store fail for this time.
+    Outage(Side, Duration),
+    Operate(Side, Command),
+}
+
+/// What a deploy does with the program's running relays.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rollout {
+    /// They stop before the new one starts.
+    StopFirst,
+    /// They stop after it has started.
+    Rolling,
+    /// They keep running.
+    Beside,
+}
+
+/// How a call of a handler ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Ok,
+    Slow(Duration),
+    Transient,
+    Delayed(Duration),
+    Terminal,
+    /// The effect happens, and the handler reports that it can't be sure.
+    Uncertain,
+    Unavailable,
+    Panic,
+    Timeout,
+    /// The handler kills its process.
+    Kill,
+}
+
+/// A group of the store's methods.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum StoreCall {
+    Mark,
+    Claim,
+    Renew,
+    Announce,
+    Control,
+    Receive,
+    Other,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fault {
+    /// The call fails without an effect, because the connection is lost.
+    Fails,
+    /// The same, because of a deadlock.
+    Conflicts,
+    /// The same, with an error that the relay doesn't recognise.
+    Rejected,
+    /// The call takes effect after this time, if the caller still waits.
+    Hangs(Duration),
+    /// The call fails, and takes effect after this time.
+    ArrivesLate(Duration),
+    /// The call takes effect, and fails.
+    LosesAnswer,
+    /// The call takes effect, and returns after this time.
+    AnswersLate(Duration),
+}
+
+/// A command of an operator. A number selects one of the rows that the command applies to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Command {
+    Replay(usize),
+    Skip(usize),
+    RetryNow(usize),
+    Release(usize),
+    Pause(Paused),
+    Resume,
+    PublishAgain,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Paused {
+    Handler(Handler),
+    Event(Kind),
+    All,
+}
+
+impl fmt::Display for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}.v{}", self.kind, 1 + u8::from(self.is_v2))?;
+        self.key.map_or(Ok(()), |key| write!(f, " of key {key}"))
+    }
+}
+
+impl fmt::Display for Build {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}", self.handlers)?;
+        let flags = [(self.reads_v2, "reads v2"), (self.ignores_others, "ignores other events")];
+        flags.iter().filter(|(is_set, _)| *is_set).try_for_each(|(_, text)| write!(f, ", {text}"))
+    }
+}
+
+impl fmt::Display for Scenario {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{:?}", self.settings)?;
+        for (wait, step) in &self.steps {
+            write!(f, "  after {wait:>5?}: ")?;
+            match step {
+                Step::Save(events) => {
+                    let events: Vec<_> = events.iter().map(Event::to_string).collect();
+                    writeln!(f, "Save {}", events.join(", "))
+                }
+                Step::Deploy(program, build, rollout) => {
+                    writeln!(f, "Deploy {program:?} ({rollout:?}) with {}", self.builds[*build])
+                }
+                step => writeln!(f, "{step:?}"),
+            }?;
+        }
+        Ok(())
+    }
+}

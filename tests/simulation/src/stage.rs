@@ -1,0 +1,121 @@
+//! The state that all parts of a run share: the history, and the faults that wait for a call.
+
+use crate::{
+    history::{Entry, Process},
+    scenario::{Fault, Handler, Outcome, Settings, Side, StoreCall},
+};
+use outbox_core::testing::MemoryBroker;
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::{sync::Notify, time::Instant};
+
+/// How much a history shows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Detail {
+    /// What the checker needs.
+    Checked,
+    /// Also faults, commands, claims and marks.
+    Full,
+}
+
+pub(crate) struct Stage {
+    pub(crate) settings: Settings,
+    pub(crate) broker: MemoryBroker,
+    /// Notified when a relay has started, or has to die.
+    pub(crate) changed: Notify,
+    began: Instant,
+    detail: Detail,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+pub(crate) struct State {
+    pub(crate) history: Vec<(Duration, Entry)>,
+    /// How the next calls end, and how many; `None`: all.
+    pub(crate) outcomes: BTreeMap<(Side, Handler), (Outcome, Option<u32>)>,
+    pub(crate) faults: BTreeMap<(Side, StoreCall), (Fault, u32)>,
+    /// When the outage of a store ends.
+    pub(crate) outages: BTreeMap<Side, Duration>,
+    /// Calls that have failed, and will still take effect.
+    pub(crate) late_calls: usize,
+    /// Processes that a handler has killed.
+    pub(crate) killed: Vec<Process>,
+    pub(crate) started: Vec<Process>,
+    noise: Option<fastrand::Rng>,
+}
+
+impl Stage {
+    pub(crate) fn new(settings: Settings, noise: u64, detail: Detail) -> Self {
+        let state = Mutex::new(State { noise: Some(fastrand::Rng::with_seed(noise)), ..State::default() });
+        let (broker, changed) = (MemoryBroker::default(), Notify::new());
+        Self { settings, broker, changed, began: Instant::now(), detail, state }
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The virtual time since the run began.
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    pub(crate) fn record(&self, entry: Entry) {
+        self.state().history.push((self.elapsed(), entry));
+    }
+
+    pub(crate) fn note(&self, text: impl FnOnce() -> String) {
+        if self.detail == Detail::Full {
+            self.record(Entry::Note(text()));
+        }
+    }
+
+    /// A random time up to the limit.
+    pub(crate) fn up_to(&self, limit: Duration) -> Duration {
+        self.state().noise.as_mut().map_or(limit, |noise| limit.mul_f64(noise.f64()))
+    }
+
+    /// Waits until a condition holds that changes with [`changed`](Self::changed).
+    pub(crate) async fn until(&self, holds: impl Fn(&State) -> bool) {
+        loop {
+            let changed = self.changed.notified();
+            if holds(&self.state()) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Takes the outcome of a handler's next call.
+    pub(crate) fn outcome(&self, side: Side, handler: Handler) -> Outcome {
+        match self.state().outcomes.get_mut(&(side, handler)) {
+            None | Some((_, Some(0))) => Outcome::Ok,
+            Some((outcome, times)) => {
+                *times = times.map(|times| times - 1);
+                *outcome
+            }
+        }
+    }
+
+    /// Takes the fault of a store's next call, if there is one that applies.
+    pub(crate) fn fault(
+        &self,
+        side: Side,
+        call: StoreCall,
+        applies: impl Fn(Fault) -> bool,
+    ) -> Option<Fault> {
+        let mut state = self.state();
+        let (fault, times) = state.faults.get_mut(&(side, call))?;
+        (*times > 0 && applies(*fault)).then(|| {
+            *times -= 1;
+            *fault
+        })
+    }
+
+    pub(crate) fn is_down(&self, side: Side) -> bool {
+        self.state().outages.get(&side).is_some_and(|end| self.elapsed() < *end)
+    }
+}
