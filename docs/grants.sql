@@ -14,6 +14,8 @@ GRANT SELECT, INSERT, UPDATE ON outbox_keys TO outbox_producer;
 GRANT SELECT ON outbox TO outbox_viewer;
 GRANT SELECT ON outbox_attempts TO outbox_viewer;
 GRANT SELECT ON outbox_control TO outbox_viewer;
+GRANT SELECT ON outbox_deliveries TO outbox_viewer;
+GRANT SELECT ON outbox_delivery_attempts TO outbox_viewer;
 GRANT SELECT ON outbox_inbox TO outbox_viewer;
 GRANT SELECT ON outbox_keys TO outbox_viewer;
 GRANT SELECT ON outbox_lanes TO outbox_viewer;
@@ -26,6 +28,11 @@ GRANT UPDATE (status, attempts, claims, available_at, turn_at, claimed_by, lease
     DELETE ON outbox TO outbox_relay;
 GRANT INSERT, UPDATE, DELETE ON outbox_attempts TO outbox_relay;
 GRANT INSERT, UPDATE, DELETE ON outbox_control TO outbox_relay;
+GRANT INSERT, DELETE,
+    UPDATE (status, attempts, claims, available_at, turn_at, claimed_by, lease_token, lease_expires_at, crashes, finished_at,
+        handler_progress, last_error, error_class, failing_since, operated_by, operator_reason, resolved_at)
+    ON outbox_deliveries TO outbox_relay;
+GRANT INSERT, UPDATE, DELETE ON outbox_delivery_attempts TO outbox_relay;
 GRANT INSERT, UPDATE, DELETE ON outbox_inbox TO outbox_relay;
 GRANT DELETE ON outbox_keys TO outbox_relay;
 GRANT UPDATE ON outbox_lanes TO outbox_relay;
@@ -40,6 +47,11 @@ GRANT INSERT (message_id, replay, event_type, event_version, aggregate_type, agg
     DELETE ON outbox TO outbox_operator;
 GRANT INSERT, UPDATE, DELETE ON outbox_attempts TO outbox_operator;
 GRANT INSERT, UPDATE, DELETE ON outbox_control TO outbox_operator;
+GRANT INSERT, DELETE,
+    UPDATE (status, attempts, claims, available_at, turn_at, claimed_by, lease_token, lease_expires_at, crashes, finished_at,
+        handler_progress, last_error, error_class, failing_since, operated_by, operator_reason, resolved_at)
+    ON outbox_deliveries TO outbox_operator;
+GRANT INSERT, UPDATE, DELETE ON outbox_delivery_attempts TO outbox_operator;
 GRANT INSERT, UPDATE ON outbox_keys TO outbox_operator;
 GRANT UPDATE ON outbox_lanes TO outbox_operator;
 

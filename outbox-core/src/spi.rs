@@ -19,10 +19,10 @@ pub use crate::{
         UnreadableRow, decide, decide_unreadable, isolation, key_order,
     },
     store::{
-        Announcement, BLOCKED, Behind, ClaimRequest, Claimed, Control, HandlerSets, JUST_CLAIMED, LiveRelay,
-        LockedRow, Mark, MarkReport, MarksHeldUp, OutboxStore, Pause, PauseEntry, Purge, PurgeReport,
-        PurgeTarget, Queue, QueuedRow, Renewal, RenewalReport, RetryFailing, RetryReport, Selection,
-        StoreError, StoreErrorKind, WITHOUT_TURN,
+        Announcement, BLOCKED, Behind, ClaimRequest, Claimed, Control, Ended, FENCE, HandlerSets,
+        JUST_CLAIMED, LiveRelay, LockedRow, Mark, MarkReport, MarksHeldUp, OutboxStore, Pause, PauseEntry,
+        Purge, PurgeReport, PurgeTarget, Queue, QueuedRow, Registry, RegistryUpdate, Renewal, RenewalReport,
+        RetryFailing, RetryReport, Selection, StoreError, StoreErrorKind, WITHOUT_TURN, delivery,
     },
     wake::{LocalCommits, wake_local_relays},
 };

@@ -2,7 +2,7 @@
 
 use crate::{save::Aggregate, store::SeaOrmStore};
 pub use outbox_core::testing::*;
-use outbox_core::{OutboxRow, StoreError};
+use outbox_core::{OutboxRow, StoreError, spi::delivery::Table};
 
 /// Returns the unsaved events of an aggregate. Those of `raise_with` receive the given model.
 ///
@@ -25,5 +25,11 @@ pub fn raised_without_model<A: Aggregate>(aggregate: &A) -> Raised {
 impl Inspect for SeaOrmStore {
     async fn all_rows(&self) -> Result<Vec<OutboxRow>, StoreError> {
         self.rows("ORDER BY id", &self.dialect.at(None)).await
+    }
+
+    async fn all_deliveries(&self) -> Result<Vec<OutboxRow>, StoreError> {
+        let mut rows = self.of(Table::Deliveries).all_rows().await?;
+        rows.iter_mut().for_each(|row| row.id = Table::Deliveries.id(row.id));
+        Ok(rows)
     }
 }

@@ -242,6 +242,7 @@ impl<C: Source, S: InboundStore> Consumer<C, S> {
         };
         let work = async { tokio::join!(handle, receive) };
         let (handled, outcome) = tokio::select! {
+            biased;
             done = work => done,
             () = shutdown => unreachable!("it never ends"),
         };

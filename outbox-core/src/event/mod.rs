@@ -32,7 +32,7 @@ pub(crate) use decode::safe_message;
 pub(crate) use depth::depth;
 pub(crate) use encode::encode;
 pub(crate) use info::{EventInfo, MISSED_MESSAGES, REWOUND_PARTITION, UNREADABLE_MESSAGE};
-pub(crate) use selection::EventSelection;
+pub(crate) use selection::{EventSelection, matches};
 
 use schemars::JsonSchema;
 use serde::{Serialize, de::DeserializeOwned};

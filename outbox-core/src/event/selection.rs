@@ -32,7 +32,8 @@ impl From<EventInfo> for EventSelection {
     }
 }
 
-fn matches(pattern: &str, name: &str) -> bool {
+/// Whether a name matches a pattern, in which `*` stands for any characters.
+pub(crate) fn matches(pattern: &str, name: &str) -> bool {
     let Some((start, rest)) = pattern.split_once('*') else { return pattern == name };
     let Some(name) = name.strip_prefix(start) else { return false };
     (0..=name.len()).any(|skipped| name.get(skipped..).is_some_and(|name| matches(rest, name)))

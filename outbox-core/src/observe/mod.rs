@@ -114,7 +114,7 @@ pub enum Observed<'a> {
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum AttemptResult {
-    /// All handlers succeeded.
+    /// Each handler has succeeded, or has a delivery. The success of a delivery is only [`Observed::Handled`].
     Dispatched {
         /// Name and version of the event.
         event: EventName,
@@ -165,6 +165,7 @@ impl AttemptResult {
             }
             Transition::TooLate => Self::TooLate { event },
             Transition::Release => Self::Released { event },
+            Transition::HandOver { then, .. } => Self::of(row, then),
         }
     }
 

@@ -10,7 +10,7 @@ pub struct RowState {
     pub status: Status,
     /// Whether it is a dead letter that was skipped, or whose replay was dispatched.
     pub resolved: bool,
-    /// Whether it has a replay.
+    /// Whether it has a replay that is unfinished or an unresolved dead letter.
     pub replayed: bool,
     /// Whether it has a lease that has expired by the database's clock.
     pub lease_expired: bool,

@@ -56,6 +56,8 @@ pub struct ListFilter {
     pub dead_before: Option<DateTime<Utc>>,
     /// Dead letters that died at this time or later (database clock).
     pub dead_since: Option<DateTime<Utc>>,
+    /// Only the deliveries of the handler with this stored id.
+    pub handler: Option<String>,
 }
 
 impl ListFilter {
@@ -159,6 +161,8 @@ pub struct ListPage {
 pub struct ListedRow {
     /// Id of the row.
     pub id: RowId,
+    /// The handler, if the row is a delivery.
+    pub handler: Option<String>,
     /// Id of the message.
     pub message_id: MessageId,
     /// Stored name of the event.
@@ -267,6 +271,7 @@ impl ListedRow {
             created_at: at,
             finished_at: None,
             resolved_at: None,
+            handler: None,
             handler_progress: None,
             error_class: None,
             last_error: None,

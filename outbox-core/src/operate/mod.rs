@@ -3,7 +3,10 @@
 
 mod allowed;
 mod blocked;
+mod both_tables;
+mod catch_up;
 mod failures;
+mod handlers;
 mod list;
 mod parse;
 mod publish_again;
@@ -16,7 +19,15 @@ pub use crate::{
 };
 pub use allowed::{Refusal, RowState};
 pub use blocked::{BlockCause, BlockedKey};
+#[doc(hidden)]
+pub use both_tables::{list_both, only_for_events};
+pub use catch_up::{CatchUp, CatchUpReport};
+#[doc(hidden)]
+pub use catch_up::{CatchUpStep, PastDelivery, PastRow};
 pub use failures::HandlerFailures;
+pub use handlers::HandlerSignals;
+#[doc(hidden)]
+pub use handlers::update_fully;
 pub use list::{
     ListFilter, ListPage, ListRequest, ListedAttempt, ListedRow, RowContents, RowDetails, StateFilter,
 };
@@ -35,7 +46,7 @@ use std::future::Future;
 
 /// Operator actions on an outbox.
 ///
-/// `by` and `reason` are stored with the row.
+/// `by` and `reason` are stored with the row. Lists, signals and actions include [deliveries](RowId::is_delivery).
 pub trait OutboxOperator: OutboxStore {
     /// Delivers a dead letter again, to the handlers that haven't succeeded yet. Returns the new row. It has the same
     /// `message_id`, so receivers recognise a copy. The dead letter is resolved once the replay is dispatched.
@@ -78,19 +89,64 @@ pub trait OutboxOperator: OutboxStore {
     ) -> impl Future<Output = Result<RowId, OperateError>> + Send;
 
     /// Lets a publication send delivered events again, with the same `message_id`. Their handlers don't run again. The events
-    /// of an ordering key are published in their order, before new ones. Returns their number.
+    /// of an ordering key are published in their order. Returns their number.
     ///
-    /// Unfinished events and dead letters are left out.
+    /// It is a [`catch_up`](Self::catch_up) with a limit, which also works while relays of older releases run.
     ///
     /// # Errors
     ///
-    /// [`OperateError::Publication`], [`OperateError::TooMany`]; the store's error.
+    /// [`OperateError::Publication`], [`OperateError::TooMany`], [`OperateError::BusyKeys`]; the store's error.
     fn publish_again(
         &self,
         request: &PublishAgain<'_>,
         by: &str,
         reason: Option<&str>,
     ) -> impl Future<Output = Result<u64, OperateError>> + Send;
+
+    /// Gives one handler the events since some time, as far as they are kept: for example a new search index. **It repeats the
+    /// effects of those that it had already,** also with `Tx`. Other handlers don't run again.
+    ///
+    /// The events become deliveries, in the order of their keys and without `give_up_after`. New events of these keys come
+    /// after them. Events that the handler is still owed, or that an operator skipped, are left out.
+    ///
+    /// # Errors
+    ///
+    /// [`OperateError::Handler`], [`OperateError::NotOwed`], [`OperateError::OldRelays`]; the store's error. Then some
+    /// deliveries may exist; repeat the call.
+    fn catch_up(
+        &self,
+        request: &CatchUp<'_>,
+        by: &str,
+        reason: Option<&str>,
+    ) -> impl Future<Output = Result<CatchUpReport, OperateError>> + Send {
+        catch_up::catch_up(self, request, by, reason)
+    }
+
+    /// Reads the next rows for a catch-up, and adds the deliveries that it chooses. Returns whether there may be more rows.
+    #[doc(hidden)]
+    fn catch_up_step(
+        &self,
+        _step: &mut CatchUpStep<'_>,
+    ) -> impl Future<Output = Result<bool, StoreError>> + Send {
+        async {
+            Err(StoreError::new(StoreErrorKind::Setup, "this store has no deliveries, so it can't catch up"))
+        }
+    }
+
+    /// Ends the subscription of a handler to one event, or to all: it is owed no more of them, and **its deliveries are
+    /// deleted.** Returns their number. A relay with the handler subscribes again when it starts.
+    ///
+    /// # Errors
+    ///
+    /// [`OperateError::Handler`], [`OperateError::NotOwed`], [`OperateError::Running`]; the store's error.
+    fn retire(
+        &self,
+        handler: &str,
+        event: Option<&str>,
+        by: &str,
+    ) -> impl Future<Output = Result<u64, OperateError>> + Send {
+        handlers::retire(self, handler, event, by)
+    }
 
     /// Resolves a dead letter, or a pending row that no relay reads any more, without delivering it. If it is a replay,
     /// the rows that it replays are resolved too.
@@ -189,7 +245,7 @@ pub trait OutboxOperator: OutboxStore {
         now: Option<DateTime<Utc>>,
     ) -> impl Future<Output = Result<Signals, StoreError>> + Send;
 
-    /// Lists a page of rows, sorted by id. Unreadable rows are reported in [`ListPage::unreadable`].
+    /// Lists a page of rows, sorted by id: those of the outbox, and then the deliveries. Unreadable rows are reported in [`ListPage::unreadable`].
     ///
     /// Filters on live rows, dead letters or a message are fast whatever the history. Other conditions on finished rows
     /// scan by id until the page is full, which can take long if few rows match.
@@ -282,6 +338,51 @@ pub enum OperateError {
     /// The store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// No handler has this id.
+    #[error("no relay has registered a handler {id:?}; {}", instead(nearest.as_deref(), "start a relay with it"))]
+    Handler {
+        /// The id.
+        id: String,
+        /// The most similar one that is known.
+        nearest: Option<String>,
+    },
+    /// The handler isn't owed this event, or is retired.
+    #[error("handler {id} isn't subscribed to {}; {}", event.as_deref().unwrap_or("any event"),
+        instead(nearest.as_deref(), "start a relay with it"))]
+    NotOwed {
+        /// The handler.
+        id: String,
+        /// The wanted event.
+        event: Option<String>,
+        /// The most similar one that it reads.
+        nearest: Option<String>,
+    },
+    /// A handler can't be retired, because it runs.
+    #[error(
+        "a running relay still has handler {id}; deploy a build without it first, or pause it with `outbox pause`"
+    )]
+    Running {
+        /// The handler.
+        id: String,
+    },
+    /// Deliveries can't be made, because relays run that would overtake them.
+    #[error("relays of an older version of this library are running ({}); upgrade or stop them first", relays.join(", "))]
+    OldRelays {
+        /// Their names.
+        relays: Vec<String>,
+    },
+    /// Some events weren't published again.
+    #[error("{events} events are published again, but not all of {} ordering keys, which relays were handling for a minute; repeat the command", keys.len())]
+    BusyKeys {
+        /// The number of events that are published again.
+        events: u64,
+        /// The keys.
+        keys: Vec<String>,
+    },
+}
+
+fn instead(nearest: Option<&str>, otherwise: &str) -> String {
+    nearest.map_or_else(|| otherwise.to_owned(), |nearest| format!("did you mean {nearest:?}?"))
 }
 
 /// Maximum length of an operator's name, in characters.

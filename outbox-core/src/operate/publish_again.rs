@@ -1,6 +1,6 @@
 //! Publishes delivered events again.
 
-use super::OperateError;
+use super::{CatchUp, OperateError, OutboxOperator};
 use crate::{event::EventName, store::Control};
 use chrono::{DateTime, Utc};
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ pub struct PublishAgain<'a> {
     pub since: DateTime<Utc>,
     /// Events that were published until this time; `None`: until now.
     pub until: Option<DateTime<Utc>>,
-    /// Maximum number of events. If there are more, nothing is published: new events could come between two parts.
+    /// Maximum number of events. If there are more, nothing is published.
     pub limit: u32,
     /// Only counts the events.
     pub dry_run: bool,
@@ -39,7 +39,7 @@ impl<'a> PublishAgain<'a> {
     /// [`OperateError::Publication`] if no live relay has it, or if it doesn't send this event.
     #[doc(hidden)]
     pub fn events(&self, control: &Control) -> Result<Vec<EventName>, OperateError> {
-        let id = self.publication;
+        let id = control.registry.stored_id(self.publication);
         let relays = control.relays.iter().filter(|relay| relay.publications.contains(id));
         let events = relays.flat_map(|relay| &relay.handlers).filter(|(_, ids)| ids.contains(id));
         let events = events.filter(|(event, _)| self.event.is_none_or(|name| event.name == name));
@@ -51,6 +51,34 @@ impl<'a> PublishAgain<'a> {
             });
         }
         Ok(events.into_iter().collect())
+    }
+
+    /// Publishes the events again, as a catch-up. For stores.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`OutboxOperator::publish_again`], and [`OperateError::OldRelays`].
+    #[doc(hidden)]
+    pub async fn catch_up(
+        &self,
+        store: &impl OutboxOperator,
+        by: &str,
+        reason: Option<&str>,
+    ) -> Result<u64, OperateError> {
+        let Self { publication: handler, event, since, until, now, .. } = *self;
+        OperateError::check_texts(by, reason)?;
+        self.events(&store.control(now).await?)?;
+        let request = CatchUp { handler, event, since, until, dry_run: true, now };
+        let counted = store.catch_up(&request, by, reason).await?.events;
+        self.check(usize::try_from(counted).unwrap_or(usize::MAX))?;
+        if self.dry_run || counted == 0 {
+            return Ok(counted);
+        }
+        let report = store.catch_up(&CatchUp { dry_run: false, ..request }, by, reason).await?;
+        if report.busy_keys.is_empty() {
+            return Ok(report.events);
+        }
+        Err(OperateError::BusyKeys { events: report.events, keys: report.busy_keys })
     }
 
     /// Checks the number of events before anything is written. For stores.

@@ -1,14 +1,20 @@
 //! A snapshot of the backlog, dead letters, blocked keys, pauses and live relays.
 
-use super::{BlockCause, BlockedKey, HandlerFailures};
-use crate::store::{Control, HandlerSets, LiveRelay, PauseEntry};
+use super::{BlockCause, BlockedKey, HandlerFailures, HandlerSignals};
+use crate::store::{
+    Control, HandlerSets, LiveRelay, PauseEntry,
+    delivery::{event_type_of, split_queue_name},
+};
 use crate::{event::EventName, row::ErrorClass};
 use chrono::{DateTime, TimeDelta, Utc};
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 /// The state of an outbox at one moment.
 ///
-/// Every unfinished row is counted once, in [`EventSignals`]. Of finished rows, only dead letters that wait for an operator
+/// Every unfinished row and delivery is counted once, in [`EventSignals`]. Of finished rows, only dead letters that wait for an operator
 /// are counted; the others cost nothing.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
@@ -31,6 +37,13 @@ pub struct Signals {
     pub throughput: Throughput,
     /// Handlers that fail at the moment, the one that began first at the front.
     pub failures: Vec<HandlerFailures>,
+    /// All handlers and publications, sorted by id.
+    pub handlers: Vec<HandlerSignals>,
+    /// The names of live relays whose release has no deliveries. They deliver nothing while [`has_queues`](Self::has_queues),
+    /// and otherwise keep all relays from handing events over.
+    pub old_relays: BTreeSet<String>,
+    /// Whether some handler can have deliveries.
+    pub has_queues: bool,
 }
 
 /// Rows that were dispatched lately. Relays that delete dispatched rows at once leave no trace here.
@@ -195,6 +208,25 @@ impl EventSignals {
         if self.is_routable == Some(false) { self.unfinished() } else { 0 }
     }
 
+    /// Adds the rows of the same event in another queue.
+    fn add(&mut self, other: &Self) {
+        let earliest = |a: Option<DateTime<Utc>>, b| a.into_iter().chain(b).min();
+        self.ready += other.ready;
+        self.blocked += other.blocked;
+        self.retrying += other.retrying;
+        self.scheduled += other.scheduled;
+        self.claimed += other.claimed;
+        self.expired += other.expired;
+        self.failing += other.failing;
+        self.is_complete &= other.is_complete;
+        self.ready_since = earliest(self.ready_since, other.ready_since);
+        self.oldest = earliest(self.oldest, other.oldest);
+        self.dead_since = earliest(self.dead_since, other.dead_since);
+        self.failing_since = earliest(self.failing_since, other.failing_since);
+        self.last_dead = self.last_dead.max(other.last_dead);
+        other.dead.iter().for_each(|(class, rows)| *self.dead.entry(*class).or_default() += rows);
+    }
+
     /// Number of dead letters of all error classes.
     pub fn dead_letters(&self) -> u64 {
         self.dead.values().sum()
@@ -231,19 +263,44 @@ impl Signals {
         self.events.iter().map(count).sum()
     }
 
-    /// For stores. Sorts the events; `failures`, and other names of `tables`, are added afterwards.
+    /// For stores. `events` are those of both tables, with their stored names; `failures`, and other names of `tables`, are added afterwards.
     #[doc(hidden)]
     pub fn new(
         at: DateTime<Utc>,
-        mut events: Vec<EventSignals>,
+        events: Vec<EventSignals>,
         blocked: BlockedSignals,
         control: Control,
         throughput: Throughput,
     ) -> Self {
-        events.sort_by(|a, b| (&a.event_type, a.event_version).cmp(&(&b.event_type, b.event_version)));
+        let mut stored = events;
+        stored.sort_by(|a, b| (&a.event_type, a.event_version).cmp(&(&b.event_type, b.event_version)));
+        let handlers = HandlerSignals::of(&control, &stored);
+        let (deliveries, events): (Vec<_>, Vec<_>) =
+            stored.into_iter().partition(|event| split_queue_name(&event.event_type).is_some());
+        let mut events: BTreeMap<_, _> =
+            events.into_iter().map(|event| (event.event_name(), event)).collect();
+        for queued in deliveries {
+            let name = EventName::stored(event_type_of(&queued.event_type).to_owned(), queued.event_version);
+            let none = EventSignals::empty(name.name.to_string(), name.version, control.is_read(&name));
+            events.entry(name).or_insert(none).add(&queued);
+        }
+        let (events, has_queues) = (events.into_values().collect(), !control.queues.is_empty());
         let away = control.away().map(|(program, handlers)| (program.clone(), handlers.clone())).collect();
-        let Control { pauses, relays, .. } = control;
+        let Control { pauses, relays, old_relays, .. } = control;
         let (tables, failures) = ("outbox".to_owned(), Vec::new());
-        Self { at, tables, events, blocked, pauses, relays, away, throughput, failures }
+        Self {
+            at,
+            tables,
+            events,
+            blocked,
+            pauses,
+            relays,
+            away,
+            throughput,
+            failures,
+            handlers,
+            old_relays,
+            has_queues,
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! The configuration of a relay.
 
-use crate::{router::CircuitPolicy, row::RetryPolicy};
+use crate::{router::CircuitPolicy, row::RetryPolicy, store::FENCE};
 use std::{
     fmt,
     path::Path,
@@ -19,16 +19,20 @@ pub struct RelayConfig {
     /// Shown to operators; 1 to 150 bytes, default: the host name. Each run of a relay adds the process id, a number and
     /// random digits, so relays can have the same name.
     pub name: String,
-    /// The program that the relay belongs to; up to 150 bytes, default: the name of the executable. While no relay of a
-    /// program runs, events wait for its handlers. So programs with different handlers need different names, also if they
-    /// are the same executable with other arguments. If it is empty, as in tests and examples of Cargo, no event waits.
+    /// The program that the relay belongs to; up to 150 bytes, default: the name of the executable. Programs with different
+    /// handlers need different names, also if they are the same executable with other arguments. If it is empty, as in tests
+    /// and examples of Cargo, the relay's handlers are owed events only while it runs.
     pub program: String,
+    /// How long events wait for another program that has stopped, if it has all our handlers for them and more; default `None`:
+    /// until it is back. That keeps the order between the handlers. After this time, ours are called, and the others get
+    /// deliveries. Events always wait for about 30 s.
+    pub wait_for_programs: Option<Duration>,
     /// Rows in a batch; 1 to 1,000, default 100. Usually a relay holds one batch. While handlers are faster than
     /// claims, it makes two claims of three batches at once, or claims up to twenty batches of ordered rows.
     /// `max_payload_bytes` limits the memory.
     pub batch_size: u32,
     /// Rows that are handled at once; 1 to 10,000, default 32. Other claimed rows wait in memory, and are released
-    /// after half of their lease without using an attempt.
+    /// after half of their lease without using an attempt. Deliveries have as many slots again, and as many rows and bytes.
     pub concurrency: usize,
     /// Maximum payload bytes of claimed rows; more than zero, default 32 MiB. The last row of a claim can exceed it.
     /// While payloads are read and decoded, the process needs up to five times as much.
@@ -90,6 +94,7 @@ impl Default for RelayConfig {
         Self {
             name: host_name(),
             program: program_name(),
+            wait_for_programs: None,
             batch_size: 100,
             concurrency: 32,
             max_payload_bytes: 32 * 1024 * 1024,
@@ -179,6 +184,7 @@ impl RelayConfig {
                 self.program.len() <= 150 && !self.program.contains('\0'),
                 format!("program must have at most 150 bytes and no NUL, it has {}", self.program.len()),
             ),
+            (self.program != FENCE, format!("program can't be {FENCE:?}, which this library uses")),
             (
                 (1..=1_000).contains(&self.batch_size),
                 format!("batch_size must be 1 to 1000, it is {}", self.batch_size),

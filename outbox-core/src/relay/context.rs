@@ -1,21 +1,23 @@
 //! The state that all parts of a relay share.
 
 use super::{
-    config::RelayConfig, control::Others, health::RelayHealth, leases::Leases, log::log_failure,
-    outage::Outage,
+    config::RelayConfig, health::RelayHealth, leases::Leases, log::log_failure, outage::Outage, plan::Plan,
 };
 use crate::{
     observe::{Observed, Observers},
     router::{HandlerGates, Router},
     row::{ClaimedRow, HandlerReport, Transition, decide},
-    store::StoreError,
+    store::{StoreError, delivery::Table},
 };
 use chrono::{DateTime, Utc};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::time::Instant;
 
 pub(crate) struct RelayContext<S> {
     pub(crate) store: Arc<S>,
     pub(crate) router: Router,
+    /// The same handlers, for the table of deliveries.
+    pub(crate) delivery_router: Router,
     pub(crate) config: RelayConfig,
     /// The name of this run in the tables.
     pub(crate) name: String,
@@ -24,15 +26,30 @@ pub(crate) struct RelayContext<S> {
     pub(crate) outage: Outage,
     pub(crate) health: RelayHealth,
     pub(crate) observers: Observers,
-    pub(crate) others: Mutex<Others>,
+    pub(crate) known: Mutex<Known>,
     /// Replaces the database's clock in tests.
     pub(crate) now: Option<DateTime<Utc>>,
 }
 
+/// What a relay has last read and written of the table `outbox_control`.
+#[derive(Debug, Default)]
+pub(crate) struct Known {
+    pub(super) plan: Arc<Plan>,
+    pub(super) announced: Option<Instant>,
+}
+
 impl<S> RelayContext<S> {
-    pub(super) fn others(&self) -> MutexGuard<'_, Others> {
+    pub(super) fn known(&self) -> MutexGuard<'_, Known> {
         // No user code runs while the lock is held.
-        self.others.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn plan(&self) -> Arc<Plan> {
+        self.known().plan.clone()
+    }
+
+    pub(super) fn router_of(&self, table: Table) -> &Router {
+        if table == Table::Outbox { &self.router } else { &self.delivery_router }
     }
 
     /// Decides the next state of a row by the retry policy of its event.

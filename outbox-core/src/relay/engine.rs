@@ -1,20 +1,24 @@
 //! The steps of a pass: claim, run, collect, mark. The parent module has the loop that calls them.
 
 use super::{
-    claim_sizer::ClaimSizer,
     context::RelayContext,
-    in_flight::{Finished, InFlight},
+    feed::Feed,
+    in_flight::{Finished, Task},
     log::{log_stop, log_transition},
-    marks::{Marks, Written},
+    marks::{Marks, PendingMark, Written},
     recovery::RecoverySchedule,
     report::PassReport,
 };
 use crate::{
     observe::{AttemptResult, Observed},
     row::{LeaseToken, Transition, UnreadableRow, decide_unreadable},
-    store::{LOCK_TIMEOUT, Mark, OutboxStore, StoreError, StoreErrorKind},
+    store::{LOCK_TIMEOUT, Mark, OutboxStore, StoreError, StoreErrorKind, delivery::Table},
 };
-use std::{future::Future, sync::Arc, time::Duration};
+use std::{
+    future::{Future, pending},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 /// How long a stopping relay tries to write its last marks.
@@ -22,75 +26,96 @@ const LAST_FLUSH: Duration = Duration::from_secs(5);
 
 pub(crate) struct Engine<S> {
     pub(super) context: Arc<RelayContext<S>>,
-    pub(super) in_flight: InFlight<S>,
+    feeds: [Feed<S>; 2],
     pub(super) marks: Marks<S>,
     pub(super) recovery: RecoverySchedule,
-    pub(super) sizer: ClaimSizer,
-    pub(super) ordered_sizer: ClaimSizer,
-    /// Which kind of rows the next claim begins with.
-    pub(super) ordered_first: bool,
-    /// Whether the last claim left out events that held enough rows.
-    pub(super) left_out: bool,
     pub(super) report: PassReport,
+    /// Counts the claimed rows that may not call all their handlers.
+    pub(super) uncalled: usize,
     is_stopping: bool,
 }
 
 impl<S: OutboxStore> Engine<S> {
-    pub(crate) fn new(context: &Arc<RelayContext<S>>) -> Self {
+    pub(crate) fn new(context: &Arc<RelayContext<S>>, recovery: RecoverySchedule) -> Self {
         let (config, store) = (&context.config, context.store.clone());
         Self {
-            in_flight: InFlight::new(context.clone()),
+            feeds: Table::ALL.map(|table| Feed::new(context, table)),
             marks: Marks::new(store, config.batch_size as usize, context.now),
-            recovery: RecoverySchedule::new(config.lease),
-            ordered_first: true,
-            left_out: false,
-            sizer: ClaimSizer::unordered(),
-            ordered_sizer: ClaimSizer::ordered(),
+            recovery,
             report: PassReport::default(),
+            uncalled: 0,
             is_stopping: false,
             context: context.clone(),
         }
     }
 
+    pub(super) fn feed(&self, table: Table) -> &Feed<S> {
+        &self.feeds[table as usize]
+    }
+
+    pub(super) fn feed_mut(&mut self, table: Table) -> &mut Feed<S> {
+        &mut self.feeds[table as usize]
+    }
+
     /// Whether all claimed rows are handled and marked.
     pub(super) fn is_idle(&self) -> bool {
-        self.in_flight.is_empty() && self.marks.is_empty()
+        !self.is_running() && self.marks.is_empty()
     }
 
     pub(crate) fn is_running(&self) -> bool {
-        !self.in_flight.is_empty()
+        self.feeds.iter().any(|feed| !feed.in_flight.is_empty())
     }
 
-    /// Waits for the next wake-up. `claim_due` is ignored while there is no room for more rows. Cancel safe.
-    pub(crate) async fn next_wakeup(&mut self, claim_due: impl Future<Output = ()>) -> Wakeup {
-        let (wants_rows, is_running) = (self.wants_rows(), self.is_running());
-        let has_room_again = wants_rows && self.has_room_again();
+    /// Waits for the next wake-up. `claim_due` gets for each table whether there is room for its rows. Cancel safe.
+    pub(crate) async fn next_wakeup<F: Future<Output = Table>>(
+        &mut self,
+        claim_due: impl FnOnce([bool; 2]) -> F,
+    ) -> Wakeup {
+        let wants_rows = Table::ALL.map(|table| !self.is_stopping && self.wants_rows(table));
+        let has_room_again =
+            |table: &Table| wants_rows[*table as usize] && self.feed(*table).has_room_again();
+        let has_room_again = Table::ALL.into_iter().find(has_room_again);
         let flush_at = self.marks.due().map(|due| self.context.outage.not_before(due));
         let is_writing = self.marks.is_writing();
         let recover_at = self.recovery.due(self.is_idle()).filter(|_| !self.is_stopping);
         let recover_at = recover_at.map(|due| self.context.outage.not_before(due));
+        let claim = async {
+            match has_room_again {
+                Some(table) => table,
+                None => claim_due(wants_rows).await,
+            }
+        };
         tokio::select! {
             biased;
-            finished = self.in_flight.next(), if is_running => Wakeup::Finished(finished),
+            finished = next_finished(&mut self.feeds) => Wakeup::Finished(finished),
             written = self.marks.next_written(), if is_writing => Wakeup::Written(written),
             () = at(flush_at) => Wakeup::FlushDue,
             () = at(recover_at) => Wakeup::RecoveryDue,
-            () = std::future::ready(()), if has_room_again => Wakeup::ClaimDue,
-            () = claim_due, if wants_rows => Wakeup::ClaimDue,
+            table = claim => Wakeup::ClaimDue(table),
         }
     }
 
     /// Marks a row that ended, and reports it.
     pub(crate) fn finish(&mut self, finished: Finished) {
-        let Finished { row, token, mut transition } = finished;
-        let kept = self.context.config.retention.dispatched;
-        if transition == Transition::Dispatched && kept == Some(Duration::ZERO) {
+        let Finished { task: Task { row, token, handler, hand_over, place, .. }, mut transition } = finished;
+        log_transition(&row, &transition);
+        let is_delivered = handler.is_some() && transition == Transition::Dispatched;
+        let is_observed = !self.context.observers.is_empty() && !is_delivered;
+        let mut result = is_observed.then(|| AttemptResult::of(&row, &transition));
+        if let Some(AttemptResult::Dead(letter)) = &mut result {
+            letter.handler = handler;
+        }
+        let is_kept = self.context.config.retention.dispatched != Some(Duration::ZERO);
+        // A delivery is only a copy.
+        if is_delivered || (transition == Transition::Dispatched && !is_kept) {
             transition = Transition::Deleted;
         }
-        log_transition(&row, &transition);
-        let result = (!self.context.observers.is_empty()).then(|| AttemptResult::of(&row, &transition));
-        let is_ordered = row.envelope.ordering_key.is_some();
-        self.mark(Mark { id: row.id, token, transition, is_replay: row.replay > 0 }, result, is_ordered);
+        if !hand_over.is_empty() && transition.has_result() {
+            transition = Transition::HandOver { handlers: hand_over, then: Box::new(transition) };
+        }
+        self.report.decided(&transition);
+        let mark = Mark { id: row.id, token, transition, is_replay: row.replay > 0 };
+        self.marks.push(PendingMark::new(mark, result, row.envelope.ordering_key.is_some(), place));
     }
 
     pub(super) fn fail_unreadable(&mut self, row: &UnreadableRow, token: LeaseToken) {
@@ -103,18 +128,14 @@ impl<S: OutboxStore> Engine<S> {
         );
         let result =
             (!self.context.observers.is_empty()).then(|| AttemptResult::of_unreadable(row, &transition));
-        let is_ordered = row.ordering_key.is_some();
-        self.mark(Mark { id: row.id, token, transition, is_replay: false }, result, is_ordered);
-    }
-
-    fn mark(&mut self, mark: Mark, result: Option<AttemptResult>, is_ordered: bool) {
-        self.report.decided(&mark.transition);
-        self.marks.push(mark, result, is_ordered);
+        self.report.decided(&transition);
+        let mark = Mark { id: row.id, token, transition, is_replay: false };
+        self.marks.push(PendingMark::new(mark, result, row.ordering_key.is_some(), None));
     }
 
     /// Whether marks are to be written without waiting for more.
     pub(crate) fn must_flush(&self) -> bool {
-        self.marks.must_write(self.in_flight.is_empty())
+        self.marks.must_write(!self.is_running())
     }
 
     /// Starts to write the marks; a wake-up reports the result.
@@ -126,8 +147,8 @@ impl<S: OutboxStore> Engine<S> {
         }
     }
 
-    /// Reports written marks. Returns whether the next rows of some ordering keys can be claimed now.
-    pub(crate) fn written(&mut self, written: Written) -> bool {
+    /// Reports written marks. Returns for each table whether it has rows that can be claimed now.
+    pub(crate) fn written(&mut self, written: Written) -> [bool; 2] {
         self.report.lost += written.lost;
         written.results.iter().for_each(|result| self.context.observers.notify(&Observed::Ended(result)));
         if written.lost > 0 {
@@ -139,15 +160,17 @@ impl<S: OutboxStore> Engine<S> {
             );
         }
         self.context.record("mark", written.error.map_or(Ok(()), Err));
-        written.has_ordered
+        written.frees
     }
 
     /// One pass from claim to mark.
     pub(crate) async fn one_pass(&mut self) -> Result<PassReport, StoreError> {
         self.recover(false).await?;
         self.drain().await?;
-        self.try_claim().await?;
-        self.drain().await?;
+        for table in Table::ALL {
+            self.try_claim(table).await?;
+            self.drain().await?;
+        }
         if !self.recovery.allows_claims() {
             self.recover(true).await?;
             self.drain().await?;
@@ -157,7 +180,7 @@ impl<S: OutboxStore> Engine<S> {
 
     pub(super) async fn drain(&mut self) -> Result<(), StoreError> {
         while self.is_running() {
-            let finished = self.in_flight.next().await;
+            let finished = next_finished(&mut self.feeds).await;
             self.finish(finished);
         }
         let deadline = Instant::now() + LOCK_TIMEOUT;
@@ -170,6 +193,9 @@ impl<S: OutboxStore> Engine<S> {
                 if let Some(error) = error {
                     return Err(error);
                 }
+            }
+            if !self.marks.is_empty() {
+                continue;
             }
             if !self.marks.until_held_due().await {
                 return Ok(());
@@ -184,17 +210,19 @@ impl<S: OutboxStore> Engine<S> {
     /// Ends gracefully; see [`Relay::run`](super::Relay::run).
     pub(crate) async fn stop(&mut self, deadline: Instant) {
         let (released_before, mut interrupted) = (self.report.released, 0);
-        self.in_flight.close();
+        self.feeds.iter().for_each(|feed| feed.in_flight.close());
         self.is_stopping = true;
         while self.is_running() {
             // Marks are written meanwhile, so that other relays can claim released rows.
-            match timeout_at(deadline, self.next_wakeup(std::future::pending())).await {
+            match timeout_at(deadline, self.next_wakeup(|_| pending())).await {
                 Ok(Wakeup::Finished(finished)) => self.finish(finished),
                 Ok(Wakeup::Written(written)) => drop(self.written(written)),
                 Ok(Wakeup::FlushDue) => self.flush(),
-                Ok(Wakeup::RecoveryDue | Wakeup::ClaimDue) => {}
+                Ok(Wakeup::RecoveryDue | Wakeup::ClaimDue(_)) => {}
                 Err(_) => {
-                    for finished in self.in_flight.interrupt().await {
+                    let [events, deliveries] = &mut self.feeds;
+                    let ended = tokio::join!(events.in_flight.interrupt(), deliveries.in_flight.interrupt());
+                    for finished in ended.0.into_iter().chain(ended.1) {
                         let has_failed =
                             matches!(finished.transition, Transition::Retry { .. } | Transition::Dead(_));
                         interrupted += usize::from(has_failed);
@@ -220,12 +248,21 @@ pub(crate) enum Wakeup {
     Written(Written),
     FlushDue,
     RecoveryDue,
-    ClaimDue,
+    ClaimDue(Table),
+}
+
+/// Returns the next row that ended; pending while there is none. Cancel safe.
+async fn next_finished<S: OutboxStore>([events, deliveries]: &mut [Feed<S>; 2]) -> Finished {
+    tokio::select! {
+        biased;
+        finished = events.in_flight.next() => finished,
+        finished = deliveries.in_flight.next() => finished,
+    }
 }
 
 async fn at(instant: Option<Instant>) {
     match instant {
         Some(instant) => sleep_until(instant).await,
-        None => std::future::pending().await,
+        None => pending().await,
     }
 }

@@ -1,6 +1,6 @@
 //! Claimed rows whose handlers run or wait for a slot.
 
-use super::context::RelayContext;
+use super::{context::RelayContext, run_order::Place};
 use crate::{
     handler::ActiveLease,
     router::{Reports, StartLimit, not_started},
@@ -8,7 +8,7 @@ use crate::{
         ClaimedRow, ErrorClass, Failure, HandlerReport, Isolation, LeaseToken, Recovery, Transition,
         isolation,
     },
-    store::OutboxStore,
+    store::{OutboxStore, delivery::Table},
 };
 use std::{
     collections::HashMap,
@@ -32,39 +32,64 @@ const ABORT_TIMEOUT: Duration = Duration::from_secs(1);
 const FEW: usize = 8;
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// A row whose handlers have ended, or that wasn't started.
-pub(crate) struct Finished {
+/// A claimed row. A delivery has the name and the key of its event here.
+pub(crate) struct Task {
     pub(crate) row: Arc<ClaimedRow>,
     pub(crate) token: LeaseToken,
+    /// The place of its stored event in the routes of its table.
+    pub(crate) route: Option<usize>,
+    /// The handler of a delivery.
+    pub(crate) handler: Option<String>,
+    /// The handlers that get deliveries when it is marked.
+    pub(crate) hand_over: Vec<String>,
+    pub(crate) place: Option<Place>,
+}
+
+/// A row whose handlers have ended, or that wasn't started.
+pub(crate) struct Finished {
+    pub(crate) task: Task,
     pub(crate) transition: Transition,
 }
 
 struct Tracked {
-    row: Arc<ClaimedRow>,
-    token: LeaseToken,
+    task: Task,
+    /// The stored ordering key.
+    key: Option<String>,
     reports: Reports,
 }
 
-/// The rows of a relay, one task each. The number of running rows is limited.
+/// Events that share a part of the slots and rows; see `Router::groups`.
+pub(super) struct Group {
+    /// Its claimed rows. All rows of an ordering key count as one: they run one after the other, and mustn't keep the relay from
+    /// claiming other keys.
+    pub(super) rows: usize,
+    pub(super) max_running: usize,
+    slots: Arc<Semaphore>,
+}
+
+/// The rows that a relay has claimed from one table, one task each. The number of running rows is limited.
 pub(crate) struct InFlight<S> {
     context: Arc<RelayContext<S>>,
+    table: Table,
     tasks: JoinSet<Transition>,
     tracked: HashMap<Id, Tracked>,
-    by_route: Vec<usize>,
-    /// Rows of each ordering key, and the event that they count for.
+    groups: Vec<Group>,
+    /// The group of each route.
+    group_of: Vec<usize>,
+    /// Rows of each ordering key, and the group that they count for.
     by_key: HashMap<String, (usize, usize)>,
     bytes: u64,
     /// The last pause ended without a finished row, so the next one is awaited.
     has_paused: bool,
     slots: Arc<Semaphore>,
-    /// Slots that each event can hold, in the order of the router's routes.
-    event_slots: Vec<Arc<Semaphore>>,
-    is_closed: watch::Sender<bool>,
+    stop: Arc<Semaphore>,
 }
 
 /// Links a row to its neighbours in the same ordering key.
 #[derive(Debug, Default)]
 pub(crate) struct KeyPosition {
+    /// The stored key.
+    pub(crate) key: Option<String>,
     /// Receives a message when the previous row was dispatched; closed when it wasn't.
     pub(crate) previous: Option<oneshot::Receiver<()>>,
     /// The same for the next row.
@@ -72,26 +97,28 @@ pub(crate) struct KeyPosition {
 }
 
 impl<S: OutboxStore> InFlight<S> {
-    pub(crate) fn new(context: Arc<RelayContext<S>>) -> Self {
-        let slots = Arc::new(Semaphore::new(context.config.concurrency));
-        let (tasks, tracked) = (JoinSet::new(), HashMap::new());
-        let events = context.router.routes().len();
-        let by_route = vec![0; events];
-        // Rows that wait for `max_running` take no slot from others.
-        let share = share(context.config.concurrency, events);
-        let slots_of = |route| share.min(context.router.max_running(route));
-        let event_slots = (0..events).map(|route| Arc::new(Semaphore::new(slots_of(route)))).collect();
+    pub(crate) fn new(context: Arc<RelayContext<S>>, table: Table) -> Self {
+        let (router, concurrency) = (context.router_of(table), context.config.concurrency);
+        let group_of = router.groups();
+        let count = group_of.last().map_or(0, |last| last + 1);
+        let group = |group| {
+            let max_running = router.max_running(group_of.partition_point(|other| *other < group));
+            // Rows that wait for `max_running` take no slot from others.
+            let slots = Arc::new(Semaphore::new(share(concurrency, count).min(max_running)));
+            Group { rows: 0, max_running, slots }
+        };
         Self {
+            groups: (0..count).map(group).collect(),
+            group_of,
             context,
-            tasks,
-            tracked,
-            by_route,
+            table,
+            tasks: JoinSet::new(),
+            tracked: HashMap::new(),
             by_key: HashMap::new(),
             bytes: 0,
             has_paused: false,
-            slots,
-            event_slots,
-            is_closed: watch::Sender::new(false),
+            slots: Arc::new(Semaphore::new(concurrency)),
+            stop: Arc::new(Semaphore::new(0)),
         }
     }
 
@@ -99,10 +126,12 @@ impl<S: OutboxStore> InFlight<S> {
         self.tracked.is_empty()
     }
 
-    /// The number of rows of each event, in the order of the router's routes. All rows of an ordering key count
-    /// as one: they run one after the other, and mustn't keep the relay from claiming other keys.
-    pub(crate) fn by_route(&self) -> &[usize] {
-        &self.by_route
+    pub(super) fn groups(&self) -> &[Group] {
+        &self.groups
+    }
+
+    pub(super) fn group_of(&self, route: usize) -> usize {
+        self.group_of[route]
     }
 
     /// The payload bytes of all rows.
@@ -111,16 +140,15 @@ impl<S: OutboxStore> InFlight<S> {
     }
 
     fn track(&mut self, id: Id, tracked: Tracked) {
-        let envelope = &tracked.row.envelope;
-        self.bytes += envelope.payload.len() as u64;
-        if let Some(route) = self.context.router.route_of(envelope) {
-            match &envelope.ordering_key {
+        self.bytes += tracked.task.row.envelope.payload.len() as u64;
+        if let Some(group) = tracked.task.route.map(|route| self.group_of[route]) {
+            match &tracked.key {
                 Some(key) => {
-                    let (route, rows) = self.by_key.entry(key.clone()).or_insert((route, 0));
+                    let (group, rows) = self.by_key.entry(key.clone()).or_insert((group, 0));
                     *rows += 1;
-                    self.by_route[*route] += usize::from(*rows == 1);
+                    self.groups[*group].rows += usize::from(*rows == 1);
                 }
-                None => self.by_route[route] += 1,
+                None => self.groups[group].rows += 1,
             }
         }
         self.tracked.insert(id, tracked);
@@ -128,23 +156,19 @@ impl<S: OutboxStore> InFlight<S> {
 
     fn untrack(&mut self, id: Id) -> Option<Tracked> {
         let tracked = self.tracked.remove(&id)?;
-        let envelope = &tracked.row.envelope;
-        self.bytes -= envelope.payload.len() as u64;
-        match &envelope.ordering_key {
-            Some(key) => {
-                if let Some((route, rows)) = self.by_key.get_mut(key) {
+        self.bytes -= tracked.task.row.envelope.payload.len() as u64;
+        match (tracked.task.route, &tracked.key) {
+            (Some(_), Some(key)) => {
+                if let Some((group, rows)) = self.by_key.get_mut(key) {
                     *rows -= 1;
                     if *rows == 0 {
-                        self.by_route[*route] -= 1;
+                        self.groups[*group].rows -= 1;
                         self.by_key.remove(key);
                     }
                 }
             }
-            None => {
-                if let Some(route) = self.context.router.route_of(envelope) {
-                    self.by_route[route] -= 1;
-                }
-            }
+            (Some(route), None) => self.groups[self.group_of[route]].rows -= 1,
+            (None, _) => {}
         }
         Some(tracked)
     }
@@ -152,9 +176,10 @@ impl<S: OutboxStore> InFlight<S> {
     /// What can be claimed of rows that were running in a crash.
     pub(crate) fn recovery(&self) -> Recovery {
         let config = &self.context.config;
-        let suspects = self.tracked.values().filter(|tracked| tracked.row.crashes > 0);
+        let suspects = self.tracked.values().filter(|tracked| tracked.task.row.crashes > 0);
         let is_isolated = |tracked: &Tracked| {
-            isolation(tracked.row.crashes, config.max_crashes).is_some_and(|level| level >= Isolation::Single)
+            isolation(tracked.task.row.crashes, config.max_crashes)
+                .is_some_and(|level| level >= Isolation::Single)
         };
         let single = !suspects.clone().any(is_isolated);
         let slots = config.concurrency.saturating_sub(suspects.count());
@@ -168,23 +193,17 @@ impl<S: OutboxStore> InFlight<S> {
     }
 
     /// Queues a claimed row. `lease_ends` counts from before the claim was sent.
-    pub(crate) fn start(
-        &mut self,
-        row: ClaimedRow,
-        token: LeaseToken,
-        lease_ends: Instant,
-        position: KeyPosition,
-    ) {
-        let (row, reports) = (Arc::new(row), Reports::default());
-        let tracked = Tracked { row: row.clone(), token, reports: reports.clone() };
-        let of_event =
-            self.context.router.route_of(&row.envelope).map(|route| self.event_slots[route].clone());
-        let slots: Vec<_> = of_event.into_iter().chain([self.slots.clone()]).collect();
+    pub(crate) fn start(&mut self, task: Task, lease_ends: Instant, position: KeyPosition) {
+        let (row, token, route, place) = (task.row.clone(), task.token, task.route, task.place.clone());
+        let (reports, table) = (Reports::default(), self.table);
+        let tracked = Tracked { task, key: position.key, reports: reports.clone() };
+        let of_group = route.map(|route| self.groups[self.group_of[route]].slots.clone());
+        let slots: Vec<_> = of_group.into_iter().chain([self.slots.clone()]).collect();
         // While a row waits for a message broker, it takes no slot.
-        let (first, later) =
-            if self.context.router.publishes(&row) { (Vec::new(), slots) } else { (slots, Vec::new()) };
+        let publishes = self.context.router_of(table).publishes(route, &row);
+        let (first, later) = if publishes { (Vec::new(), slots) } else { (slots, Vec::new()) };
         let half_a_lease = self.context.config.lease / 2;
-        let limit = StartLimit { is_closed: self.is_closed.subscribe(), longest: half_a_lease };
+        let limit = StartLimit { stop: self.stop.clone(), longest: half_a_lease };
         let context = self.context.clone();
         let task = self.tasks.spawn(async move {
             let config = &context.config;
@@ -194,6 +213,9 @@ impl<S: OutboxStore> InFlight<S> {
             let Some(Some(_slots)) = limit.wait_until(latest.into(), turn).await else {
                 return Transition::Release;
             };
+            if place.is_some_and(|place| place.is_broken()) {
+                return Transition::Release;
+            }
             if crate::clock::now() >= lease_ends {
                 tracing::warn!(
                     id = row.id.0,
@@ -213,7 +235,10 @@ impl<S: OutboxStore> InFlight<S> {
                 }
             };
             let gates = (&context.gates, &context.observers);
-            context.router.dispatch(row.clone(), lease, gates, &reports, &limit, handler_slots).await;
+            context
+                .router_of(table)
+                .dispatch((route, row.clone()), lease, gates, &reports, &limit, handler_slots)
+                .await;
             let reports = reports.take();
             context.gates.ended(&reports);
             let transition = context.decide(&row, &reports);
@@ -254,7 +279,7 @@ impl<S: OutboxStore> InFlight<S> {
     /// Starts no further rows; those that wait are released.
     pub(crate) fn close(&self) {
         self.slots.close();
-        self.is_closed.send_replace(true);
+        self.stop.close();
     }
 
     /// Aborts the running handlers. Reports of handlers that had ended before are kept.
@@ -274,7 +299,8 @@ impl<S: OutboxStore> InFlight<S> {
             let tracked = self.untrack(id);
             finished.extend(tracked.map(|tracked| self.finished(tracked, Ok(transition))));
         }
-        let left: Vec<_> = self.tracked.keys().copied().collect();
+        let mut left: Vec<_> = self.tracked.keys().copied().collect();
+        left.sort_by_key(|id| self.tracked[id].task.row.id);
         for id in left {
             let Some(tracked) = self.untrack(id) else { continue };
             let failure = if tracked.reports.is_calling() { interruption() } else { not_started() };
@@ -285,12 +311,12 @@ impl<S: OutboxStore> InFlight<S> {
 
     /// Decides here what the task couldn't decide because it ended early.
     fn finished(&self, tracked: Tracked, result: Result<Transition, Failure>) -> Finished {
-        let Tracked { row, token, reports } = tracked;
+        let Tracked { task, reports, .. } = tracked;
         let transition = result.unwrap_or_else(|failure| {
             reports.push(HandlerReport { handler: None, result: Err(failure) });
-            self.context.decide(&row, &reports.take())
+            self.context.decide(&task.row, &reports.take())
         });
-        Finished { row, token, transition }
+        Finished { task, transition }
     }
 }
 
@@ -304,9 +330,9 @@ fn interruption() -> Failure {
     Failure { retry_after: Some(Duration::ZERO), ..failure }
 }
 
-/// The most that one event holds of `all`. Others always find room.
-pub(super) fn share(all: usize, events: usize) -> usize {
-    if events > 1 { (all * 3 / 4).max(1) } else { all }
+/// The most that one group holds of `all`. Others always find room.
+pub(super) fn share(all: usize, groups: usize) -> usize {
+    if groups > 1 { (all * 3 / 4).max(1) } else { all }
 }
 
 /// Waits until the previous row is dispatched and slots are free. Returns `None` if that can't happen any more.

@@ -31,6 +31,7 @@ pub(crate) fn log_transition(row: &ClaimedRow, transition: &Transition) {
     let event = || row.envelope.event_name();
     match transition {
         Transition::Dispatched | Transition::Deleted | Transition::Release => {}
+        Transition::HandOver { then, .. } => log_transition(row, then),
         Transition::TooLate => {
             tracing::info!(id, %message_id, event = %event(), "an event was given up, because its `give_up_after` was over");
         }

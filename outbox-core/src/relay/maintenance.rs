@@ -2,22 +2,25 @@
 //!
 //! It doesn't share the loop of claims, so that leases are renewed even if a claim hangs.
 
-use super::{config::Retention, context::RelayContext, control::HEARTBEAT_INTERVAL, leases::LeaseKey};
+use super::{
+    config::Retention, context::RelayContext, leases::LeaseKey, plan::HEARTBEAT_INTERVAL,
+    unhandled::Unhandled,
+};
 use crate::{
     event::EventName,
     router::{MAX_REFUSED_WAIT, WaitingEvents},
     store::{
         LOCK_TIMEOUT, OutboxStore, Purge, PurgeTarget, Renewal, RenewalReport, RetryFailing, STORE_TIMEOUT,
-        StoreError, with_time_limit,
+        StoreError,
+        delivery::{Table, event_type_of},
+        with_time_limit,
     },
 };
-use std::{
-    collections::BTreeSet,
-    future::Future,
-    sync::Arc,
-    time::{Duration, Instant},
+use std::{future::Future, sync::Arc, time::Duration};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
 };
-use tokio::{sync::watch, time::timeout};
 
 /// How often pauses and the handlers of other relays are read.
 const CONTROL_INTERVAL: Duration = Duration::from_secs(1);
@@ -53,6 +56,7 @@ impl<S: OutboxStore> Maintenance<S> {
         tokio::join!(
             self.renew_leases(stop.clone()),
             self.apply_control(stop.clone()),
+            self.register(stop.clone()),
             self.check_setup(stop.clone()),
             self.retry_waiting(stop.clone()),
             self.purge_and_report(stop)
@@ -94,7 +98,21 @@ impl<S: OutboxStore> Maintenance<S> {
                 self.attempt("announce the relay", self.context.announce()).await;
                 announced = Instant::now();
             }
-            self.attempt("read pauses and other relays", self.context.read_control()).await;
+            self.attempt("read pauses and other relays", async {
+                self.context.read_control().await.map(drop)
+            })
+            .await;
+        }
+    }
+
+    /// Records that the handlers still run. It is apart from the announcement, because it can wait for a lock.
+    async fn register(&self, mut stop: watch::Receiver<bool>) {
+        while sleep_unless_stopped(HEARTBEAT_INTERVAL, &mut stop).await {
+            let until_deleted = async {
+                while self.context.register(false).await? && !*stop.borrow() {}
+                Ok(())
+            };
+            self.attempt("register the handlers", until_deleted).await;
         }
     }
 
@@ -118,8 +136,11 @@ impl<S: OutboxStore> Maintenance<S> {
     async fn retry_failing(&self, stop: &watch::Receiver<bool>) -> Result<(), StoreError> {
         let gates = &self.context.gates;
         while let Some(events) = gates.take_waiting() {
-            let retried = self.retry_failing_of(&events, stop).await;
-            if !gates.is_open(&events.handler) || retried.is_err() {
+            let mut retried = self.retry_failing_of(Table::Outbox, &events, stop).await;
+            if retried.is_ok() && self.context.plan().queues.contains(&events.handler) {
+                retried = self.retry_failing_of(Table::Deliveries, &events, stop).await;
+            }
+            if !gates.is_callable(&events.handler) || retried.is_err() {
                 gates.put_back(&events);
             }
             retried?;
@@ -129,13 +150,16 @@ impl<S: OutboxStore> Maintenance<S> {
 
     async fn retry_failing_of(
         &self,
+        table: Table,
         WaitingEvents { handler, failing_since }: &WaitingEvents,
         stop: &watch::Receiver<bool>,
     ) -> Result<(), StoreError> {
-        let RelayContext { router, store, config, gates, now, .. } = &*self.context;
+        let RelayContext { store, config, gates, now, .. } = &*self.context;
+        let router = self.context.router_of(table);
         let reads = |route: &&EventName| router.readers(route).any(|id| id == handler);
         let events: Vec<_> = router.routes().iter().filter(reads).cloned().collect();
-        let delays = events.iter().map(|event| router.retry(&event.name).unwrap_or(&config.retry).cap);
+        let delays =
+            events.iter().map(|event| router.retry(event_type_of(&event.name)).unwrap_or(&config.retry).cap);
         let longest_delay = delays.fold(MAX_REFUSED_WAIT, Duration::max);
         let (mut rows, started) = (0, Instant::now());
         loop {
@@ -150,7 +174,7 @@ impl<S: OutboxStore> Maintenance<S> {
             };
             let report = with_time_limit(STORE_TIMEOUT, store.retry_failing(&request)).await?;
             rows += report.rows;
-            if report.is_complete || !gates.is_open(handler) || *stop.borrow() {
+            if report.is_complete || !gates.is_callable(handler) || *stop.borrow() {
                 break;
             }
         }
@@ -161,7 +185,7 @@ impl<S: OutboxStore> Maintenance<S> {
     }
 
     async fn purge_and_report(&self, mut stop: watch::Receiver<bool>) {
-        let mut unhandled = BTreeSet::new();
+        let mut unhandled = Unhandled::default();
         // The first purge comes soon, so that a relay which is often restarted purges too.
         let mut pause = FIRST_PURGE.mul_f64(fastrand::f64());
         while sleep_unless_stopped(pause, &mut stop).await {
@@ -169,27 +193,8 @@ impl<S: OutboxStore> Maintenance<S> {
             for (operation, target, older_than) in due_purges(&self.context.config.retention) {
                 self.attempt(operation, self.purge(target, older_than, &stop)).await;
             }
-            self.attempt("look for unhandled events", self.report_unhandled(&mut unhandled)).await;
+            self.attempt("look for unhandled events", unhandled.report(&self.context)).await;
         }
-    }
-
-    /// Logs which events wait because nothing handles them, each once. A forgotten handler would otherwise go unnoticed.
-    async fn report_unhandled(&self, reported: &mut BTreeSet<EventName>) -> Result<(), StoreError> {
-        let RelayContext { router, store, now, .. } = &*self.context;
-        let mut unhandled = with_time_limit(STORE_TIMEOUT, store.unfinished_events()).await?;
-        unhandled.retain(|event| !router.routes().contains(event));
-        if !unhandled.is_empty() {
-            let control = with_time_limit(STORE_TIMEOUT, store.control(*now)).await?;
-            unhandled.retain(|event| control.is_read(event) != Some(true));
-        }
-        for event in unhandled.difference(reported) {
-            tracing::warn!(
-                %event,
-                "no running relay handles this event; it waits, and so do later events of its aggregate; start the relay that handles it, add a handler, or `.ignore` it; if you renamed the event, add `alias = \"…\"` with the old name"
-            );
-        }
-        *reported = unhandled;
-        Ok(())
     }
 
     /// Purges in batches until one isn't full.

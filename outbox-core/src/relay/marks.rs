@@ -1,13 +1,19 @@
 //! Batches marks and writes them in the background, so that a row which another transaction has locked delays no claim.
 
-use super::log::log_failure;
+use super::{
+    log::log_failure,
+    run_order::{Place, Unwritten},
+};
 use crate::{
     observe::AttemptResult,
-    row::{DeadLetter, Status},
-    store::{LOCK_TIMEOUT, Mark, MarksHeldUp, OutboxStore, STORE_TIMEOUT, StoreError, with_time_limit},
+    row::{DeadLetter, Status, Transition},
+    store::{
+        LOCK_TIMEOUT, Mark, MarksHeldUp, OutboxStore, STORE_TIMEOUT, StoreError, delivery::Table,
+        with_time_limit,
+    },
 };
 use chrono::{DateTime, Utc};
-use std::{error::Error, sync::Arc, time::Duration};
+use std::{collections::HashMap, error::Error, sync::Arc, time::Duration};
 use tokio::{
     task::JoinSet,
     time::{Instant, timeout_at},
@@ -23,7 +29,7 @@ const MAX_RETRIES: u32 = 5;
 /// Maximum number of writes at once.
 const MAX_WRITES: usize = 6;
 
-struct PendingMark {
+pub(super) struct PendingMark {
     mark: Mark,
     /// Earlier writes. They failed, but the database may have committed them.
     retries: u32,
@@ -31,6 +37,55 @@ struct PendingMark {
     is_ordered: bool,
     /// Reported to observers when the mark is written.
     result: Option<AttemptResult>,
+    /// Its place among the marks of its key, if that matters.
+    place: Option<Unwritten>,
+}
+
+impl PendingMark {
+    pub(super) fn new(
+        mark: Mark,
+        result: Option<AttemptResult>,
+        is_ordered: bool,
+        place: Option<Place>,
+    ) -> Self {
+        let place = place.filter(|_| mark.transition.has_result()).map(Unwritten);
+        Self { mark, retries: 0, is_ordered, result, place }
+    }
+
+    /// Whether it can be written alone.
+    fn is_next(&self) -> bool {
+        self.place.as_ref().is_none_or(|place| place.0.is_next())
+    }
+
+    /// Whether its write lets relays claim rows of a table.
+    fn frees(&self, table: Table) -> bool {
+        let hands_over = table == Table::Deliveries && !self.mark.transition.handed_over().is_empty();
+        hands_over || (self.is_ordered && Table::of(self.mark.id) == table)
+    }
+}
+
+/// Splits marks into those that one write can take, and those that wait for earlier ones of their keys. After a lost mark, the
+/// later rows of its key are released.
+fn in_order(mut marks: Vec<PendingMark>) -> (Vec<PendingMark>, Vec<PendingMark>) {
+    marks.sort_by_key(|pending| pending.place.as_ref().map(|place| place.0.index()));
+    let mut taken = HashMap::new();
+    let (mut writable, mut behind) = (Vec::with_capacity(marks.len()), Vec::new());
+    for mut pending in marks {
+        if pending.place.take_if(|place| place.0.is_broken()).is_some() {
+            (pending.mark.transition, pending.result) = (Transition::Release, None);
+        }
+        let Some(Unwritten(place)) = &pending.place else {
+            writable.push(pending);
+            continue;
+        };
+        if place.is_next() || taken.get(&place.run()) == Some(&place.index()) {
+            taken.insert(place.run(), place.index() + 1);
+            writable.push(pending);
+        } else {
+            behind.push(pending);
+        }
+    }
+    (writable, behind)
 }
 
 /// The marks of a relay that aren't written yet.
@@ -39,6 +94,8 @@ pub(crate) struct Marks<S> {
     now: Option<DateTime<Utc>>,
     batch: usize,
     waiting: Vec<PendingMark>,
+    /// Marks that wait for the write of an earlier one of their key.
+    behind: Vec<PendingMark>,
     flush_at: Instant,
     writes: JoinSet<Written>,
     /// Marks of rows that another transaction has locked. They share one write, however many there are.
@@ -56,8 +113,8 @@ pub(crate) struct Written {
     pub(crate) error: Option<StoreError>,
     /// The results that are certainly stored, for observers.
     pub(crate) results: Vec<AttemptResult>,
-    /// Whether there were rows with an ordering key, so that the next rows of their keys can be claimed.
-    pub(crate) has_ordered: bool,
+    /// For each table, whether rows can be claimed now: the next ones of ordering keys, or new deliveries.
+    pub(crate) frees: [bool; 2],
     retry: Vec<PendingMark>,
     held: Vec<PendingMark>,
     /// Whether it was the write of the marks that are held up.
@@ -72,6 +129,7 @@ impl<S: OutboxStore> Marks<S> {
             now,
             batch,
             waiting,
+            behind: Vec::new(),
             flush_at: Instant::now(),
             writes,
             held: Vec::new(),
@@ -79,11 +137,11 @@ impl<S: OutboxStore> Marks<S> {
         }
     }
 
-    pub(crate) fn push(&mut self, mark: Mark, result: Option<AttemptResult>, is_ordered: bool) {
+    pub(super) fn push(&mut self, mark: PendingMark) {
         if self.waiting.is_empty() {
             self.flush_at = Instant::now() + BATCH_DELAY;
         }
-        self.waiting.push(PendingMark { mark, retries: 0, is_ordered, result });
+        self.waiting.push(mark);
     }
 
     /// The number of marks, without those that are being written.
@@ -131,22 +189,26 @@ impl<S: OutboxStore> Marks<S> {
     /// Starts to write the waiting marks.
     pub(crate) fn write(&mut self) {
         if self.held_due().is_some_and(|due| due <= Instant::now()) {
-            let held = std::mem::take(&mut self.held);
+            let (held, mut behind) = in_order(std::mem::take(&mut self.held));
+            self.behind.append(&mut behind);
             self.held_at = None;
             self.spawn(held, true);
         }
         if !self.waiting.is_empty() {
-            let waiting = std::mem::take(&mut self.waiting);
-            self.spawn(waiting, false);
+            let mut marks = std::mem::take(&mut self.waiting);
+            marks.append(&mut self.behind);
+            (marks, self.behind) = in_order(marks);
+            if !marks.is_empty() {
+                self.spawn(marks, false);
+            }
         }
     }
 
     fn spawn(&mut self, marks: Vec<PendingMark>, was_held: bool) {
         let (store, now) = (self.store.clone(), self.now);
         let span = tracing::debug_span!("outbox.mark", rows = marks.len());
-        let has_ordered = marks.iter().any(|pending| pending.is_ordered);
-        let write =
-            async move { Written { has_ordered, was_held, ..write_batch(&*store, marks, now).await } };
+        let frees = Table::ALL.map(|table| marks.iter().any(|pending| pending.frees(table)));
+        let write = async move { Written { frees, was_held, ..write_batch(&*store, marks, now).await } };
         self.writes.spawn(write.instrument(span));
     }
 
@@ -171,6 +233,8 @@ impl<S: OutboxStore> Marks<S> {
             );
         }
         self.held.append(&mut written.held);
+        // They have waited long enough, so `flush_at` stays.
+        self.waiting.append(&mut self.behind);
         if !written.retry.is_empty() {
             self.waiting.append(&mut written.retry);
             self.postpone();
@@ -192,7 +256,7 @@ impl<S: OutboxStore> Marks<S> {
                 if self.may_write() {
                     self.write();
                 }
-                if self.next_written().await.error.is_some() {
+                if self.is_writing() && self.next_written().await.error.is_some() {
                     tokio::time::sleep_until(self.flush_at).await;
                 }
             }
@@ -235,11 +299,12 @@ async fn write_batch<S: OutboxStore>(
 }
 
 /// Returns the results that are certainly stored. The store doesn't report which marks were lost. If there are any,
-/// only dead letters are looked up, because they can alert someone.
+/// all their runs are broken, and only dead letters are looked up, because they can alert someone.
 async fn stored_results<S: OutboxStore>(store: &S, marks: Vec<PendingMark>, lost: u64) -> Vec<AttemptResult> {
-    let results = marks.into_iter().filter_map(|pending| pending.result);
+    marks.iter().flat_map(|pending| &pending.place).filter(|_| lost == 0).for_each(Unwritten::written);
+    let results: Vec<_> = marks.into_iter().filter_map(|pending| pending.result).collect();
     if lost == 0 {
-        return results.collect();
+        return results;
     }
     let mut dead = Vec::new();
     for result in results {
@@ -268,6 +333,10 @@ async fn write_one_by_one<S: OutboxStore>(
     let mut written = Written::default();
     let mut marks = marks.into_iter();
     while let Some(pending) = marks.next() {
+        if !pending.is_next() {
+            written.retry.push(pending);
+            continue;
+        }
         let written_alone = store.mark(std::slice::from_ref(&pending.mark), now);
         let error = match with_time_limit(LOCK_TIMEOUT, written_alone).await {
             Ok(report) => {

@@ -11,6 +11,8 @@ mod context;
 mod control;
 mod destinations;
 mod engine;
+mod feed;
+mod hand_over;
 mod health;
 mod in_flight;
 mod leases;
@@ -18,10 +20,15 @@ mod log;
 mod maintenance;
 mod marks;
 mod outage;
+mod plan;
 mod poll_timer;
 mod recovery;
+mod registration;
 mod report;
+mod run_order;
 mod shutdown;
+mod take;
+mod unhandled;
 
 pub use config::{ConfigError, RelayConfig, Retention};
 pub use destinations::DestinationErrors;
@@ -32,7 +39,7 @@ use crate::{
     observe::{AttemptResult, Observed, Observers},
     router::{HandlerGates, Router},
     row::DeadLetter,
-    store::{LOCK_TIMEOUT, OutboxStore, StoreError, StoreErrorKind, with_time_limit},
+    store::{LOCK_TIMEOUT, OutboxStore, StoreError, StoreErrorKind, delivery::Table, with_time_limit},
     wake::Commits,
 };
 use chrono::{DateTime, Utc};
@@ -42,7 +49,8 @@ use leases::Leases;
 use log::log_start;
 use maintenance::{CHECK_SETUP, Maintenance};
 use outage::Outage;
-use poll_timer::PollTimer;
+use poll_timer::{PollTimer, next_claim};
+use recovery::RecoverySchedule;
 use shutdown::Shutdown;
 use std::{
     fmt,
@@ -102,6 +110,9 @@ pub enum RelayError {
         "this program runs a relay for its own events and a consumer on the same tables; give the consumer others: `SeaOrmStore::with_tables(db, TableNames::new().prefix(\"in_\"))`"
     )]
     SharedTables,
+    /// The ids of renamed handlers don't fit those that earlier builds have registered.
+    #[error("handlers were renamed in a way that would repeat or miss events:\n  - {}", .0.join("\n  - "))]
+    Renamed(Vec<String>),
 }
 
 /// The same as `Display`, because `main` prints a returned error with `Debug`.
@@ -178,8 +189,8 @@ impl<S: OutboxStore> Relay<S> {
     /// # Errors
     ///
     /// Only at the start: the configuration is invalid, the database can't be reached, its tables aren't usable, a
-    /// publication has a destination that is missing or could lose messages, or a function with `#[handler]` was
-    /// forgotten in the router.
+    /// publication has a destination that is missing or could lose messages, a function with `#[handler]` was
+    /// forgotten in the router, or a handler's former id doesn't fit the registry.
     ///
     /// # Cancel safety
     ///
@@ -210,13 +221,12 @@ impl<S: OutboxStore> Relay<S> {
         let mut shutdown = Shutdown::new(signal, self.config.shutdown_timeout);
         let starting = async {
             let maintenance = self.start(None).await?;
-            let forgotten = self.router.forgotten_handlers();
-            if !forgotten.is_empty() {
-                return Err(RelayError::ForgottenHandlers(forgotten));
-            }
             destinations::check(&self.router).await?;
             maintenance.context.check_tables().await?;
+            // The announcement replaces what is remembered of the program, so that is registered first.
+            maintenance.context.register(true).await?;
             maintenance.context.announce().await?;
+            maintenance.context.read_control().await?;
             Ok::<_, RelayError>(maintenance)
         };
         let result = tokio::select! {
@@ -239,6 +249,7 @@ impl<S: OutboxStore> Relay<S> {
             tokio::time::sleep(MAINTENANCE_TIMEOUT).await;
         };
         tokio::select! {
+            biased;
             // Boxed to keep the caller's future small.
             () = Box::pin(maintenance.run(stopped)) => {}
             () = Box::pin(work) => {}
@@ -251,14 +262,14 @@ impl<S: OutboxStore> Relay<S> {
         maintenance: &Maintenance<S>,
         mut shutdown: Shutdown<'_, F>,
     ) {
-        let mut engine = Engine::new(&maintenance.context);
-        let mut poll = PollTimer::new(&self.config);
+        let mut engine = Engine::new(&maintenance.context, RecoverySchedule::on_probation(self.config.lease));
+        let mut poll = Table::ALL.map(|_| PollTimer::new(&self.config));
         let mut commits = Commits::subscribe();
         loop {
             let wakeup = tokio::select! {
                 biased;
                 _ = shutdown.signalled() => break,
-                wakeup = engine.next_wakeup(poll.next(&mut commits)) => wakeup,
+                wakeup = engine.next_wakeup(|wanted| next_claim(&poll, &mut commits, wanted)) => wakeup,
             };
             self.health.busy(true);
             tokio::select! {
@@ -273,7 +284,7 @@ impl<S: OutboxStore> Relay<S> {
     }
 
     /// Makes a single pass: recovers rows of crashed relays, then claims one batch, runs its handlers and writes the
-    /// marks. A row that has to run alone runs after that.
+    /// marks. It does the same with one batch of deliveries. A row that has to run alone runs after that.
     ///
     /// It is for tests, and for callers with their own schedule.
     ///
@@ -293,19 +304,26 @@ impl<S: OutboxStore> Relay<S> {
     #[doc(hidden)]
     pub async fn pass_at(&self, now: Option<DateTime<Utc>>) -> Result<PassReport, RelayError> {
         let maintenance = self.start(now).await?;
-        let mut engine = Engine::new(&maintenance.context);
+        maintenance.context.register(true).await?;
+        maintenance.context.read_control().await?;
+        let mut engine = Engine::new(&maintenance.context, RecoverySchedule::new(self.config.lease));
         let (_stop, stopped) = watch::channel(false);
         tokio::select! {
+            biased;
             // Boxed to keep the caller's future small.
             report = Box::pin(engine.one_pass()) => Ok(report?),
             () = maintenance.renew_leases(stopped) => unreachable!("the sender lives as long as this pass"),
         }
     }
 
-    /// Checks the configuration and the store, and reads the pauses before anything is claimed.
+    /// Checks the configuration, the router and the store.
     async fn start(&self, now: Option<DateTime<Utc>>) -> Result<Maintenance<S>, RelayError> {
         self.config.validate()?;
         with_time_limit(LOCK_TIMEOUT, self.store.check()).await?;
+        let forgotten = self.router.forgotten_handlers();
+        if !forgotten.is_empty() {
+            return Err(RelayError::ForgottenHandlers(forgotten));
+        }
         if self.router.routes().is_empty() {
             tracing::warn!(
                 "the router has no handlers, so this relay claims nothing; call .discover(), .on(...) or .publish(...)"
@@ -314,6 +332,7 @@ impl<S: OutboxStore> Relay<S> {
         let maintenance = Maintenance::new(Arc::new(RelayContext {
             store: self.store.clone(),
             router: self.router.clone(),
+            delivery_router: self.router.of_deliveries(),
             config: self.config.clone(),
             name: self.config.unique_name(),
             leases: Leases::new(self.config.lease),
@@ -321,14 +340,14 @@ impl<S: OutboxStore> Relay<S> {
             outage: Outage::default(),
             health: self.health.clone(),
             observers: self.observers.clone(),
-            others: Mutex::default(),
+            known: Mutex::default(),
             now,
         }));
         match with_time_limit(LOCK_TIMEOUT, Box::pin(self.store.check_setup())).await {
             Err(error) if error.kind() == StoreErrorKind::Setup => return Err(error.into()),
             checked => drop(maintenance.context.record(CHECK_SETUP, checked)),
         }
-        maintenance.context.read_control().await?;
+        maintenance.context.check_renames().await?;
         Ok(maintenance)
     }
 }
@@ -336,18 +355,16 @@ impl<S: OutboxStore> Relay<S> {
 /// How long a stopped relay waits for its maintenance to end.
 const MAINTENANCE_TIMEOUT: Duration = Duration::from_secs(5);
 
-async fn handle<S: OutboxStore>(engine: &mut Engine<S>, poll: &mut PollTimer, wakeup: Wakeup) {
+async fn handle<S: OutboxStore>(engine: &mut Engine<S>, poll: &mut [PollTimer; 2], wakeup: Wakeup) {
     match wakeup {
         Wakeup::Finished(finished) => engine.finish(finished),
         Wakeup::Written(written) => {
-            // The next rows of these ordering keys can be claimed now.
-            if engine.written(written) {
-                poll.claim_now();
-            }
+            let freed = poll.iter_mut().zip(engine.written(written));
+            freed.filter(|(_, is_freed)| *is_freed).for_each(|(poll, _)| poll.claim_now());
         }
         Wakeup::FlushDue => engine.flush(),
         Wakeup::RecoveryDue => engine.recover_lost_rows().await,
-        Wakeup::ClaimDue => poll.claimed(engine.claim().await),
+        Wakeup::ClaimDue(table) => poll[table as usize].claimed(engine.claim(table).await),
     }
     if engine.must_flush() {
         engine.flush();

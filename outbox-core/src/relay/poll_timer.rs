@@ -1,8 +1,8 @@
 //! Decides when to claim next: at once while batches are full, with growing waits while nothing is found.
 
 use super::config::RelayConfig;
-use crate::wake::Commits;
-use std::time::Duration;
+use crate::{store::delivery::Table, wake::Commits};
+use std::{future::pending, time::Duration};
 use tokio::time::{Instant, sleep_until};
 
 /// Shortest and longest wait after a failed claim.
@@ -35,16 +35,6 @@ impl PollTimer {
         Self { min, max, wait: min, failing: false, next: Instant::now() }
     }
 
-    /// Waits until the next claim is due, or until events are committed in this process. Cancel safe.
-    pub(crate) async fn next(&self, commits: &mut Commits) {
-        tokio::select! {
-            biased;
-            // Commits don't shorten the wait after a failure.
-            () = commits.next(), if !self.failing => {}
-            () = sleep_until(self.next) => {}
-        }
-    }
-
     /// Makes the next claim due, unless the last one failed.
     pub(crate) fn claim_now(&mut self) {
         if !self.failing {
@@ -66,6 +56,22 @@ impl PollTimer {
         };
         // Randomised, so that relays which started together don't claim at the same time.
         self.next = Instant::now() + self.wait.mul_f64(0.75 + 0.25 * fastrand::f64());
+    }
+}
+
+/// Waits until a claim from one of the wanted tables is due, or until events are committed in this process. The claim that is due
+/// first comes first, so neither table starves the other. Cancel safe.
+pub(crate) async fn next_claim(timers: &[PollTimer; 2], commits: &mut Commits, wanted: [bool; 2]) -> Table {
+    let first = Table::ALL.into_iter().filter(|table| wanted[*table as usize]);
+    let Some(first) = first.min_by_key(|table| timers[*table as usize].next) else { return pending().await };
+    // Commits don't shorten the wait after a failure.
+    let listens = wanted[Table::Outbox as usize] && !timers[Table::Outbox as usize].failing;
+    let due = timers[first as usize].next;
+    tokio::select! {
+        biased;
+        () = sleep_until(due), if first == Table::Deliveries && due <= Instant::now() => first,
+        () = commits.next(), if listens => Table::Outbox,
+        () = sleep_until(due) => first,
     }
 }
 
@@ -105,15 +111,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_commit_in_this_process_ends_the_wait() {
-        let mut timer =
-            PollTimer::new(&RelayConfig { poll_max: Duration::from_hours(1), ..RelayConfig::default() });
+        let config = RelayConfig { poll_max: Duration::from_hours(1), ..RelayConfig::default() };
+        let mut timers = [PollTimer::new(&config), PollTimer::new(&config)];
         for _ in 0..20 {
-            timer.claimed(ClaimResult::Empty);
+            timers.iter_mut().for_each(|timer| timer.claimed(ClaimResult::Empty));
         }
         let mut commits = Commits::subscribe();
         let started = Instant::now();
         crate::wake::wake_relays();
-        timer.next(&mut commits).await;
+        assert_eq!(next_claim(&timers, &mut commits, [true; 2]).await, Table::Outbox);
         assert!(started.elapsed() < Duration::from_secs(1));
     }
 }

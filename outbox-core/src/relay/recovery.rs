@@ -13,6 +13,10 @@ const SOON: Duration = Duration::from_millis(10);
 /// before it tries again.
 const MAX_DRAIN: Duration = Duration::from_secs(30);
 
+/// How long a relay must have run, at least, before a row runs alone in it. A process that dies soon after each start, whatever
+/// it handles, would otherwise blame that row.
+const PROBATION: Duration = Duration::from_secs(10);
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     /// The relay works as usual.
@@ -37,6 +41,11 @@ impl RecoverySchedule {
         let now = Instant::now();
         let interval = (lease / 4).clamp(INTERVAL.0, INTERVAL.1);
         Self { state: State::Normal, next: now, interval, drain: lease.min(MAX_DRAIN), no_drain_before: now }
+    }
+
+    /// The schedule of a relay that has just started.
+    pub(crate) fn on_probation(lease: Duration) -> Self {
+        Self { no_drain_before: Instant::now() + lease.clamp(PROBATION, MAX_DRAIN), ..Self::new(lease) }
     }
 
     pub(crate) fn allows_claims(&self) -> bool {

@@ -2,7 +2,7 @@
 
 use crate::row::Transition;
 
-/// Counts the rows of a pass by what happened to them.
+/// Counts the rows of a pass by what happened to them. A delivery is a row too.
 #[derive(Clone, Copy, Debug, Default, Eq)]
 #[non_exhaustive]
 pub struct PassReport {
@@ -13,7 +13,7 @@ pub struct PassReport {
     #[doc(hidden)]
     #[deprecated(note = "use `recovered`")]
     pub taken_over: u64,
-    /// Rows whose handlers have all succeeded.
+    /// Rows whose handlers have all succeeded, or have deliveries.
     pub dispatched: u64,
     /// Rows that are retried later.
     pub retried: u64,
@@ -83,6 +83,7 @@ impl PassReport {
             Transition::Dead(_) => &mut self.dead,
             Transition::TooLate => &mut self.too_late,
             Transition::Release => &mut self.released,
+            Transition::HandOver { then, .. } => return self.decided(then),
         };
         *count += 1;
     }

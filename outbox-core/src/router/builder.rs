@@ -1,11 +1,10 @@
 //! Builds a router and reports all its errors at once.
 
-use super::{Entry, Router, RouterError, RouterErrors, names};
+use super::{Entry, Router, RouterError, RouterErrors, names, subscriptions::Subscriptions};
 use crate::{
     event::{EventInfo, EventName, EventSelection, OutboxEvent, registered_events},
     handler::{
-        ByStruct, Call, ErasedHandler, EventHandler, Handler, HandlerError, MessageContext, Requirement,
-        States, call_and_finish,
+        ByStruct, ErasedHandler, EventHandler, Handler, HandlerError, MessageContext, Requirement, States,
     },
     publish::{AnyPublication, CHECK_TIMEOUT, PUBLISH_TIMEOUT, Publication, Publisher},
     router::{CodeLocation, HandlerDescriptor, discovered},
@@ -36,6 +35,7 @@ pub struct RouterBuilder {
     discovered: Vec<&'static HandlerDescriptor>,
     /// Whether the caller has chosen some, none or all of them.
     has_discovered: bool,
+    pub(super) subscriptions: Subscriptions,
     #[cfg(feature = "tower")]
     pub(super) layers: super::layers::Layers,
 }
@@ -230,10 +230,9 @@ impl RouterBuilder {
         if events.is_empty() || !unmatched.is_empty() {
             self.errors.push(RouterError::NoEvents { id: id.to_owned(), location, patterns: unmatched });
         }
-        let run = Arc::new(move |call: &Call| call_and_finish(&*handler, call));
         // A publisher ends by itself, so that it can discard the message.
         let timeout = publication.is_some().then_some(PUBLISH_TIMEOUT * 2 + CHECK_TIMEOUT);
-        let entry = Entry { id: id.into(), location, events, run, running: None, timeout, publication };
+        let entry = Entry { timeout, publication, ..Entry::new(id, location, events, handler) };
         self.entries.push((entry, requires));
     }
 
@@ -252,6 +251,7 @@ impl RouterBuilder {
     /// * events that are both ignored and handled
     /// * retry policies that are invalid, or for events without a handler
     /// * patterns that match no event
+    /// * unknown ids in `independent` and `formerly`, and former or retired ids that are in use
     pub fn build(self) -> Result<Router, RouterErrors> {
         let Self {
             mut entries,
@@ -263,6 +263,7 @@ impl RouterBuilder {
             mut errors,
             ignored,
             has_discovered,
+            subscriptions,
             ..
         } = self.layered();
         errors.extend(timeouts.iter().filter_map(|timeout| timeout_error(&entries, timeout)));
@@ -284,10 +285,11 @@ impl RouterBuilder {
         errors
             .extend(ignored.iter().flat_map(|(route, location)| ignored_errors(&entries, route, *location)));
         errors.extend(retries.iter().filter_map(|retry| retry_error(&entries, retry)));
+        let mut entries: Vec<_> = entries.into_iter().map(|(entry, _)| entry).collect();
+        let retired = subscriptions.apply(&mut entries, &mut errors);
         if !errors.is_empty() {
             return Err(RouterErrors(errors));
         }
-        let mut entries: Vec<_> = entries.into_iter().map(|(entry, _)| entry).collect();
         entries.sort_by_key(|entry| entry.publication.is_none());
         let ignored: BTreeSet<_> = ignored.into_keys().collect();
         let mut readers: BTreeMap<EventName, BTreeSet<usize>> = BTreeMap::new();
@@ -311,6 +313,7 @@ impl RouterBuilder {
             readers: readers.into_values().map(|indexes| indexes.into_iter().collect()).collect(),
             ignored: Arc::new(ignored),
             has_discovered,
+            retired: Arc::new(retired),
             proceed: proceed.into_iter().collect(),
         })
     }
@@ -416,7 +419,7 @@ fn id_errors(
 const MAX_HANDLER_ID_BYTES: usize = 200;
 
 /// Handler ids follow the rules of event names. `#[handler]` also checks this at compile time.
-fn check_id(id: &str) -> Result<(), String> {
+pub(super) fn check_id(id: &str) -> Result<(), String> {
     let segment_is_fine = |segment: &str| {
         segment.starts_with(|c: char| c.is_ascii_lowercase())
             && segment.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '-'))

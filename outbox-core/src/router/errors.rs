@@ -124,6 +124,22 @@ pub enum RouterError {
         /// The skipped versions, each with its Rust type and location.
         missing: Vec<(u16, String)>,
     },
+    /// `independent` or `formerly` names a handler that the router doesn't have.
+    UnknownHandler {
+        /// The id or pattern.
+        id: String,
+        /// Where it is named.
+        location: CodeLocation,
+        /// The most similar id of the router.
+        nearest: Option<String>,
+    },
+    /// A former or retired id is in use.
+    IdInUse {
+        /// The id.
+        id: String,
+        /// Where it is called former or retired.
+        location: CodeLocation,
+    },
 }
 
 impl RouterError {
@@ -189,17 +205,39 @@ impl fmt::Display for RouterError {
                 f,
                 "rows stored as {alias}.v{version} could be read as {first} or as {second}; remove `alias = {alias:?}` from one of them"
             ),
-            Self::UpcastGap { event, declared, missing } => {
-                write!(f, "event {event}, declared by {declared}, reads older versions, but not ")?;
-                for (i, (version, place)) in missing.iter().enumerate() {
-                    write!(f, "{}v{version} of {place}", if i == 0 { "" } else { " and " })?;
-                }
-                write!(
-                    f,
-                    "; rows with these versions would never be handled, so add them to the `upcast_from` chain"
-                )
-            }
+            Self::UpcastGap { event, declared, missing } => upcast_gap(f, event, declared, missing),
+            Self::UnknownHandler { id, location, nearest } => unknown(f, id, *location, nearest.as_deref()),
+            Self::IdInUse { id, location } => write!(
+                f,
+                "{id:?} is called a former or retired id at {location}, but this router uses it; remove that line, or the handler"
+            ),
         }
+    }
+}
+
+fn upcast_gap(
+    f: &mut fmt::Formatter<'_>,
+    event: &EventName,
+    declared: &str,
+    missing: &[(u16, String)],
+) -> fmt::Result {
+    write!(f, "event {event}, declared by {declared}, reads older versions, but not ")?;
+    for (i, (version, place)) in missing.iter().enumerate() {
+        write!(f, "{}v{version} of {place}", if i == 0 { "" } else { " and " })?;
+    }
+    write!(f, "; rows with these versions would never be handled, so add them to the `upcast_from` chain")
+}
+
+fn unknown(
+    f: &mut fmt::Formatter<'_>,
+    id: &str,
+    location: CodeLocation,
+    nearest: Option<&str>,
+) -> fmt::Result {
+    write!(f, "the router has no handler {id:?}, which is named at {location}; ")?;
+    match nearest {
+        Some(nearest) => write!(f, "did you mean {nearest:?}?"),
+        None => write!(f, "register it with `.on(…)` or `.discover()`"),
     }
 }
 

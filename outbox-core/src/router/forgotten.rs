@@ -10,7 +10,7 @@ impl Router {
         if self.has_discovered {
             return Vec::new();
         }
-        let is_registered = |id: &str| self.entries.iter().any(|entry| *entry.id == *id);
+        let is_registered = |id: &str| self.entries.iter().any(|entry| entry.name() == id);
         let is_handled =
             |event: &&EventInfo| event.readable().any(|name| self.readers(&name).next().is_some());
         let mut forgotten = Vec::new();

@@ -4,7 +4,7 @@ use super::{CircuitPolicy, Router, circuit::Circuit, postponed::Postponed, sprea
 use crate::{
     event::EventName,
     row::{ClaimedRow, ErrorClass, Failure, HandlerReport, RowId},
-    store::Pause,
+    store::{Pause, delivery::event_type_of},
 };
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -38,8 +38,6 @@ struct Inner {
     policy: CircuitPolicy,
     calls: HashMap<String, Calls>,
     pauses: BTreeSet<Pause>,
-    /// Events that are left to other relays, and why.
-    deferred: BTreeMap<EventName, String>,
     waiting: Waiting,
 }
 
@@ -83,10 +81,10 @@ pub(crate) struct ClaimableRoutes {
 
 /// Whether a handler may be called.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Openness {
-    Closed,
+enum Access {
+    Refused,
     Probe,
-    Open,
+    Callable,
 }
 
 impl HandlerGates {
@@ -107,20 +105,11 @@ impl HandlerGates {
         changed
     }
 
-    /// Replaces the events that aren't claimed because other relays handle them completely. Returns the former ones.
-    pub(crate) fn defer(&self, events: BTreeMap<EventName, String>) -> BTreeMap<EventName, String> {
-        std::mem::replace(&mut self.lock().deferred, events)
-    }
-
-    /// The events that are left to other relays.
-    pub(crate) fn deferred(&self) -> BTreeSet<EventName> {
-        self.lock().deferred.keys().cloned().collect()
-    }
-
-    /// The events that may be claimed now. A probe is returned only once, so the caller must claim rows for it.
-    pub(crate) fn claimable(&self, router: &Router) -> ClaimableRoutes {
+    /// Chooses among the `open` events those that may be claimed now. Each comes with whether its rows have work besides calls.
+    /// A probe is returned only once, so the caller must claim rows for it.
+    pub(crate) fn claimable(&self, router: &Router, open: &[(EventName, bool)]) -> ClaimableRoutes {
         let mut inner = self.lock();
-        let claimable = inner.claimable(router);
+        let claimable = inner.claimable(router, open);
         let probed = claimable.probes.iter().flat_map(|route| router.readers(route));
         for id in probed {
             if let Some(circuit) = inner.circuit(id).filter(|circuit| circuit.is_due()) {
@@ -141,8 +130,8 @@ impl HandlerGates {
     }
 
     /// The events whose rows can be recovered now, including those for probes. Reserves no probe.
-    pub(crate) fn callable(&self, router: &Router) -> Vec<EventName> {
-        let ClaimableRoutes { mut routes, probes } = self.lock().claimable(router);
+    pub(crate) fn callable(&self, router: &Router, open: &[(EventName, bool)]) -> Vec<EventName> {
+        let ClaimableRoutes { mut routes, probes } = self.lock().claimable(router, open);
         routes.extend(probes);
         routes
     }
@@ -194,8 +183,8 @@ impl HandlerGates {
     }
 
     /// Whether a handler can be called.
-    pub(crate) fn is_open(&self, id: &str) -> bool {
-        self.lock().openness(id) == Openness::Open
+    pub(crate) fn is_callable(&self, id: &str) -> bool {
+        self.lock().access(id) == Access::Callable
     }
 
     /// Whether events wait for a handler that can be called again.
@@ -310,29 +299,24 @@ impl Inner {
         self.calls.get_mut(id)?.circuit.as_mut()
     }
 
-    fn claimable(&self, router: &Router) -> ClaimableRoutes {
+    fn claimable(&self, router: &Router, open: &[(EventName, bool)]) -> ClaimableRoutes {
         let mut claimable = ClaimableRoutes::default();
         if self.pauses.contains(&Pause::All) {
             return claimable;
         }
-        if self.pauses.is_empty()
-            && self.deferred.is_empty()
-            && self.calls.values().all(|calls| calls.circuit.is_none())
-        {
-            claimable.routes = router.routes().to_vec();
+        if self.pauses.is_empty() && self.calls.values().all(|calls| calls.circuit.is_none()) {
+            claimable.routes = open.iter().map(|(route, _)| route.clone()).collect();
             return claimable;
         }
-        for route in router.routes() {
-            if self.deferred.contains_key(route)
-                || self.pauses.contains(&Pause::Event(route.name.to_string()))
-            {
+        for (route, hands_over) in open {
+            if self.pauses.contains(&Pause::Event(event_type_of(&route.name).to_owned())) {
                 continue;
             }
-            let openness = router.readers(route).map(|id| self.openness(id)).max();
-            match openness.unwrap_or(Openness::Open) {
-                Openness::Open => claimable.routes.push(route.clone()),
-                Openness::Probe => claimable.probes.push(route.clone()),
-                Openness::Closed => {}
+            let access = router.readers(route).map(|id| self.access(id)).max();
+            match access.filter(|_| !hands_over).unwrap_or(Access::Callable) {
+                Access::Callable => claimable.routes.push(route.clone()),
+                Access::Probe => claimable.probes.push(route.clone()),
+                Access::Refused => {}
             }
         }
         claimable
@@ -360,17 +344,17 @@ impl Inner {
             let marked_at = self.calls.get(id).and_then(|calls| calls.marked_at);
             marked_at.is_none_or(|at| Instant::now() >= at)
         };
-        self.waiting.keys().find(|id| self.openness(id) == Openness::Open && is_marked(id))
+        self.waiting.keys().find(|id| self.access(id) == Access::Callable && is_marked(id))
     }
 
-    fn openness(&self, id: &str) -> Openness {
+    fn access(&self, id: &str) -> Access {
         if self.pauses.contains(&Pause::All) || self.pauses.contains(&Pause::Handler(id.to_owned())) {
-            return Openness::Closed;
+            return Access::Refused;
         }
         match self.calls.get(id).and_then(|calls| calls.circuit.as_ref()) {
-            None => Openness::Open,
-            Some(circuit) if circuit.is_due() => Openness::Probe,
-            Some(_) => Openness::Closed,
+            None => Access::Callable,
+            Some(circuit) if circuit.is_due() => Access::Probe,
+            Some(_) => Access::Refused,
         }
     }
 }

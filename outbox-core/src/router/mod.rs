@@ -9,9 +9,11 @@ mod gates;
 mod layers;
 mod names;
 mod postponed;
+mod queues;
 mod registry;
 mod spread;
 mod start_limit;
+mod subscriptions;
 
 pub use circuit::CircuitPolicy;
 pub(crate) use gates::{ClaimableRoutes, HandlerGates, WaitingEvents};
@@ -33,7 +35,7 @@ use crate::{
     publish::{AnyPublication, PublicationDescriptor},
     raise::{Envelope, trace},
     row::{ClaimedRow, ErrorClass, Failure, HandlerReport, HandlerState, RetryPolicy},
-    store::HandlerSets,
+    store::{HandlerSets, delivery::split_queue_name},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -61,12 +63,18 @@ pub struct Router {
     proceed: Arc<[&'static str]>,
     /// Retry policies by event name.
     retries: Arc<BTreeMap<&'static str, RetryPolicy>>,
+    /// The ids of handlers that are gone for good.
+    retired: Arc<BTreeSet<String>>,
 }
 
 /// One registered handler or publication.
 #[derive(Clone)]
 pub(crate) struct Entry {
+    /// The stored id.
     id: Arc<str>,
+    /// The id in the code, if it isn't the stored one.
+    name: Option<Arc<str>>,
+    is_independent: bool,
     location: CodeLocation,
     events: Vec<EventInfo>,
     run: Arc<ErasedHandler>,
@@ -79,6 +87,25 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
+    fn new(id: &str, location: CodeLocation, events: Vec<EventInfo>, handler: Box<ErasedHandler>) -> Self {
+        Self {
+            id: id.into(),
+            name: None,
+            is_independent: false,
+            location,
+            events,
+            run: Arc::new(move |call: &Call| call_and_finish(&*handler, call)),
+            running: None,
+            timeout: None,
+            publication: None,
+        }
+    }
+
+    /// The id in the code.
+    fn name(&self) -> &str {
+        self.name.as_deref().unwrap_or(&self.id)
+    }
+
     /// All names and versions that it reads.
     fn readable(&self) -> impl Iterator<Item = EventName> {
         self.events.iter().flat_map(|event| event.readable())
@@ -154,16 +181,13 @@ impl Router {
 
     /// Adds a handler for an event that has no Rust type.
     pub(crate) fn with_untyped(self, id: &str, event: EventInfo, run: Box<ErasedHandler>) -> Self {
-        let run = Arc::new(move |call: &Call| call_and_finish(&*run, call));
         let (mut entries, mut routes, mut readers) =
             (self.entries.to_vec(), self.routes.to_vec(), self.readers.to_vec());
         let name = event.event_name();
         let place = routes.partition_point(|route| *route < name);
         routes.insert(place, name);
         readers.insert(place, vec![entries.len()]);
-        let (location, events) = (CodeLocation::new(file!(), line!()), vec![event]);
-        let id = id.into();
-        entries.push(Entry { id, location, events, run, running: None, timeout: None, publication: None });
+        entries.push(Entry::new(id, CodeLocation::new(file!(), line!()), vec![event], run));
         Self { entries: entries.into(), routes: routes.into(), readers: readers.into(), ..self }
     }
 
@@ -185,7 +209,9 @@ impl Router {
 
     /// How many rows of the event at this place in [`routes`](Self::routes) can be handled at once.
     pub(crate) fn max_running(&self, route: usize) -> usize {
-        let limits = self.entries_for(Some(route)).filter_map(|entry| entry.running.as_ref());
+        let is_queue = split_queue_name(&self.routes[route].name).is_some();
+        let called = self.entries_for(Some(route)).filter(|entry| is_queue || !entry.is_independent);
+        let limits = called.filter_map(|entry| entry.running.as_ref());
         limits.map(|(limit, _)| *limit).min().unwrap_or(usize::MAX)
     }
 
@@ -196,19 +222,19 @@ impl Router {
     }
 
     /// The publications and handlers that a row still needs. Publications come first.
-    fn pending<'a>(&'a self, row: &'a ClaimedRow) -> impl Iterator<Item = &'a Entry> {
+    fn pending<'a>(&'a self, route: Option<usize>, row: &'a ClaimedRow) -> impl Iterator<Item = &'a Entry> {
         let is_again = |state: &HandlerState| *state == HandlerState::Again;
         let only_again = row.progress.values().any(is_again);
         let is_pending = move |entry: &&Entry| match row.progress.get(&*entry.id) {
             Some(state) => is_again(state) && entry.publication.is_some(),
             None => !only_again,
         };
-        self.entries_for(self.route_of(&row.envelope)).filter(is_pending)
+        self.entries_for(route).filter(is_pending)
     }
 
     /// Whether a row has to be published.
-    pub(crate) fn publishes(&self, row: &ClaimedRow) -> bool {
-        self.pending(row).next().is_some_and(|entry| entry.publication.is_some())
+    pub(crate) fn publishes(&self, route: Option<usize>, row: &ClaimedRow) -> bool {
+        self.pending(route, row).next().is_some_and(|entry| entry.publication.is_some())
     }
 
     /// What is published, and where to.
@@ -236,7 +262,7 @@ impl Router {
     /// Each result is added to `reports` at once, so that it isn't lost if this future is dropped.
     pub(crate) async fn dispatch<T>(
         &self,
-        row: Arc<ClaimedRow>,
+        (route, row): (Option<usize>, Arc<ClaimedRow>),
         lease: ActiveLease,
         (gates, observers): (&HandlerGates, &Observers),
         reports: &Reports,
@@ -245,11 +271,11 @@ impl Router {
     ) {
         let context = MessageContext::new(row, lease);
         let row = context.row();
-        if self.entries_for(self.route_of(&row.envelope)).next().is_none() {
+        if self.entries_for(route).next().is_none() {
             return reports.push(self.without_handlers(&row.envelope.event_name()));
         }
         let (mut slot, mut held) = (pin!(slot), None);
-        for entry in self.pending(row) {
+        for entry in self.pending(route, row) {
             if entry.publication.is_none() && held.is_none() {
                 held = slot.as_mut().await;
                 if held.is_none() {

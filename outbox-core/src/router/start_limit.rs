@@ -1,16 +1,17 @@
 //! How long a claimed row waits until its next handler can start.
 
 use crate::row::{ErrorClass, Failure};
-use std::{future::Future, time::Duration};
+use std::{future::Future, sync::Arc, time::Duration};
 use tokio::{
-    sync::watch,
+    sync::Semaphore,
     time::{Instant, timeout_at},
 };
 
 /// Ends the wait of a row when its relay stops, or after half a lease. Then another relay can take the row.
 #[derive(Debug)]
 pub(crate) struct StartLimit {
-    pub(crate) is_closed: watch::Receiver<bool>,
+    /// Has no permits, and is closed when the relay stops.
+    pub(crate) stop: Arc<Semaphore>,
     pub(crate) longest: Duration,
 }
 
@@ -22,10 +23,9 @@ impl StartLimit {
 
     /// As [`wait`](Self::wait), with another end.
     pub(crate) async fn wait_until<T>(&self, latest: Instant, ready: impl Future<Output = T>) -> Option<T> {
-        let mut is_closed = self.is_closed.clone();
         tokio::select! {
             biased;
-            _ = is_closed.wait_for(|closed| *closed) => None,
+            _ = self.stop.acquire() => None,
             ready = timeout_at(latest, ready) => ready.ok(),
         }
     }

@@ -19,8 +19,17 @@ use std::{collections::BTreeMap, fmt, str::FromStr, time::Duration};
 use uuid::Uuid;
 
 /// The key of a row. Ids grow, but a lower id can be committed later, so they are no cursor.
+///
+/// A delivery has a negative id: `-17` is row 17 of the table `outbox_deliveries`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RowId(pub i64);
+
+impl RowId {
+    /// Whether the row is a delivery: an event that was handed over to one handler.
+    pub const fn is_delivery(self) -> bool {
+        self.0 < 0
+    }
+}
 
 impl fmt::Display for RowId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -53,7 +62,7 @@ pub enum Status {
     Pending,
     /// Claimed by a relay until its lease expires.
     Claimed,
-    /// All handlers have succeeded.
+    /// Each handler has succeeded, or has a delivery.
     Dispatched,
     /// A dead letter: out of attempts, or rejected. It is kept until an operator resolves it.
     Dead,
@@ -179,7 +188,7 @@ pub type Progress = BTreeMap<String, HandlerState>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum HandlerState {
-    /// It succeeded.
+    /// It succeeded, or has a delivery.
     Done,
     /// It rejected the message permanently.
     Refused,
@@ -236,6 +245,8 @@ pub struct DeadLetter {
     pub class: ErrorClass,
     /// The error text, without values of the payload.
     pub error: String,
+    /// The handler, if the row is a delivery. Other handlers aren't held up.
+    pub handler: Option<String>,
 }
 
 impl DeadLetter {
@@ -243,14 +254,14 @@ impl DeadLetter {
     #[doc(hidden)]
     pub fn of(row: &ClaimedRow, class: ErrorClass, error: &str) -> Self {
         let message = Some(Box::new(row.envelope.clone()));
-        Self { id: row.id, message, attempts: row.attempts, class, error: error.to_owned() }
+        Self { id: row.id, message, attempts: row.attempts, class, error: error.to_owned(), handler: None }
     }
 
     /// Creates the report for a row that this version can't read.
     #[doc(hidden)]
     pub fn unreadable(row: &UnreadableRow) -> Self {
         let (class, error) = (ErrorClass::Unreadable, row.error.clone());
-        Self { id: row.id, message: None, attempts: row.attempts, class, error }
+        Self { id: row.id, message: None, attempts: row.attempts, class, error, handler: None }
     }
 
     /// Name and version of the event; `None` if the row couldn't be read.
@@ -265,7 +276,8 @@ impl fmt::Display for DeadLetter {
             .event_name()
             .map_or_else(|| "a message that cannot be read".to_owned(), |name| name.to_string());
         let Self { id, attempts, class, error, .. } = self;
-        write!(f, "outbox row {id} ({event}) is dead after {attempts} attempts, {class}: {error}")
+        let handler = self.handler.as_ref().map(|handler| format!(" for {handler}")).unwrap_or_default();
+        write!(f, "outbox row {id} ({event}{handler}) is dead after {attempts} attempts, {class}: {error}")
     }
 }
 

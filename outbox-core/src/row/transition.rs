@@ -116,6 +116,30 @@ pub enum Transition {
     TooLate,
     /// The row wasn't started. It becomes pending again, and the attempt doesn't count.
     Release,
+    /// Handlers get deliveries, in the same transaction as another transition.
+    HandOver {
+        /// Their ids. One that already has a delivery of the message keeps it.
+        handlers: Vec<String>,
+        /// What happens to the row. Its progress has these handlers as done.
+        then: Box<Transition>,
+    },
+}
+
+impl Transition {
+    /// The transition without its hand-over.
+    pub fn of_row(&self) -> &Self {
+        if let Self::HandOver { then, .. } = self { then } else { self }
+    }
+
+    /// The handlers that get deliveries.
+    pub fn handed_over(&self) -> &[String] {
+        if let Self::HandOver { handlers, .. } = self { handlers } else { &[] }
+    }
+
+    /// Whether handlers may have been called, so that it matters in which order the rows of a key are marked.
+    pub(crate) fn has_result(&self) -> bool {
+        !matches!(self, Self::Release | Self::TooLate)
+    }
 }
 
 /// What a row stores about an unsuccessful attempt.

@@ -1,5 +1,9 @@
-//! Pauses by operators, and the handlers of live relays.
+//! Pauses by operators, the handlers of live relays, and the queues of handlers.
 
+use super::{
+    delivery::split_queue_name,
+    registry::{Ended, Evidence, Registered, Registry},
+};
 use crate::event::EventName;
 use chrono::{DateTime, Utc};
 use std::{
@@ -7,6 +11,15 @@ use std::{
     fmt,
     time::Duration,
 };
+
+/// The program that keeps relays without deliveries from overtaking them. It has a handler for each event, and never runs. So
+/// these relays wait for it.
+pub const FENCE: &str = "newer-library";
+const FENCE_HANDLER: &str = "outbox.deliveries";
+
+/// How long something that no relay has any more is kept for one that only restarts. Kubernetes restarts a process that crashes
+/// again and again every five minutes.
+pub(crate) const LINGER: Duration = Duration::from_mins(10);
 
 /// The handler ids of each event. An ignored event has none.
 pub type HandlerSets = BTreeMap<EventName, BTreeSet<String>>;
@@ -111,7 +124,7 @@ pub struct LiveRelay {
     pub proceed: BTreeSet<String>,
 }
 
-/// The pauses and the live relays.
+/// The pauses, the live relays and the registry.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Control {
@@ -121,28 +134,172 @@ pub struct Control {
     pub relays: Vec<LiveRelay>,
     /// All programs that have had relays, with the handlers and publications of the one that started last.
     pub programs: BTreeMap<String, HandlerSets>,
-    /// Changes with each new announcement. Claims return it too.
+    /// Changes with each new announcement, subscription or queue. Claims return it too.
     pub version: String,
+    /// When it was read (database clock).
+    pub at: DateTime<Utc>,
+    /// Which handler is owed which event.
+    pub registry: Registry,
+    /// The handlers that can have deliveries. Relays look for those of no others.
+    pub queues: BTreeSet<String>,
+    /// The names of live relays whose release has no deliveries.
+    pub old_relays: BTreeSet<String>,
+    /// The handlers of the program [`FENCE`], which exists while there are queues.
+    pub fence: HandlerSets,
+    /// The handlers of live relays without a program. They are owed events only while they run.
+    strays: Registry,
 }
 
 impl Control {
+    /// Adds the handlers to the registry that are only announced or remembered. A store calls it when it has read the rest.
+    #[must_use]
+    pub fn completed(mut self) -> Self {
+        self.fence = self.programs.remove(FENCE).unwrap_or_default();
+        for LiveRelay { name, program, handlers, .. } in &self.relays {
+            // Old relays don't register themselves.
+            let evidence =
+                if self.old_relays.contains(name) { Evidence::Running } else { Evidence::Announced };
+            let registry = if program.is_empty() { &mut self.strays } else { &mut self.registry };
+            registry.add(program, handlers, evidence, self.at);
+        }
+        for (program, handlers) in &self.programs {
+            self.registry.add(program, handlers, Evidence::Remembered, self.at);
+        }
+        self
+    }
+
     /// The programs without a live relay.
     pub fn away(&self) -> impl Iterator<Item = (&String, &HandlerSets)> {
         let is_live = |program: &String| self.relays.iter().any(|relay| relay.program == *program);
         self.programs.iter().filter(move |(program, _)| !is_live(program))
     }
 
-    /// Whether a live relay has all handlers of an event, including those of programs that are away. `None` if no relay is
-    /// live.
+    /// The live relays that deliver events. Old ones don't while there are queues.
+    pub(crate) fn delivering(&self) -> impl Iterator<Item = &LiveRelay> {
+        self.relays.iter().filter(|relay| self.queues.is_empty() || !self.old_relays.contains(&relay.name))
+    }
+
+    /// The handlers that are owed an event. `names` are its name and then those that it has in other builds.
+    pub(crate) fn owed<'a>(&'a self, names: &'a [&str], version: u16) -> BTreeSet<&'a str> {
+        self.registry.owed(names, version).chain(self.strays.owed(names, version)).collect()
+    }
+
+    /// Whether a live relay has the handler for an event that fits.
+    pub(crate) fn runs(&self, handler: &str, fits: impl Fn(&EventName) -> bool) -> bool {
+        let mut sets = self.relays.iter().flat_map(|relay| &relay.handlers);
+        sets.any(|(event, ids)| ids.contains(handler) && fits(event))
+    }
+
+    /// Whether a live relay takes the rows of a stored event: it has each handler that is owed the event, or can hand it
+    /// over. `None` if no relay is live.
     pub fn is_read(&self, event_name: &EventName) -> Option<bool> {
-        let sets = || self.relays.iter().filter_map(|relay| relay.handlers.get(event_name));
-        let away = self.away().filter_map(|(_, handlers)| handlers.get(event_name));
-        let all: BTreeSet<_> = sets().chain(away).flatten().collect();
-        (!self.relays.is_empty()).then(|| sets().any(|own| own.len() == all.len()))
+        let EventName { name, version } = event_name;
+        if self.relays.is_empty() {
+            return None;
+        }
+        if let Some((handler, name)) = split_queue_name(name) {
+            let event = EventName::stored(name.to_owned(), *version);
+            let mut sets = self.delivering().filter_map(|relay| relay.handlers.get(&event));
+            return Some(sets.any(|ids| ids.contains(handler)));
+        }
+        let names = [&**name];
+        let owed = self.owed(&names, *version);
+        let mut sets = self.delivering().filter_map(|relay| relay.handlers.get(event_name));
+        Some(sets.any(|own| owed.iter().all(|id| own.contains(*id) || self.queues.contains(*id))))
+    }
+
+    /// The names of the events that registered handlers are owed.
+    pub fn subscribed(&self) -> impl Iterator<Item = &str> {
+        let handlers = self.registry.handlers.values();
+        handlers.flat_map(|handler| handler.subscriptions().map(|(name, _)| name.as_str()))
     }
 
     /// Event types whose dead letters don't block their ordering key.
     pub fn proceed(&self) -> BTreeSet<&str> {
         self.relays.iter().flat_map(|relay| &relay.proceed).map(String::as_str).collect()
+    }
+
+    /// How long ago something was.
+    pub(crate) fn age(&self, time: DateTime<Utc>) -> Duration {
+        (self.at - time).to_std().unwrap_or_default()
+    }
+
+    /// Whether queues can be opened. An old relay would deliver past the first one until it has seen the fence.
+    pub(crate) fn allows_queues(&self) -> bool {
+        self.old_relays.is_empty() || !self.queues.is_empty()
+    }
+
+    /// Opens the queue of a handler if that is allowed, and keeps it open for a while.
+    pub(crate) fn need_queue(&mut self, handler: &str) {
+        if self.allows_queues() {
+            self.queues.insert(handler.to_owned());
+            self.registry.handlers.entry(handler.to_owned()).or_default().needed_at = Some(self.at);
+        }
+    }
+
+    /// The queues that a store closes if they have no open deliveries.
+    pub fn idle_queues(&self) -> Vec<String> {
+        let needed_at = |id: &String| self.registry.handlers.get(id)?.needed_at;
+        let is_idle = |id: &&String| needed_at(id).is_none_or(|at| self.age(at) >= LINGER);
+        self.queues.iter().filter(is_idle).cloned().collect()
+    }
+
+    /// The deliveries that a store deletes, because a person has ended their subscriptions.
+    pub fn ended(&self) -> Vec<Ended> {
+        let queued = self.registry.handlers.iter().filter(|(id, _)| self.queues.contains(*id));
+        let lasting = queued.filter(|(id, _)| !self.strays.handlers.contains_key(*id));
+        lasting.flat_map(|(id, handler)| handler.ended(id)).collect()
+    }
+
+    /// The fence that fits the queues and the registry.
+    pub fn next_fence(&self) -> HandlerSets {
+        if self.queues.is_empty() {
+            return HandlerSets::new();
+        }
+        let registered = self.registry.handlers.values().flat_map(Registered::reads);
+        let announced = self.relays.iter().flat_map(|relay| relay.handlers.keys());
+        let events = announced.chain(self.fence.keys()).cloned().chain(registered);
+        events.map(|event| (event, [FENCE_HANDLER.to_owned()].into())).collect()
+    }
+
+    /// Whether a program is remembered, or has registered a handler.
+    pub fn has_program(&self, program: &str) -> bool {
+        let mut handlers = self.registry.handlers.values();
+        self.programs.contains_key(program) || handlers.any(|handler| handler.programs.contains(program))
+    }
+
+    /// Retires the handlers that only this program has registered, and that don't run. With [`FENCE`], lets all empty
+    /// queues close.
+    pub fn forget(&mut self, program: &str) {
+        let ids: Vec<_> = self.registry.handlers.keys().cloned().collect();
+        for id in ids {
+            let runs = self.runs(&id, |_| true);
+            let Some(handler) = self.registry.handlers.get_mut(&id) else { continue };
+            if program == FENCE {
+                handler.needed_at = None;
+            } else if handler.programs.remove(program) && handler.programs.is_empty() && !runs {
+                handler.retire(None, &format!("outbox forget {program}"));
+            }
+        }
+    }
+}
+
+/// A change of the registry and the queues.
+#[derive(Clone, Copy)]
+pub struct RegistryUpdate<'a> {
+    /// Changes [`Control::registry`] and adds to [`Control::queues`]. It can be called again after a conflict.
+    pub change: &'a (dyn Fn(&mut Control) + Sync),
+    /// Replaces the database's clock in tests.
+    pub now: Option<DateTime<Utc>>,
+}
+
+impl RegistryUpdate<'_> {
+    /// Maximum number of deliveries that one update deletes.
+    pub const MAX_DELETED: u32 = 1_000;
+}
+
+impl fmt::Debug for RegistryUpdate<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RegistryUpdate").finish_non_exhaustive()
     }
 }

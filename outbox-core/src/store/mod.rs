@@ -3,15 +3,20 @@
 //! `outbox-seaorm` implements it with SQL and `testing::MemoryStore` in memory. One conformance suite tests both.
 
 mod control;
+pub mod delivery;
 mod error;
 mod queue;
+mod registry;
 
 #[doc(hidden)]
 pub use crate::compat::store::*;
-pub use control::{Announcement, Control, HandlerSets, LiveRelay, Pause, PauseEntry};
+pub(crate) use control::LINGER;
+pub use control::{Announcement, Control, FENCE, HandlerSets, LiveRelay, Pause, PauseEntry, RegistryUpdate};
 pub(crate) use error::{LOCK_TIMEOUT, STORE_TIMEOUT, with_time_limit};
 pub use error::{MarksHeldUp, StoreError, StoreErrorKind};
 pub use queue::{BLOCKED, Behind, JUST_CLAIMED, LockedRow, Queue, QueuedRow, Selection, WITHOUT_TURN};
+pub use registry::{Ended, Registry};
+pub(crate) use registry::{Evidence, Registered, suggestion};
 
 use crate::{
     event::{EventName, MessageId},
@@ -87,7 +92,7 @@ pub trait OutboxStore: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Claimed, StoreError>> + Send;
 
     /// Writes the results of claimed rows, each under its lease token. A row whose token has changed is left alone and
-    /// counted as lost.
+    /// counted as lost. The later rows of its key are released, and counted too.
     ///
     /// # Errors
     ///
@@ -140,7 +145,7 @@ pub trait OutboxStore: Send + Sync + 'static {
     /// The database's error; the announcement expires anyway.
     fn withdraw(&self, relay: &str) -> impl Future<Output = Result<(), StoreError>> + Send;
 
-    /// Reads the pauses and the live relays.
+    /// Reads the pauses, the live relays and the registry.
     ///
     /// # Errors
     ///
@@ -148,7 +153,37 @@ pub trait OutboxStore: Send + Sync + 'static {
     fn control(&self, now: Option<DateTime<Utc>>)
     -> impl Future<Output = Result<Control, StoreError>> + Send;
 
-    /// The events that have unfinished rows.
+    /// Changes the registry, while no other change or new announcement can happen. In the same transaction, it deletes some
+    /// deliveries that have [ended](Control::ended), closes the [idle queues](Control::idle_queues) that are empty, and writes the
+    /// [fence](Control::next_fence). Returns the number of deleted deliveries.
+    ///
+    /// Default: nothing is stored. Then handlers are owed events only while they or their programs are announced, and relays
+    /// leave the events that they can't complete.
+    ///
+    /// # Errors
+    ///
+    /// The database's error.
+    fn update_registry(
+        &self,
+        _update: &RegistryUpdate<'_>,
+    ) -> impl Future<Output = Result<u64, StoreError>> + Send {
+        std::future::ready(Ok(0))
+    }
+
+    /// Returns those of these [keys of deliveries](delivery::queue_key) that have an unfinished one or an unresolved dead
+    /// letter. Default: all, which is always safe.
+    ///
+    /// # Errors
+    ///
+    /// The database's error.
+    fn open_queue_keys(
+        &self,
+        keys: &BTreeSet<String>,
+    ) -> impl Future<Output = Result<BTreeSet<String>, StoreError>> + Send {
+        std::future::ready(Ok(keys.clone()))
+    }
+
+    /// The events that have unfinished rows, and the [stored names](delivery::queue_name) of unfinished deliveries.
     ///
     /// # Errors
     ///
@@ -180,7 +215,7 @@ pub struct ClaimRequest<'a> {
     pub max_bytes: u64,
     /// Crashes in a row after which a row is a dead letter.
     pub max_crashes: u32,
-    /// The events to claim.
+    /// The events to claim: either of the outbox, or [of deliveries](delivery::queue_name).
     pub routes: &'a [EventName],
     /// Event types whose dead letters don't block their ordering key.
     pub proceed: &'a [&'static str],

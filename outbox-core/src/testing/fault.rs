@@ -7,7 +7,7 @@ use crate::{
     row::{OutboxRow, Recovery},
     store::{
         Announcement, ClaimRequest, Claimed, Control, Mark, MarkReport, OutboxStore, Purge, PurgeReport,
-        Renewal, RenewalReport, RetryFailing, RetryReport, StoreError,
+        RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport, StoreError,
     },
 };
 use chrono::{DateTime, Utc};
@@ -139,6 +139,14 @@ impl<S: Inspect> OutboxStore for FaultyStore<S> {
 
     async fn control(&self, now: Option<DateTime<Utc>>) -> Result<Control, StoreError> {
         self.store.control(now).await
+    }
+
+    async fn update_registry(&self, update: &RegistryUpdate<'_>) -> Result<u64, StoreError> {
+        self.store.update_registry(update).await
+    }
+
+    async fn open_queue_keys(&self, keys: &BTreeSet<String>) -> Result<BTreeSet<String>, StoreError> {
+        self.store.open_queue_keys(keys).await
     }
 
     async fn unfinished_events(&self) -> Result<BTreeSet<EventName>, StoreError> {

@@ -8,6 +8,7 @@ use crate::{
     relay::{PassReport, Relay, RelayConfig},
     router::Router,
     row::{OutboxRow, Status},
+    store::delivery::take_handler,
 };
 use chrono::{DateTime, TimeDelta, Utc};
 use std::{fmt, sync::Arc, time::Duration};
@@ -58,7 +59,7 @@ pub struct DrainReport {
     pub crashes: u32,
     /// The sum of the reports of all other passes.
     pub report: PassReport,
-    /// Rows that are neither dispatched nor resolved: dead letters, rows without a handler, and rows whose handlers
+    /// Rows and deliveries that are neither dispatched nor resolved: dead letters, rows without a handler, and rows whose handlers
     /// stay unavailable or paused.
     pub left: Stored,
 }
@@ -200,16 +201,28 @@ impl<S: Inspect> TestRelay<S> {
                     report.claimed + report.dead > if is_stuck { report.waiting } else { 0 }
                 }
             };
-            let rows = Stored::of(&*self.store).await;
-            let next = if claimed { None } else { next_due(rows.rows(), before, is_stuck) };
+            let rows = self.rows().await;
+            let next = if claimed { None } else { next_due(&rows, before, is_stuck) };
             if let Some(due) = next {
                 self.ahead += (due - self.now()).max(TimeDelta::zero());
             }
             if (!claimed && next.is_none()) || passes == MAX_PASSES {
-                let left = rows.rows().iter().filter(|row| is_unresolved(row)).cloned().collect();
+                let left = rows.into_iter().filter(is_unresolved).collect();
                 return DrainReport { passes, crashes, report: sum, left: Stored::new(left) };
             }
         }
+    }
+
+    /// The rows of the outbox, and the deliveries of this router's handlers.
+    async fn rows(&self) -> Vec<OutboxRow> {
+        let deliveries = self.store.all_deliveries().await;
+        let mut deliveries =
+            deliveries.unwrap_or_else(|error| panic!("the deliveries cannot be read: {error}"));
+        deliveries.retain_mut(|row| {
+            take_handler(&mut row.envelope)
+                .is_some_and(|id| self.router.subscribers().any(|own| own.id == id))
+        });
+        [Stored::of(&*self.store).await.rows(), &deliveries].concat()
     }
 }
 

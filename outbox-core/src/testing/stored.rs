@@ -13,17 +13,30 @@ use std::{fmt, future::Future};
 
 /// A store whose rows tests can read: [`MemoryStore`], and `SeaOrmStore` with the feature `testing` of `outbox-seaorm`.
 pub trait Inspect: OutboxStore {
-    /// All rows, sorted by id.
+    /// All rows of the outbox, sorted by id.
     ///
     /// # Errors
     ///
     /// The database's error, or a row that this version cannot read.
     fn all_rows(&self) -> impl Future<Output = Result<Vec<OutboxRow>, StoreError>> + Send;
+
+    /// All deliveries, with their stored names and keys, in the order in which they were stored.
+    ///
+    /// # Errors
+    ///
+    /// As [`all_rows`](Self::all_rows).
+    fn all_deliveries(&self) -> impl Future<Output = Result<Vec<OutboxRow>, StoreError>> + Send {
+        std::future::ready(Ok(Vec::new()))
+    }
 }
 
 impl Inspect for MemoryStore {
     async fn all_rows(&self) -> Result<Vec<OutboxRow>, StoreError> {
         Ok(self.rows())
+    }
+
+    async fn all_deliveries(&self) -> Result<Vec<OutboxRow>, StoreError> {
+        Ok(self.deliveries())
     }
 }
 

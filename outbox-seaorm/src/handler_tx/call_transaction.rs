@@ -12,7 +12,7 @@ use crate::{
 };
 use outbox_core::{
     HandlerError,
-    spi::{Finish, HandledRow, HandlerFuture, HandlerState},
+    spi::{Finish, HandledRow, HandlerFuture, HandlerState, delivery::Table},
 };
 use sea_orm::{ConnectionTrait, DbBackend, DbErr, ExecResult, Statement};
 use serde_json::json;
@@ -113,10 +113,11 @@ async fn store_progress(
     let tx = tx.guarded();
     let dialect = Dialect::of(tx.get_database_backend())?;
     let HandledRow { row, token, handler, .. } = handled;
+    let (table, row) = (Table::of(*row), &Table::of(*row).id(*row));
     let done = json!({ &**handler: HandlerState::Done }).to_string();
     let own = Params::default().with("id", row.0).with("token", token.0);
     let sql = |sql, params: &Params| -> Statement {
-        statement(dialect.backend, &pool.tables.for_backend(dialect.backend), sql, params)
+        statement(dialect.backend, &pool.tables.for_backend(dialect.backend).of(table), sql, params)
     };
     let finished = if dialect.backend == DbBackend::MySql {
         // One request, to make up for the one that restores the session. Bytes are written in hexadecimal, so nothing depends

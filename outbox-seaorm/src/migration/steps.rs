@@ -14,8 +14,17 @@ pub(super) const FORMAT_1_NAMES: [&str; 4] = [
     "m20261130_000004_create_outbox_control",
 ];
 
+const ROW_COLUMNS: &str = "id message_id event_type event_version aggregate_type aggregate_id aggregate_version ordering_key payload \
+    payload_bytes headers correlation_id causation_id status attempts claims available_at ordered replay turn_at \
+    claimed_by lease_token lease_expires_at crashes occurred_at created_at finished_at handler_progress last_error \
+    error_class failing_since give_up_at operated_by operator_reason resolved_at";
+
+const ATTEMPT_COLUMNS: &str = "id outbox_id message_id attempt relay handler_id error_class error fingerprint times first_failed_at failed_at";
+
 /// All migrations, oldest first.
-pub(super) const STEPS: &[Step] = &[Step {
+pub(super) const STEPS: &[Step] = &[FORMAT_2, FORMAT_3];
+
+const FORMAT_2: Step = Step {
     name: "m20261217_000001_outbox",
     format: 2,
     conversion: Some(Scripts {
@@ -41,23 +50,31 @@ pub(super) const STEPS: &[Step] = &[Step {
         sqlite: include_str!("sql/drop.sql"),
     },
     columns: &[
-        (
-            "outbox",
-            "id message_id event_type event_version aggregate_type aggregate_id aggregate_version ordering_key payload \
-             payload_bytes headers correlation_id causation_id status attempts claims available_at ordered replay turn_at \
-             claimed_by lease_token lease_expires_at crashes occurred_at created_at finished_at handler_progress last_error \
-             error_class failing_since give_up_at operated_by operator_reason resolved_at",
-        ),
-        (
-            "outbox_attempts",
-            "id outbox_id message_id attempt relay handler_id error_class error fingerprint times first_failed_at failed_at",
-        ),
+        ("outbox", ROW_COLUMNS),
+        ("outbox_attempts", ATTEMPT_COLUMNS),
         ("outbox_inbox", "consumer message_id consumed_at"),
         ("outbox_keys", "ordering_key locked_at"),
         ("outbox_lanes", "lane"),
         ("outbox_control", "kind name value set_by reason updated_at expires_at"),
     ],
-}];
+};
+
+const FORMAT_3: Step = Step {
+    name: "m20261225_000001_outbox_deliveries",
+    format: 3,
+    conversion: None,
+    up: Scripts {
+        postgres: include_str!("sql/deliveries/postgres.sql"),
+        mysql: include_str!("sql/deliveries/mysql.sql"),
+        sqlite: include_str!("sql/deliveries/sqlite.sql"),
+    },
+    down: Scripts {
+        postgres: include_str!("sql/deliveries/drop.sql"),
+        mysql: include_str!("sql/deliveries/drop.sql"),
+        sqlite: include_str!("sql/deliveries/drop.sql"),
+    },
+    columns: &[("outbox_deliveries", ROW_COLUMNS), ("outbox_delivery_attempts", ATTEMPT_COLUMNS)],
+};
 
 /// The table format that the migrations of this version lead to.
 pub const TABLE_FORMAT: u32 = STEPS[STEPS.len() - 1].format;

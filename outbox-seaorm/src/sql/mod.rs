@@ -108,6 +108,14 @@ pub(crate) struct Dialect {
     fragments: &'static [(&'static str, &'static str)],
 }
 
+/// Fragments that are the same for all backends.
+const SHARED_FRAGMENTS: &[(&str, &str)] = &[(
+    // Row `r` replays a dead letter, and is unfinished or unresolved. The deliveries of a message differ in their names.
+    "open_replay",
+    "r.message_id = @.message_id AND r.event_type = @.event_type AND r.replay > @.replay \
+     AND r.resolved_at IS NULL AND r.status <> 'dispatched'",
+)];
+
 /// Selects the newest row of a message: its last replay, if there is one.
 pub(crate) const NEWEST: &str = "WHERE message_id = :message_id ORDER BY replay DESC LIMIT 1";
 
@@ -132,7 +140,7 @@ impl Dialect {
 
     /// The text of a fragment.
     pub(crate) fn fragment(&self, word: &str) -> Option<&'static str> {
-        self.fragments.iter().find(|(known, _)| *known == word).map(|(_, text)| *text)
+        self.fragments.iter().chain(SHARED_FRAGMENTS).find(|(known, _)| *known == word).map(|(_, text)| *text)
     }
 
     /// The time `span` from now, by the database's clock unless a test pins it.

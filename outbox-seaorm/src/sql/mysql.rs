@@ -113,6 +113,11 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("skip_locked", " FOR UPDATE SKIP LOCKED"),
         // Reads what is committed now, not what the transaction saw first.
         ("latest", " LOCK IN SHARE MODE"),
+        ("share", " LOCK IN SHARE MODE"),
+        ("event_of", "substr(@, instr(@, ':') + 1)"),
+        ("queue_name", "CONCAT(:queue, @)"),
+        ("queue_key", "CONCAT(:queue_key, @)"),
+        ("unless_stored", "ON DUPLICATE KEY UPDATE {deliveries}.attempts = {deliveries}.attempts"),
         ("text", "@"),
         ("json", "@"),
         ("bigint", "CAST(@ AS SIGNED)"),
@@ -160,13 +165,13 @@ pub(super) const DIALECT: Dialect = Dialect {
         (
             "route_list",
             "JSON_TABLE(:routes, '$[*]' COLUMNS (n INT PATH '$.n', \
-                event_type VARCHAR(200) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin PATH '$.event_type', \
+                event_type VARCHAR(402) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin PATH '$.event_type', \
                 event_version INT PATH '$.event_version')) AS r",
         ),
         (
             "key_list",
             "JSON_TABLE(:keys, '$[*]' COLUMNS (n INT PATH '$.n', \
-                k VARCHAR(400) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin PATH '$.k')) AS r",
+                k VARCHAR(418) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin PATH '$.k')) AS r",
         ),
         (
             "failure_list",
@@ -177,7 +182,7 @@ pub(super) const DIALECT: Dialect = Dialect {
         (
             "row_list",
             "JSON_TABLE(:rows, '$[*]' COLUMNS (id BIGINT PATH '$.id', \
-                k VARCHAR(400) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin PATH '$.k')) AS r",
+                k VARCHAR(418) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin PATH '$.k')) AS r",
         ),
     ],
 };

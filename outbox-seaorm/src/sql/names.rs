@@ -1,5 +1,6 @@
 //! Table names.
 
+use outbox_core::spi::delivery::Table;
 use sea_orm::DbBackend;
 
 /// Schema and prefix of the outbox's tables. Define it as a constant, so that aggregates can refer to it:
@@ -33,7 +34,8 @@ impl Default for TableNames {
 }
 
 impl TableNames {
-    /// The default names: `outbox`, `outbox_attempts`, `outbox_inbox`, `outbox_keys`, `outbox_lanes`, `outbox_control`.
+    /// The default names: `outbox`, `outbox_attempts`, `outbox_inbox`, `outbox_keys`, `outbox_lanes`, `outbox_control`,
+    /// `outbox_deliveries`, `outbox_delivery_attempts`.
     pub const fn new() -> Self {
         Self { schema: None, prefix: "" }
     }
@@ -94,7 +96,11 @@ impl TableNames {
     }
 
     pub(crate) fn for_backend(self, backend: DbBackend) -> QuotedNames {
-        QuotedNames { names: self, quote: if backend == DbBackend::MySql { '`' } else { '"' } }
+        QuotedNames {
+            names: self,
+            quote: if backend == DbBackend::MySql { '`' } else { '"' },
+            table: Table::Outbox,
+        }
     }
 }
 
@@ -115,21 +121,30 @@ const fn has_nul(text: &str) -> bool {
 pub(crate) struct QuotedNames {
     names: TableNames,
     quote: char,
+    /// The table that `{outbox}`, `{attempts}` and the names of indexes stand for.
+    pub(crate) table: Table,
 }
 
 /// The placeholder of each table in our SQL.
-const TABLES: [(&str, &str); 6] = [
+const TABLES: [(&str, &str); 8] = [
     ("outbox", "outbox"),
     ("attempts", "outbox_attempts"),
     ("inbox", "outbox_inbox"),
     ("keys", "outbox_keys"),
     ("lanes", "outbox_lanes"),
     ("control", "outbox_control"),
+    ("deliveries", "outbox_deliveries"),
+    ("delivery_attempts", "outbox_delivery_attempts"),
 ];
 
 impl QuotedNames {
     pub(crate) fn names(&self) -> TableNames {
         self.names
+    }
+
+    /// The names with which the statements of the outbox work on this table.
+    pub(crate) fn of(self, table: Table) -> Self {
+        Self { table, ..self }
     }
 
     fn quoted(&self, name: &str) -> String {
@@ -188,6 +203,13 @@ impl QuotedNames {
     /// The replacement of one placeholder, without its braces.
     pub(crate) fn placeholder(&self, placeholder: &str) -> Option<String> {
         let table = |short: &str| TABLES.into_iter().find(|(name, _)| *name == short).map(|(_, table)| table);
+        let placeholder = match (self.table, placeholder) {
+            (Table::Deliveries, "outbox") => "deliveries",
+            (Table::Deliveries, "attempts") => "delivery_attempts",
+            (Table::Deliveries, "name:outbox_live") => "name:outbox_deliveries_live",
+            (Table::Deliveries, "name:outbox_live_key") => "name:outbox_deliveries_live_key",
+            _ => placeholder,
+        };
         match placeholder.split_once(':') {
             None => table(placeholder).map(|table| self.qualified(table)),
             Some(("bare", short)) => table(short).map(|table| self.quoted(&self.names.raw(table))),

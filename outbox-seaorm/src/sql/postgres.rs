@@ -30,7 +30,7 @@ macro_rules! runs {
                SELECT 1 FROM {outbox} AS d
                 WHERE d.ordering_key = r.k
                   AND {unresolved d}
-                  AND d.event_type NOT IN ({proceed}))"
+                  AND {event_of d.event_type} NOT IN ({proceed}))"
     };
 }
 
@@ -137,7 +137,7 @@ pub(super) const DIALECT: Dialect = Dialect {
                SELECT 1 FROM {outbox} AS d
                 WHERE d.ordering_key = r.k
                   AND {unresolved d}
-                  AND d.event_type NOT IN ({proceed}))
+                  AND {event_of d.event_type} NOT IN ({proceed}))
          ORDER BY r.n",
     runs: runs!(),
     lock_runs: Some(concat!(
@@ -226,6 +226,13 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("and_same_length", ""),
         ("is_value", "@ = :v"),
         ("latest", ""),
+        ("share", " FOR KEY SHARE"),
+        ("event_of", "substr(@, strpos(@, ':') + 1)"),
+        ("queue_name", "CAST(:queue AS text) || @"),
+        ("queue_key", "CAST(:queue_key AS text) || @"),
+        ("unless_stored", "ON CONFLICT DO NOTHING"),
+        ("and_all_leased", " AND :rows = (SELECT COUNT(*) FROM (
+            SELECT id FROM {outbox} WHERE id {ids} AND lease_token = :token{and_wait_briefly} ORDER BY id FOR UPDATE) AS leased)"),
         ("text", "CAST(@ AS text)"),
         ("json", "CAST(@ AS json)"),
         ("bigint", "CAST(@ AS bigint)"),

@@ -1,9 +1,10 @@
 //! Builds statements from text that all databases share.
 //!
 //! `:name` is a value, `{outbox}` a table, and `{ids}` or `{text payload}` a fragment with its own text for each
-//! database (see [`Dialect::fragments`]).
+//! database (see [`Dialect::fragments`]). `{event_of column}` is the name of the event in the `event_type` of either table.
 
 use super::{Dialect, names::QuotedNames};
+use outbox_core::spi::delivery::Table;
 use sea_orm::{DbBackend, Statement, Value};
 
 /// The replacement of a `:name`.
@@ -100,6 +101,10 @@ impl Writer<'_> {
             return true;
         }
         let (word, argument) = inside.split_once(' ').unwrap_or((inside, ""));
+        if word == "event_of" && self.names.table == Table::Outbox {
+            self.fill(argument, params);
+            return true;
+        }
         let Some(fragment) = Dialect::of(self.backend).ok().and_then(|dialect| dialect.fragment(word)) else {
             return false;
         };

@@ -15,7 +15,7 @@ pub(super) const HEADS: &str = "SELECT picked.k, h.id, h.event_type, h.event_ver
                SELECT 1 FROM {outbox} AS d
                 WHERE d.ordering_key = picked.k{and_same_length picked.k}
                   AND {unresolved d}
-                  AND d.event_type NOT IN ({proceed}))
+                  AND {event_of d.event_type} NOT IN ({proceed}))
          ORDER BY picked.n";
 
 /// The first live rows of each key, unless a dead letter blocks it.
@@ -28,7 +28,7 @@ pub(super) const RUNS: &str = "WITH RECURSIVE walk (k, id, n) AS (
                SELECT 1 FROM {outbox} AS d
                 WHERE d.ordering_key = r.k{and_same_length r.k}
                   AND {unresolved d}
-                  AND d.event_type NOT IN ({proceed}))
+                  AND {event_of d.event_type} NOT IN ({proceed}))
             UNION ALL
             SELECT walk.k, (SELECT o.id FROM {outbox} AS o {live_key_index}
                              WHERE o.finished_at IS NULL AND o.ordering_key = walk.k{and_same_length walk.k} AND o.replay = 0

@@ -21,11 +21,11 @@ const PAGES: usize = 10;
 
 /// Dead letters that block their key.
 const DEAD: &str = "SELECT d.ordering_key AS k, d.id, d.event_type, d.event_version, d.finished_at AS since,
-        (SELECT n.id FROM {outbox} AS n WHERE n.message_id = d.message_id ORDER BY n.replay DESC LIMIT 1) AS newest,
+        (SELECT n.id FROM {outbox} AS n WHERE n.message_id = d.message_id AND n.event_type = d.event_type ORDER BY n.replay DESC LIMIT 1) AS newest,
         EXISTS (SELECT 1 FROM {outbox} AS r
-                 WHERE r.message_id = d.message_id AND r.finished_at IS NULL) AS replaying
+                 WHERE r.message_id = d.message_id AND r.event_type = d.event_type AND r.finished_at IS NULL) AS replaying
       FROM {outbox} AS d
-     WHERE {unresolved d} AND d.ordering_key IS NOT NULL AND d.replay = 0 AND d.event_type NOT IN ({proceed})
+     WHERE {unresolved d} AND d.ordering_key IS NOT NULL AND d.replay = 0 AND {event_of d.event_type} NOT IN ({proceed})
      ORDER BY d.ordering_key, d.id
      LIMIT :limit";
 
@@ -46,18 +46,33 @@ pub(super) async fn blocked_keys(
     now: Option<DateTime<Utc>>,
 ) -> Result<Vec<BlockedKey>, StoreError> {
     let control = store.control(now).await?;
-    let found: Result<Vec<BlockedKey>, DbErr> = async {
-        let at = signals::clock(store, now).await?;
-        let (mut blocked, _) = scan(store, &control, limit as usize, at).await?;
-        count_followers(store, &mut blocked).await?;
-        Ok(blocked)
+    let found = async { of_both(store, &control, limit as usize, signals::clock(store, now).await?).await };
+    found.await.map(|(keys, _)| keys).map_err(|error| store_error("list blocked keys", error))
+}
+
+/// Returns the blocked keys of both tables, those behind dead letters first, and whether these are all.
+pub(super) async fn of_both(
+    store: &SeaOrmStore,
+    control: &Control,
+    limit: usize,
+    at: DateTime<Utc>,
+) -> Result<(Vec<BlockedKey>, bool), DbErr> {
+    let (mut all, mut is_complete) = (Vec::new(), true);
+    for table in signals::tables(control) {
+        let store = store.of(table);
+        let (mut keys, has_all) = scan(&store, control, limit, at).await?;
+        count_followers(&store, &mut keys).await?;
+        all.extend(keys.into_iter().map(|key| table.blocked(key)));
+        is_complete &= has_all;
     }
-    .await;
-    found.map_err(|error| store_error("list blocked keys", error))
+    all.sort_by_key(|key| !matches!(key.cause, BlockCause::Dead | BlockCause::Replaying));
+    is_complete &= all.len() <= limit;
+    all.truncate(limit);
+    Ok((all, is_complete))
 }
 
 /// Returns blocked keys, up to a limit and without counting their followers, and whether these are all.
-pub(super) async fn scan(
+async fn scan(
     store: &SeaOrmStore,
     control: &Control,
     limit: usize,
@@ -132,7 +147,7 @@ fn blocked(row: &QueryResult, cause: BlockCause, since: DateTime<Utc>) -> Result
     })
 }
 
-pub(super) async fn count_followers(store: &SeaOrmStore, keys: &mut [BlockedKey]) -> Result<(), DbErr> {
+async fn count_followers(store: &SeaOrmStore, keys: &mut [BlockedKey]) -> Result<(), DbErr> {
     if keys.is_empty() {
         return Ok(());
     }

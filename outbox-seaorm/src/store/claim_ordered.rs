@@ -33,7 +33,7 @@ use outbox_core::{
     RowId, StoreError,
     spi::{
         Behind, ClaimRequest, Claimed, JUST_CLAIMED, LockedRow, Queue, QueuedRow, Recovery, Selection,
-        key_order::rows_per_key, lane,
+        delivery::event_type_of, key_order::rows_per_key, lane,
     },
 };
 use sea_orm::{ConnectionTrait, DbErr, QueryResult};
@@ -138,9 +138,9 @@ async fn claim_hidden(
     recovery: Recovery,
 ) -> Result<Claimed, StoreError> {
     for _ in 0..MAX_LOOKS {
-        let after = store.searched_keys.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let after = store.claims().searched_keys.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let keys = walk_keys(store, after.as_deref()).await.map_err(failed)?;
-        *store.searched_keys.lock().unwrap_or_else(PoisonError::into_inner) = keys.last().cloned();
+        *store.claims().searched_keys.lock().unwrap_or_else(PoisonError::into_inner) = keys.last().cloned();
         if keys.is_empty() {
             break;
         }
@@ -163,8 +163,8 @@ async fn claim_hidden(
 /// Reads the oldest rows of the queue, without locks.
 async fn look(store: &SeaOrmStore, request: &ClaimRequest<'_>, window: usize) -> Result<Queue, DbErr> {
     let Some(sql) = store.dialect.queue else { return look_in_steps(store, request, window).await };
-    let has_backlog =
-        store.has_ordered_backlog.load(Ordering::Relaxed) || store.has_backlog.load(Ordering::Relaxed);
+    let has_backlog = store.claims().has_ordered_backlog.load(Ordering::Relaxed)
+        || store.claims().has_backlog.load(Ordering::Relaxed);
     if !has_backlog {
         let queue = read_queue(store, sql, request, window.min(FEW_ROWS), false).await?;
         if queue.len < FEW_ROWS {
@@ -172,7 +172,7 @@ async fn look(store: &SeaOrmStore, request: &ClaimRequest<'_>, window: usize) ->
         }
     }
     let queue = read_queue(store, sql, request, window, true).await?;
-    store.has_ordered_backlog.store(queue.len >= FEW_ROWS, Ordering::Relaxed);
+    store.claims().has_ordered_backlog.store(queue.len >= FEW_ROWS, Ordering::Relaxed);
     Ok(queue)
 }
 
@@ -306,7 +306,7 @@ async fn lock_lanes(
     queue: &Queue,
 ) -> Result<BTreeSet<i64>, DbErr> {
     let mut lanes: BTreeSet<_> = queue.keys.iter().chain(&queue.behind).map(|key| lane(key)).collect();
-    let shared = store.shared_claims.load(Ordering::Relaxed);
+    let shared = store.claims().shared_claims.load(Ordering::Relaxed);
     if shared > 0 && lanes.len() >= FEW_LANES {
         let start = fastrand::u8(..);
         lanes.retain(|lane| lane.wrapping_sub(start) < 128);
@@ -318,7 +318,7 @@ async fn lock_lanes(
     let params = Params::default().with("ids", store.dialect.ids(lanes.into_iter().map(i64::from)));
     let locked = tx.query_all_raw(store.statement(LOCK_FREE_LANES, &params)).await?;
     let shared = if locked.len() < wanted { SHARED_CLAIMS } else { shared.saturating_sub(1) };
-    store.shared_claims.store(shared, Ordering::Relaxed);
+    store.claims().shared_claims.store(shared, Ordering::Relaxed);
     locked.iter().map(|row| row.try_get::<i16>("", "lane").map(i64::from)).collect()
 }
 
@@ -370,7 +370,7 @@ async fn first_rows(
 
 fn locked_row(row: &QueryResult, proceed: &[&str]) -> Result<LockedRow, DbErr> {
     let event = event_name(row)?;
-    let blocks = row.try_get::<bool>("", "dead")? && !proceed.contains(&&*event.name);
+    let blocks = row.try_get::<bool>("", "dead")? && !proceed.contains(&event_type_of(&event.name));
     Ok(LockedRow {
         id: RowId(row.try_get("", "id")?),
         key: row.try_get("", "ordering_key")?,

@@ -42,13 +42,13 @@ const SELECT_CLAIMED: &str = "SELECT {claimed} FROM {outbox} WHERE id {ids}";
 pub(super) async fn claim(store: &SeaOrmStore, request: &ClaimRequest<'_>) -> Result<Claimed, StoreError> {
     let rows = match store.dialect.claim {
         Some(sql) => {
-            let has_backlog = store.has_backlog.load(Ordering::Relaxed);
+            let has_backlog = store.claims().has_backlog.load(Ordering::Relaxed);
             store.query(sql, &store.claim_params(request), has_backlog).await
         }
         None => claim_in_steps(store, request).await,
     };
     let mut rows = rows.map_err(failed)?;
-    store.has_backlog.store(rows.len() * 2 >= request.limit as usize, Ordering::Relaxed);
+    store.claims().has_backlog.store(rows.len() * 2 >= request.limit as usize, Ordering::Relaxed);
     sort_by_turn(&mut rows);
     let mut claimed =
         Claimed { oldest: rows.first().and_then(|row| turn_at(row).ok()), ..Claimed::default() };

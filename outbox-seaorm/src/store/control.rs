@@ -1,12 +1,13 @@
 //! Pauses, and announcements of running relays.
 
-use super::{SeaOrmStore, conflict::retried};
-use crate::{sql::template::Params, store::convert::store_error};
+use super::SeaOrmStore;
+use crate::{sql::template::Param, store::convert::store_error};
+use chrono::{DateTime, Utc};
 use outbox_core::{
     MessageId, StoreError,
     spi::{Announcement, Control, HandlerSets, LiveRelay, Pause, PauseEntry},
 };
-use sea_orm::{ConnectionTrait, DbErr, QueryResult};
+use sea_orm::{ConnectionTrait, DbErr, QueryResult, Statement};
 use serde::Deserialize;
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -21,6 +22,9 @@ struct Announced {
     publications: BTreeSet<String>,
     #[serde(default)]
     proceed: BTreeSet<String>,
+    /// Whether its release has deliveries.
+    #[serde(default)]
+    deliveries: bool,
 }
 
 /// The prefix of a pause in the column `kind`.
@@ -31,22 +35,24 @@ const ANNOUNCE: &str = "INSERT INTO {control} (kind, name, value, updated_at, ex
     {on_conflict kind, name} value = {new value}, updated_at = {new updated_at}, expires_at = {new expires_at}";
 
 /// Remembers the handlers of a program, so that events wait for them while it is away.
-const REMEMBER: &str = "INSERT INTO {control} (kind, name, value, updated_at)
+pub(super) const REMEMBER: &str = "INSERT INTO {control} (kind, name, value, updated_at)
     VALUES ('program', :program, {json :value}, :now)
     {on_conflict kind, name} value = {new value}, updated_at = {new updated_at}";
 
-const FORGET_PROGRAM: &str = "DELETE FROM {control} WHERE kind = 'program' AND name = :program";
+pub(super) const FORGET_PROGRAM: &str = "DELETE FROM {control} WHERE kind = 'program' AND name = :program";
 
-/// The version of the announcements. Claims return it, so that relays notice new ones.
-const NEW_VERSION: &str = "UPDATE {control} SET value = {json :version}, updated_at = :now WHERE kind = 'version' AND name = 'relays'";
+/// The version of the announcements and the registry. Claims return it, so that relays notice new ones.
+pub(super) const NEW_VERSION: &str = "UPDATE {control} SET value = {json :version}, updated_at = :now WHERE kind = 'version' AND name = 'relays'";
 
 /// Deletes expired announcements.
 const FORGET: &str = "DELETE FROM {control} WHERE kind = 'relay' AND expires_at <= :now";
 
 pub(super) const WITHDRAW: &str = "DELETE FROM {control} WHERE kind = 'relay' AND name = :relay";
 
-const READ: &str = "SELECT kind, name, {text value} AS value, set_by, reason, updated_at FROM {control}
-     WHERE kind IN ('pause-all', 'pause-event', 'pause-handler', 'version', 'program') OR (kind = 'relay' AND expires_at > :now)
+const READ: &str =
+    "SELECT kind, name, {text value} AS value, set_by, reason, updated_at, :clock AS at FROM {control}
+     WHERE kind IN ('pause-all', 'pause-event', 'pause-handler', 'version', 'program', 'registry', 'queue')
+        OR (kind = 'relay' AND expires_at > :now)
      ORDER BY kind, name";
 
 pub(super) const PAUSE: &str = "INSERT INTO {control} (kind, name, set_by, reason, updated_at)
@@ -72,18 +78,19 @@ pub(super) async fn announce(store: &SeaOrmStore, announcement: &Announcement<'_
                 "handlers": announcement.handlers,
                 "publications": announcement.publications,
                 "proceed": announcement.proceed,
+                "deliveries": true,
             })
             .to_string(),
         )
         .with("expires_at", store.dialect.later(announcement.now, announcement.lasts))
-        .with("version", (MessageId::new().as_uuid().as_u64_pair().1 % 1_000_000_000).to_string());
+        .with("version", new_version());
     let written: Result<(), DbErr> = async {
         // Without the search's settings, a relay that vanishes here could keep new ones from starting.
         let tx = store.begin_search().await?;
         // The version comes first, so that relays which start together wait here and not for each other's rows.
-        let new_version = announcement.is_new.then_some(NEW_VERSION);
+        let version = announcement.is_new.then_some(NEW_VERSION);
         let remember = (announcement.is_new && !announcement.program.is_empty()).then_some(REMEMBER);
-        for sql in new_version.into_iter().chain(remember).chain([FORGET, ANNOUNCE]) {
+        for sql in version.into_iter().chain(remember).chain([FORGET, ANNOUNCE]) {
             store.execute(&tx, sql, &params).await?;
         }
         tx.commit().await
@@ -92,43 +99,56 @@ pub(super) async fn announce(store: &SeaOrmStore, announcement: &Announcement<'_
     written.map_err(|error| store_error("announce the relay", error))
 }
 
-pub(super) async fn read(
-    store: &SeaOrmStore,
-    now: Option<chrono::DateTime<chrono::Utc>>,
-) -> Result<Control, StoreError> {
-    let failed = |error| store_error("read pauses and relays", error);
-    let rows = store.db.query_all_raw(store.statement(READ, &store.dialect.at(now))).await;
-    let mut control = Control::default();
-    for row in &rows.map_err(failed)? {
-        add(&mut control, row).map_err(failed)?;
-    }
-    Ok(control)
+pub(super) fn new_version() -> String {
+    (MessageId::new().as_uuid().as_u64_pair().1 % 1_000_000_000).to_string()
 }
 
-/// Forgets a program that was removed for good, so that no event waits for its handlers. Returns whether it was known.
-pub(super) async fn forget_program(store: &SeaOrmStore, program: &str) -> Result<bool, StoreError> {
-    let params = Params::default().with("program", program);
-    let forget = || async {
-        let deleted = store.write(FORGET_PROGRAM, &params, false).await;
-        deleted.map(|rows| rows > 0).map_err(|error| store_error("forget a program", error))
-    };
-    retried(forget).await
+pub(super) async fn read(store: &SeaOrmStore, now: Option<DateTime<Utc>>) -> Result<Control, StoreError> {
+    let rows = store.db.query_all_raw(reading(store, now)).await;
+    rows.and_then(|rows| as_stored(&rows, now))
+        .map(Control::completed)
+        .map_err(|error| store_error("read pauses and relays", error))
+}
+
+pub(super) fn reading(store: &SeaOrmStore, now: Option<DateTime<Utc>>) -> Statement {
+    let clock = Param::Each(":now", vec![store.dialect.at(None)]);
+    store.statement(READ, &store.dialect.at(now).with("clock", clock))
+}
+
+/// Without the handlers that are only announced.
+pub(super) fn as_stored(rows: &[QueryResult], now: Option<DateTime<Utc>>) -> Result<Control, DbErr> {
+    let mut control = Control::default();
+    for row in rows {
+        add(&mut control, row)?;
+    }
+    let clock = rows.first().map(|row| row.try_get("", "at")).transpose()?;
+    control.at = now.or(clock).unwrap_or_default();
+    Ok(control)
 }
 
 fn add(control: &mut Control, row: &QueryResult) -> Result<(), DbErr> {
     let (kind, name): (String, String) = (row.try_get("", "kind")?, row.try_get("", "name")?);
     let Some(pause) = kind.strip_prefix(PREFIX) else {
         let value: Option<String> = row.try_get("", "value")?;
-        if kind == "version" {
-            control.version = value.unwrap_or_default();
-            return Ok(());
+        match &*kind {
+            "version" => control.version = value.clone().unwrap_or_default(),
+            "queue" => drop(control.queues.insert(name.clone())),
+            // Unlike an announcement, it can't be ignored: its handlers would miss their events.
+            "registry" => {
+                control.registry = serde_json::from_str(value.as_deref().unwrap_or("{}")).map_err(|error| {
+                    DbErr::Json(format!("the registry of handlers in `outbox_control` can't be read; restore that row: {error}"))
+                })?;
+            }
+            _ => {}
         }
         // Ignores announcements that this version can't read.
+        let value = value.filter(|_| kind == "program" || kind == "relay");
         let announced = value.and_then(|text| serde_json::from_str::<Announced>(&text).ok());
-        if let Some(Announced { program, handlers, publications, proceed }) = announced {
+        if let Some(Announced { program, handlers, publications, proceed, deliveries }) = announced {
             if kind == "program" {
                 control.programs.insert(name, handlers);
             } else {
+                control.old_relays.extend((!deliveries).then(|| name.clone()));
                 control.relays.push(LiveRelay { name, program, handlers, publications, proceed });
             }
         }

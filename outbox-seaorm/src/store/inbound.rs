@@ -34,8 +34,9 @@ const MAX_IDS: usize = 500;
 /// Room in a statement for the headers and the other columns of a row.
 const OTHER_BYTES: usize = 128 * 1024;
 
-const UNFINISHED: &str = "SELECT COUNT(*) AS n FROM (
-        SELECT id FROM {outbox} WHERE finished_at IS NULL LIMIT :limit) AS unfinished";
+const UNFINISHED: &str = "SELECT
+        (SELECT COUNT(*) FROM (SELECT id FROM {outbox} WHERE finished_at IS NULL LIMIT :limit) AS events)
+      + (SELECT COUNT(*) FROM (SELECT id FROM {deliveries} WHERE finished_at IS NULL LIMIT :limit) AS queued) AS n";
 
 impl InboundStore for SeaOrmStore {
     async fn store_received(
@@ -68,7 +69,7 @@ impl InboundStore for SeaOrmStore {
             row.map_or(Ok(0), |row| row.try_get::<i64>("", "n"))
         };
         let count = count.await.map_err(|error| store_error("count unfinished rows", error))?;
-        Ok(u32::try_from(count).unwrap_or(limit))
+        Ok(u32::try_from(count).unwrap_or(limit).min(limit))
     }
 }
 

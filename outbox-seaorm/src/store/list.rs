@@ -15,7 +15,7 @@ use outbox_core::{
         ListFilter, ListPage, ListRequest, ListedAttempt, ListedRow, OperateError, RowContents, RowDetails,
         StateFilter,
     },
-    spi::UnreadableRow,
+    spi::{Ended, UnreadableRow, delivery::Table},
 };
 use sea_orm::{DbErr, QueryResult};
 use uuid::Uuid;
@@ -29,8 +29,10 @@ const LIST: &str = "SELECT o.id, o.message_id, o.event_type, o.event_version, o.
         {text o.handler_progress} AS handler_progress, o.error_class, o.last_error, o.failing_since,
         o.replay, o.operated_by, o.operator_reason,
         CASE WHEN o.replay > 0
-             THEN (SELECT r.id FROM {outbox} AS r WHERE r.message_id = o.message_id AND r.replay = o.replay - 1) END AS replay_of,
-        (SELECT r.id FROM {outbox} AS r WHERE r.message_id = o.message_id AND r.replay = o.replay + 1) AS replayed_as:contents
+             THEN (SELECT r.id FROM {outbox} AS r WHERE r.message_id = o.message_id AND r.event_type = o.event_type
+                      AND r.replay = o.replay - 1) END AS replay_of,
+        (SELECT r.id FROM {outbox} AS r WHERE r.message_id = o.message_id AND r.event_type = o.event_type
+                      AND r.replay = o.replay + 1) AS replayed_as:contents
       FROM {outbox} AS o
      WHERE :conditions
      ORDER BY :order
@@ -178,7 +180,7 @@ fn after(request: &ListRequest<'_>) -> (&'static str, Params) {
 async fn is_large(store: &SeaOrmStore, request: &ListRequest<'_>, section: Section) -> Result<bool, DbErr> {
     let sql = match section {
         // Indexes find the rows of a key.
-        _ if request.filter.ordering_key.is_some() => return Ok(false),
+        _ if request.filter.ordering_key.is_some() && store.names.table == Table::Outbox => return Ok(false),
         Section::Live => {
             "SELECT 1 AS one FROM {outbox} {live_index} WHERE finished_at IS NULL LIMIT 1 OFFSET :rows"
         }
@@ -223,11 +225,21 @@ fn conditions(
     }
     let class = filter.class.map(|class| class.as_str().to_owned());
     let not_class = filter.not_class.map(|class| class.as_str().to_owned());
+    let [first, last] =
+        filter.handler.as_ref().map(|id| Ended::all_of(id).names.map(Some)).unwrap_or_default();
+    // The key of a delivery begins with 18 characters for its handler.
+    let key = if store.names.table == Table::Outbox {
+        "{is_value o.ordering_key}"
+    } else {
+        "{is_value substr(o.ordering_key, 19)}"
+    };
     for (condition, value) in [
-        ("o.event_type = :v", &filter.event_type),
+        ("{event_of o.event_type} = :v", &filter.event_type),
+        ("o.event_type >= :v", &first),
+        ("o.event_type <= :v", &last),
         ("o.error_class = :v", &class),
         ("COALESCE(o.error_class, '') <> :v", &not_class),
-        ("{is_value o.ordering_key}", &filter.ordering_key),
+        (key, &filter.ordering_key),
         ("o.aggregate_type = :v", &filter.aggregate_type),
         ("{is_value o.aggregate_id}", &filter.aggregate_id),
         ("o.claimed_by = :v", &filter.claimed_by),
@@ -271,8 +283,7 @@ fn of_state(
         StateFilter::Skipped => Some(("o.resolved_at IS NOT NULL AND o.operated_by IS NOT NULL", none())),
         _ => waits(state).map(|waits| (waits, none().with("now", store.dialect.time(at)))),
     };
-    let has_no_replay =
-        "NOT EXISTS (SELECT 1 FROM {outbox} AS r WHERE r.message_id = o.message_id AND r.replay > o.replay)";
+    let has_no_replay = "NOT EXISTS (SELECT 1 FROM {outbox} AS r WHERE {open_replay o})";
     condition.into_iter().chain((state == StateFilter::Replayable).then(|| (has_no_replay, none())))
 }
 
@@ -331,7 +342,7 @@ pub(super) async fn show(store: &SeaOrmStore, id: RowId, contents: bool) -> Resu
     let row = rows.first().ok_or(OperateError::NotFound(id))?;
     let row = read(&RowReader::of(row)?, contents)?;
     let attempts = attempts(store, id).await.map_err(failed)?;
-    let chain = chain(store, row.message_id).await.map_err(failed)?;
+    let chain = chain(store, &row).await.map_err(failed)?;
     Ok(RowDetails::new(row, attempts, chain))
 }
 
@@ -355,9 +366,11 @@ async fn attempts(store: &SeaOrmStore, id: RowId) -> Result<Vec<ListedAttempt>, 
 }
 
 /// Returns the rows of a message: the original one, then its replays.
-async fn chain(store: &SeaOrmStore, message: MessageId) -> Result<Vec<RowId>, DbErr> {
-    let sql = "SELECT id FROM {outbox} WHERE message_id = :message_id ORDER BY replay";
-    let params = Params::default().with("message_id", message.as_uuid());
+async fn chain(store: &SeaOrmStore, row: &ListedRow) -> Result<Vec<RowId>, DbErr> {
+    let sql =
+        "SELECT id FROM {outbox} WHERE message_id = :message_id AND event_type = :event_type ORDER BY replay";
+    let params =
+        Params::default().with("message_id", row.message_id.as_uuid()).with("event_type", &*row.event_type);
     let rows = store.search(sql, &params).await?;
     rows.iter().map(|row| row.try_get("", "id").map(RowId)).collect()
 }

@@ -2,9 +2,19 @@
 //!
 //! A statement waits at most a second for a row that another transaction has locked. Then the other rows are marked without
 //! it, and the relay tries it again later.
+//!
+//! Usually one statement dispatches all rows of a claim, or none. Everything else is a transaction, which first locks the rows.
 
-use super::{SeaOrmStore, conflict::retry_conflicts, history::record, turns::lock_free};
+use super::{
+    SeaOrmStore,
+    conflict::retry_conflicts,
+    deliveries::{hand_over, open_queues},
+    history::record,
+    turns::lock_free,
+    with_own_plan,
+};
 use crate::{
+    connection::GuardedTransaction,
     sql::{Fault, RejectedText, fault, is_lock_conflict, rejected_text, template::Params},
     store::convert::store_error,
 };
@@ -14,13 +24,14 @@ use outbox_core::{
     spi::{
         FailedAttempt, LeaseToken, MAX_ERROR_CHARS, Mark, MarkReport, MarksHeldUp, Progress, StoreErrorKind,
         TOO_LATE, Transition,
+        delivery::{MarkedRow, Table, writable_marks},
     },
 };
 use sea_orm::{ConnectionTrait, DbErr};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of failed rows in one transaction.
+/// Maximum number of failed rows in one statement.
 const MAX_FAILED: usize = 50;
 
 /// So many rows are marked at once only while there is a backlog.
@@ -47,21 +58,23 @@ const GIVEN_UP: &str = "UPDATE {outbox}{by_id}
            attempts = CASE WHEN attempts > 0 THEN attempts - 1 ELSE 0 END
      WHERE id {ids} AND lease_token = :token{and_wait_briefly}";
 
-/// Locks failed rows, so that history and marks are written for the same rows.
-const LOCK_FAILED: &str = "SELECT id FROM {with_ids outbox} AND lease_token = :token ORDER BY id{lock}";
+/// Locks the rows that still have the token, so that history, deliveries and marks are written for the same rows.
+const LOCK_LEASED: &str = "SELECT id FROM {with_ids outbox} AND lease_token = :token ORDER BY id{lock}";
 
 const KEYS: &str = "SELECT id, ordering_key, lease_token FROM {outbox} WHERE id {ids} ORDER BY id";
 
-/// The marks of one claim.
-#[derive(Default)]
-struct Group<'a> {
-    dispatched: Vec<RowId>,
-    deleted: Vec<RowId>,
-    /// Dispatched or deleted rows that replay a dead letter.
-    replays: Vec<&'a Mark>,
-    released: Vec<RowId>,
-    too_late: Vec<RowId>,
-    failed: Vec<(RowId, &'a Transition)>,
+/// The marks that are left to write, with stored ids, and how many results were lost so far.
+struct Left {
+    marks: Vec<Mark>,
+    lost: u64,
+}
+
+impl Left {
+    fn ended(&mut self, marks: &[&Mark], lost: u64) {
+        let ended: BTreeSet<_> = marks.iter().map(|mark| (mark.id, mark.token)).collect();
+        self.marks.retain(|mark| !ended.contains(&(mark.id, mark.token)));
+        self.lost += lost;
+    }
 }
 
 pub(super) async fn mark(
@@ -69,25 +82,37 @@ pub(super) async fn mark(
     marks: &[Mark],
     now: Option<DateTime<Utc>>,
 ) -> Result<MarkReport, StoreError> {
-    let failed = |error| store_error("mark rows", error);
-    let (mut marked, mut held) = (0, BTreeSet::new());
-    for tries in 0.. {
-        let free: Vec<_> = marks.iter().filter(|mark| !held.contains(&mark.id)).collect();
-        match mark_all(store, &free, now, &mut marked).await {
-            Ok(()) => break,
-            // Marks that were written match no row the next time.
-            Err(error) if is_lock_conflict(&error) && tries < MAX_TRIES => {
-                held = held_rows(store, marks).await.map_err(failed)?;
-            }
-            Err(error) => return Err(failed(error)),
+    let (mut lost, mut held) = (0, BTreeSet::new());
+    for table in Table::ALL {
+        let mut left = Left { marks: table.marks(marks), lost: 0 };
+        if !left.marks.is_empty() {
+            mark_free(&store.of(table), &mut left, now)
+                .await
+                .map_err(|error| store_error("mark rows", error))?;
         }
+        lost += left.lost;
+        held.extend(left.marks.iter().map(|mark| table.id(mark.id)));
     }
-    let lost = (marks.len() as u64).saturating_sub(marked + held.len() as u64);
     if held.is_empty() {
-        return Ok(MarkReport { marked, lost });
+        return Ok(MarkReport { marked: marks.len() as u64 - lost, lost });
     }
     Err(StoreError::new(StoreErrorKind::Conflict, "cannot mark all rows")
         .with_source(MarksHeldUp { rows: held, lost }))
+}
+
+/// Writes the marks of one table, and leaves those of locked rows.
+async fn mark_free(store: &SeaOrmStore, left: &mut Left, now: Option<DateTime<Utc>>) -> Result<(), DbErr> {
+    let (mut held, mut tries) = (BTreeSet::new(), 0);
+    loop {
+        let free: Vec<_> = left.marks.iter().filter(|mark| !held.contains(&mark.id)).cloned().collect();
+        match mark_all(store, &free, now, left).await {
+            Err(error) if is_lock_conflict(&error) && tries < MAX_TRIES => {
+                held = held_rows(store, &left.marks).await?
+            }
+            result => return result,
+        }
+        tries += 1;
+    }
 }
 
 /// Returns the rows that another transaction has locked, and those behind them in their keys.
@@ -116,101 +141,128 @@ async fn retried<F: Future<Output = Result<u64, DbErr>>>(write: impl FnMut() -> 
     retry_conflicts(write, |error| fault(error) == Fault::Conflict && !is_lock_conflict(error)).await
 }
 
-/// Writes marks, and counts those that matched, also before an error.
+/// The statement for marks that are the same for many rows.
+fn statement_of(transition: &Transition) -> Option<&'static str> {
+    match transition.of_row() {
+        Transition::Dispatched => Some(DISPATCHED),
+        Transition::Deleted => Some(DELETED),
+        Transition::Release => Some(RELEASED),
+        Transition::TooLate => Some(GIVEN_UP),
+        _ => None,
+    }
+}
+
+fn with_statement<'a>(marks: impl IntoIterator<Item = &'a Mark>, sql: &str) -> Vec<&'a Mark> {
+    marks.into_iter().filter(|mark| statement_of(&mark.transition) == Some(sql)).collect()
+}
+
+fn params_of(store: &SeaOrmStore, marks: &[&Mark], now: Option<DateTime<Utc>>) -> Params {
+    let (ids, token) = (marks.iter().map(|mark| mark.id.0), marks.first().map(|mark| mark.token.0));
+    store.dialect.at(now).with("ids", store.dialect.ids(ids)).with("token", token).with("too_late", TOO_LATE)
+}
+
+/// Writes marks, which are in the order of their ids. All transactions lock rows in that order, which avoids deadlocks.
 async fn mark_all(
     store: &SeaOrmStore,
-    marks: &[&Mark],
+    marks: &[Mark],
     now: Option<DateTime<Utc>>,
-    marked: &mut u64,
+    left: &mut Left,
 ) -> Result<(), DbErr> {
-    let mut groups: BTreeMap<LeaseToken, Group<'_>> = BTreeMap::new();
-    for mark in marks {
-        let Mark { id, token, transition, is_replay } = mark;
-        let group = groups.entry(*token).or_default();
-        match transition {
-            Transition::Dispatched | Transition::Deleted if *is_replay => group.replays.push(mark),
-            Transition::Dispatched => group.dispatched.push(*id),
-            Transition::Deleted => group.deleted.push(*id),
-            Transition::Release => group.released.push(*id),
-            Transition::TooLate => group.too_late.push(*id),
-            failed => group.failed.push((*id, failed)),
+    let mut claims: BTreeMap<LeaseToken, Vec<&Mark>> = BTreeMap::new();
+    marks.iter().for_each(|mark| claims.entry(mark.token).or_default().push(mark));
+    for marks in claims.into_values() {
+        let is_finished =
+            |mark: &Mark| matches!(mark.transition.of_row(), Transition::Dispatched | Transition::Deleted);
+        let (replays, marks): (Vec<_>, Vec<_>) =
+            marks.into_iter().partition(|mark| mark.is_replay && is_finished(mark));
+        let is_uncalled = |mark: &&Mark| matches!(mark.transition, Transition::Release | Transition::TooLate);
+        let (uncalled, mut results): (Vec<_>, Vec<_>) = marks.into_iter().partition(is_uncalled);
+        let plain = results.iter().all(|mark| mark.transition.handed_over().is_empty());
+        let finished: Vec<_> = results.iter().copied().filter(|mark| is_finished(mark)).collect();
+        if let Some(first) = finished.first()
+            && plain
+            && finished.iter().all(|mark| mark.transition == first.transition)
+            && retried(|| finish_all(store, &finished, now)).await? > 0
+        {
+            left.ended(&finished, 0);
+            results.retain(|mark| !is_finished(mark));
         }
-    }
-    for (token, Group { dispatched, deleted, replays, released, too_late, failed }) in &groups {
-        *marked += mark_rows(store, DISPATCHED, *token, dispatched, now).await?;
-        *marked += mark_rows(store, DELETED, *token, deleted, now).await?;
-        for mark in replays {
-            *marked += retried(|| mark_replay(store, mark, now)).await?;
+        if !results.is_empty() {
+            left.ended(&results, mark_locked(store, &results, now).await?);
         }
-        *marked += mark_rows(store, RELEASED, *token, released, now).await?;
-        *marked += mark_rows(store, GIVEN_UP, *token, too_late, now).await?;
-        // Each handler can add two texts of 2,000 characters, and MySQL's packets can be limited to 4 MiB.
-        for part in failed.chunks(MAX_FAILED) {
-            *marked += mark_failed(store, *token, part, now).await?;
+        for replay in replays {
+            left.ended(&[replay], 1 - retried(|| mark_replay(store, replay, now)).await?);
+        }
+        for sql in [RELEASED, GIVEN_UP] {
+            let marks = with_statement(uncalled.iter().copied(), sql);
+            if !marks.is_empty() {
+                let params = params_of(store, &marks, now);
+                let marked = retried(|| store.write(sql, &params, marks.len() >= MANY)).await?;
+                left.ended(&marks, (marks.len() as u64).saturating_sub(marked));
+            }
         }
     }
     Ok(())
 }
 
-/// Marks rows with one statement.
-async fn mark_rows(
-    store: &SeaOrmStore,
-    sql: &str,
-    token: LeaseToken,
-    rows: &[RowId],
-    now: Option<DateTime<Utc>>,
-) -> Result<u64, DbErr> {
-    if rows.is_empty() {
-        return Ok(0);
+/// Dispatches or deletes all rows with one statement, or none if one has lost its lease. Returns their number.
+async fn finish_all(store: &SeaOrmStore, marks: &[&Mark], now: Option<DateTime<Utc>>) -> Result<u64, DbErr> {
+    let sql = if marks[0].transition == Transition::Deleted { DELETED } else { DISPATCHED };
+    let params = params_of(store, marks, now).with("rows", i64::try_from(marks.len()).unwrap_or(i64::MAX));
+    let Some(tx) = store.begin_single(marks.len() >= MANY).await? else {
+        let all = if marks.len() > 1 { "{and_all_leased}" } else { "" };
+        return store.execute(&store.db, &format!("{sql}{all}"), &params).await;
+    };
+    let marked = store.execute(&tx, &with_own_plan(sql), &params).await?;
+    if marked < marks.len() as u64 {
+        return tx.rollback().await.map(|()| 0);
     }
-    // All transactions lock rows in the order of their ids, which avoids deadlocks.
-    let mut ids: Vec<_> = rows.iter().map(|id| id.0).collect();
-    ids.sort_unstable();
-    let ids = store.dialect.ids(ids.into_iter());
-    let params = store.dialect.at(now).with("ids", ids).with("token", token.0).with("too_late", TOO_LATE);
-    retried(|| store.write(sql, &params, rows.len() >= MANY)).await
+    tx.commit().await.map(|()| marked)
 }
 
-/// Marks a replay as dispatched, and resolves the dead letters that it replays in the same transaction.
+/// Marks a replay as dispatched, and resolves the dead letters that it replays in the same transaction. Returns 0 if it is lost.
 async fn mark_replay(store: &SeaOrmStore, mark: &Mark, now: Option<DateTime<Utc>>) -> Result<u64, DbErr> {
-    let is_deleted = mark.transition == Transition::Deleted;
-    let sql = if is_deleted { DELETED } else { DISPATCHED };
-    let ids = store.dialect.ids([mark.id.0].into_iter());
-    let params = store.dialect.at(now).with("ids", ids).with("token", mark.token.0);
     let tx = store.begin_brief().await?;
-    let is_marked = match store.message_of(&tx, mark.id).await? {
-        Some(message) => {
-            store.lock_key(&tx, message.key.as_deref()).await?;
-            store.resolve(&tx, sql, &params, &message, now).await?
+    let mut is_marked = false;
+    if let Some(message) = store.message_of(&tx, mark.id).await? {
+        store.lock_key(&tx, message.key.as_deref()).await?;
+        let (writable, lost) = lock_and_hand_over(store, &tx, &[mark], now).await?;
+        if let Some((mark, sql)) =
+            writable.first().and_then(|mark| Some((mark, statement_of(&mark.transition)?)))
+        {
+            let params = params_of(store, &[mark], now);
+            if lost == 0 {
+                is_marked = store.resolve(&tx, sql, &params, &message, now).await?;
+            } else {
+                store.execute(&tx, sql, &params).await?;
+            }
         }
-        None => false,
-    };
+    }
     tx.commit().await?;
     Ok(u64::from(is_marked))
 }
 
-/// Writes failed rows. If the database's encoding can't hold their errors, it changes those.
-async fn mark_failed(
-    store: &SeaOrmStore,
-    token: LeaseToken,
-    rows: &[(RowId, &Transition)],
-    now: Option<DateTime<Utc>>,
-) -> Result<u64, DbErr> {
-    let written = retried(|| write_failed(store, token, rows, now)).await;
+/// Writes results in one transaction, and returns how many are lost. If the database's encoding can't hold their errors, it
+/// changes those.
+async fn mark_locked(store: &SeaOrmStore, marks: &[&Mark], now: Option<DateTime<Utc>>) -> Result<u64, DbErr> {
+    let written = retried(|| write_locked(store, marks, now)).await;
     let Some(rejected) = written.as_ref().err().and_then(rejected_text) else { return written };
-    let mut fitted: Vec<_> = rows.iter().map(|(id, transition)| (*id, (*transition).clone())).collect();
-    for (_, transition) in &mut fitted {
-        if let Transition::Retry { outcome, .. }
-        | Transition::Wait { outcome, .. }
-        | Transition::Dead(outcome) = transition
-        {
+    let mut fitted: Vec<_> = marks.iter().map(|mark| (*mark).clone()).collect();
+    fitted.iter_mut().for_each(|mark| fit_errors(&mut mark.transition, rejected));
+    let fitted: Vec<_> = fitted.iter().collect();
+    retried(|| write_locked(store, &fitted, now)).await
+}
+
+fn fit_errors(transition: &mut Transition, rejected: RejectedText) {
+    match transition {
+        Transition::HandOver { then, .. } => fit_errors(then, rejected),
+        Transition::Retry { outcome, .. } | Transition::Wait { outcome, .. } | Transition::Dead(outcome) => {
             let last = outcome.last_error.iter_mut().map(|(_, error)| error);
             last.chain(outcome.failed.iter_mut().map(|failed| &mut failed.error))
                 .for_each(|error| fit(error, rejected));
         }
+        _ => {}
     }
-    let fitted: Vec<_> = fitted.iter().map(|(id, transition)| (*id, transition)).collect();
-    retried(|| write_failed(store, token, &fitted, now)).await
 }
 
 fn fit(error: &mut String, rejected: RejectedText) {
@@ -221,32 +273,65 @@ fn fit(error: &mut String, rejected: RejectedText) {
     error.truncate(error.floor_char_boundary(MAX_ERROR_CHARS));
 }
 
-/// Writes history and marks of failed rows in one transaction.
-async fn write_failed(
+async fn write_locked(
     store: &SeaOrmStore,
-    token: LeaseToken,
-    rows: &[(RowId, &Transition)],
+    marks: &[&Mark],
     now: Option<DateTime<Utc>>,
 ) -> Result<u64, DbErr> {
-    let mut ids: Vec<_> = rows.iter().map(|(id, _)| id.0).collect();
-    ids.sort_unstable();
-    let marks: Vec<_> = rows.iter().filter_map(|(id, transition)| mark_row(*id, transition)).collect();
-    let params = store
-        .dialect
-        .at(now)
-        .with("ids", store.dialect.ids(ids.into_iter()))
-        .with("token", token.0)
-        .with("marks", Value::Array(marks).to_string());
     let tx = store.begin_brief().await?;
-    let locked = tx.query_all_raw(store.statement(LOCK_FAILED, &params)).await?;
-    let locked: BTreeSet<i64> = locked.iter().map(|row| row.try_get("", "id")).collect::<Result<_, _>>()?;
-    let ours = rows.iter().filter(|(id, _)| locked.contains(&id.0));
-    let failures: Vec<_> =
-        ours.flat_map(|(id, transition)| failures(transition).iter().map(|failed| (*id, failed))).collect();
-    record(store, &tx, &failures, now).await?;
-    let marked = store.execute(&tx, store.dialect.mark_failed, &params).await?;
+    if marks.iter().any(|mark| statement_of(&mark.transition).is_some()) {
+        store.prepare_search(&tx).await?;
+    }
+    let (writable, lost) = lock_and_hand_over(store, &tx, marks, now).await?;
+    for sql in [DISPATCHED, DELETED, RELEASED] {
+        let marks = with_statement(&writable, sql);
+        if !marks.is_empty() {
+            store.execute(&tx, &with_own_plan(sql), &params_of(store, &marks, now)).await?;
+        }
+    }
+    let failed: Vec<_> = writable.iter().filter(|mark| statement_of(&mark.transition).is_none()).collect();
+    // Each handler can add two texts of 2,000 characters, and MySQL's packets can be limited to 4 MiB.
+    for part in failed.chunks(MAX_FAILED) {
+        let history = part
+            .iter()
+            .flat_map(|mark| failures(mark.transition.of_row()).iter().map(|failed| (mark.id, failed)));
+        record(store, &tx, &history.collect::<Vec<_>>(), now).await?;
+        let rows = part.iter().filter_map(|mark| mark_row(mark.id, mark.transition.of_row())).collect();
+        let params = params_of(store, part, now).with("marks", Value::Array(rows).to_string());
+        store.execute(&tx, store.dialect.mark_failed, &params).await?;
+    }
     tx.commit().await?;
-    Ok(marked)
+    Ok(lost)
+}
+
+/// Locks the rows of one claim, and adds their deliveries. Returns the marks to write, and how many results are lost.
+async fn lock_and_hand_over(
+    store: &SeaOrmStore,
+    tx: &GuardedTransaction,
+    marks: &[&Mark],
+    now: Option<DateTime<Utc>>,
+) -> Result<(Vec<Mark>, u64), DbErr> {
+    let params = params_of(store, marks, now);
+    let leased = tx.query_all_raw(store.statement(LOCK_LEASED, &params)).await?;
+    let leased: BTreeSet<i64> = leased.iter().map(|row| row.try_get("", "id")).collect::<Result<_, _>>()?;
+    let handlers: BTreeSet<_> = marks.iter().flat_map(|mark| mark.transition.handed_over()).collect();
+    let queues = open_queues(store, tx, &handlers).await?;
+    let mut keys: BTreeMap<i64, Option<String>> = leased.iter().map(|id| (*id, None)).collect();
+    // The keys matter only if a result is lost.
+    if leased.len() < marks.len() || queues.len() < handlers.len() {
+        for row in tx.query_all_raw(store.statement(KEYS, &params)).await? {
+            keys.insert(row.try_get("", "id")?, row.try_get("", "ordering_key")?);
+        }
+    }
+    let row = |id: RowId| {
+        keys.get(&id.0).map(|key| MarkedRow { key: key.clone(), is_leased: leased.contains(&id.0) })
+    };
+    let (writable, lost) = writable_marks(marks, row, &queues);
+    for handler in &queues {
+        let rows = writable.iter().filter(|mark| mark.transition.handed_over().contains(handler));
+        hand_over(store, tx, handler, &rows.map(|mark| mark.id).collect::<Vec<_>>(), None, now).await?;
+    }
+    Ok((writable, lost))
 }
 
 fn failures(transition: &Transition) -> &[FailedAttempt] {

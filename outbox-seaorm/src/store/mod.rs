@@ -1,12 +1,14 @@
 //! The store of the relay and the operators. `outbox-core` decides what happens to a row; this module writes it.
 
 mod blocked;
+mod catch_up;
 pub(crate) mod check;
 mod claim_ordered;
 mod claim_unordered;
 pub(crate) mod conflict;
 mod control;
 pub(crate) mod convert;
+mod deliveries;
 mod history;
 mod inbound;
 mod list;
@@ -15,6 +17,7 @@ mod operate;
 mod publish_again;
 mod purge;
 mod recover;
+mod registry;
 mod renew;
 mod retry;
 pub(crate) mod signals;
@@ -36,12 +39,13 @@ use outbox_core::{
     EventName, MessageId, OutboxRow, OutboxStore, StoreError,
     spi::{
         Announcement, ClaimRequest, Claimed, Control, Mark, MarkReport, Purge, PurgeReport, Recovery,
-        Renewal, RenewalReport, RetryFailing, RetryReport,
+        RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport, delivery::Table,
     },
 };
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, QueryResult, Statement, Value};
 use serde_json::json;
 use std::{
+    borrow::Cow,
     collections::BTreeSet,
     fmt,
     sync::{
@@ -62,14 +66,21 @@ pub struct SeaOrmStore {
     /// Whether statements outside a transaction are READ COMMITTED. Known after `check`.
     is_read_committed: Arc<AtomicBool>,
     setup: Arc<check::SetupState>,
+    /// For the outbox and for the deliveries.
+    claims: Arc<[ClaimState; 2]>,
+}
+
+/// What the last claims from a table have found.
+#[derive(Debug, Default)]
+struct ClaimState {
     /// Whether the last claim without ordering keys found many rows, so that more are probably waiting.
-    has_backlog: Arc<AtomicBool>,
+    has_backlog: AtomicBool,
     /// The same for rows with ordering keys.
-    has_ordered_backlog: Arc<AtomicBool>,
+    has_ordered_backlog: AtomicBool,
     /// How many of the next claims leave ordering keys to other relays.
-    shared_claims: Arc<AtomicU8>,
+    shared_claims: AtomicU8,
     /// Where the last search for hidden ordering keys ended.
-    searched_keys: Arc<Mutex<Option<String>>>,
+    searched_keys: Mutex<Option<String>>,
 }
 
 impl SeaOrmStore {
@@ -99,10 +110,7 @@ impl SeaOrmStore {
                     names,
                     is_read_committed,
                     setup: Arc::default(),
-                    has_backlog: Arc::default(),
-                    has_ordered_backlog: Arc::default(),
-                    shared_claims: Arc::default(),
-                    searched_keys: Arc::default(),
+                    claims: Arc::default(),
                 }
             }
             Err(error) => panic!("{error}"),
@@ -114,14 +122,28 @@ impl SeaOrmStore {
         self.db.unwatched()
     }
 
-    /// Forgets a program whose relays never come back, so that no event waits for its handlers. Returns whether it was
-    /// known.
+    /// Forgets a program whose relays never come back, so that no event waits for it. The handlers that only this program has
+    /// registered are [retired](outbox_core::OutboxOperator::retire). Returns whether it was known.
+    ///
+    /// Forgetting `newer-library` lets relays of releases without deliveries work again.
     ///
     /// # Errors
     ///
-    /// The database's error.
+    /// The database's error. For `newer-library`, also if there are open deliveries.
     pub async fn forget_program(&self, program: &str) -> Result<bool, StoreError> {
-        control::forget_program(self, program).await
+        registry::forget_program(self, program).await
+    }
+
+    /// The store whose statements work on this table, with its stored ids and names.
+    pub(crate) fn of(&self, table: Table) -> Cow<'_, Self> {
+        if self.names.table == table {
+            return Cow::Borrowed(self);
+        }
+        Cow::Owned(Self { names: self.names.of(table), ..self.clone() })
+    }
+
+    fn claims(&self) -> &ClaimState {
+        &self.claims[self.names.table as usize]
     }
 
     pub(crate) fn site(&self) -> Site<'_, WatchedPool> {
@@ -269,7 +291,9 @@ impl OutboxStore for SeaOrmStore {
         if request.routes.is_empty() || request.limit == 0 {
             return Ok(Claimed::default());
         }
-        retried(|| claim_unordered::claim(self, request)).await
+        let table = Table::of_events(request.routes);
+        let store = self.of(table);
+        retried(|| claim_unordered::claim(&store, request)).await.map(|claimed| table.claimed(claimed))
     }
 
     /// SQLite has one writer at a time.
@@ -285,14 +309,20 @@ impl OutboxStore for SeaOrmStore {
         if request.routes.is_empty() || request.limit == 0 || self.setup.has_wrong_ids() {
             return Ok(Claimed::default());
         }
-        retried(|| claim_ordered::claim(self, request, recovery)).await
+        let table = Table::of_events(request.routes);
+        let store = self.of(table);
+        retried(|| claim_ordered::claim(&store, request, recovery))
+            .await
+            .map(|claimed| table.claimed(claimed))
     }
 
     async fn recover(&self, request: &ClaimRequest<'_>, recovery: Recovery) -> Result<Claimed, StoreError> {
         if request.routes.is_empty() {
             return Ok(Claimed::default());
         }
-        retried(|| recover::recover(self, request, recovery)).await
+        let table = Table::of_events(request.routes);
+        let store = self.of(table);
+        retried(|| recover::recover(&store, request, recovery)).await.map(|claimed| table.claimed(claimed))
     }
 
     async fn mark(&self, marks: &[Mark], now: Option<DateTime<Utc>>) -> Result<MarkReport, StoreError> {
@@ -304,11 +334,17 @@ impl OutboxStore for SeaOrmStore {
     }
 
     async fn retry_failing(&self, request: &RetryFailing<'_>) -> Result<RetryReport, StoreError> {
-        retried(|| retry::retry_failing(self, request)).await
+        let store = self.of(Table::of_events(request.events));
+        retried(|| retry::retry_failing(&store, request)).await
     }
 
     async fn purge(&self, purge: &Purge) -> Result<PurgeReport, StoreError> {
-        retried(|| purge::purge(self, purge)).await
+        let mut report = retried(|| purge::purge(self, purge)).await?;
+        if let Some(rest) = purge::of_deliveries(purge, report.rows).filter(|_| !report.busy) {
+            let store = self.of(Table::Deliveries);
+            report.rows += retried(|| purge::purge(&store, &rest)).await?.rows;
+        }
+        Ok(report)
     }
 
     async fn announce(&self, announcement: &Announcement<'_>) -> Result<(), StoreError> {
@@ -328,9 +364,22 @@ impl OutboxStore for SeaOrmStore {
         control::read(self, now).await
     }
 
+    async fn update_registry(&self, update: &RegistryUpdate<'_>) -> Result<u64, StoreError> {
+        retried(|| registry::update(self, update)).await
+    }
+
+    async fn open_queue_keys(&self, keys: &BTreeSet<String>) -> Result<BTreeSet<String>, StoreError> {
+        let open = deliveries::open_keys(&self.of(Table::Deliveries), keys).await;
+        open.map_err(|error| store_error("look for earlier deliveries", error))
+    }
+
     async fn unfinished_events(&self) -> Result<BTreeSet<EventName>, StoreError> {
-        let events = signals::unfinished_events(self).await;
-        events.map_err(|error| store_error("read the events that wait", error))
+        let mut events = BTreeSet::new();
+        for table in Table::ALL {
+            let found = signals::unfinished_events(&self.of(table)).await;
+            events.append(&mut found.map_err(|error| store_error("read the events that wait", error))?);
+        }
+        Ok(events)
     }
 
     async fn find(&self, id: MessageId) -> Result<Option<OutboxRow>, StoreError> {

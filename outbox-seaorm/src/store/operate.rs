@@ -10,7 +10,6 @@ use crate::{
     connection::GuardedTransaction,
     save::insert::lock_keys,
     sql::{
-        NEWEST,
         template::{Param, Params},
         unconfirmed,
     },
@@ -20,9 +19,13 @@ use chrono::{DateTime, Utc};
 use outbox_core::{
     ErrorClass, MessageId, OutboxOperator, RowId, Status, StoreError,
     operate::{
-        BlockedKey, ListPage, ListRequest, OperateError, PublishAgain, Refusal, RowDetails, RowState, Signals,
+        BlockedKey, CatchUpStep, ListPage, ListRequest, OperateError, PublishAgain, Refusal, RowDetails,
+        RowState, Signals, list_both, only_for_events,
     },
-    spi::{FailedAttempt, HandlerState, OperatorAction, Pause, Progress, SKIPPED, StoreErrorKind},
+    spi::{
+        FailedAttempt, HandlerState, OperatorAction, Pause, Progress, SKIPPED, StoreErrorKind,
+        delivery::Table,
+    },
 };
 use sea_orm::{ConnectionTrait, DbErr};
 
@@ -30,7 +33,8 @@ const LOCK: &str = "SELECT id FROM {outbox} WHERE id = :id{lock}";
 
 const STATE: &str = "SELECT o.status, o.resolved_at IS NOT NULL AS resolved,
         COALESCE(o.lease_expires_at <= :now, FALSE) AS lease_expired,
-        EXISTS (SELECT 1 FROM {outbox} AS r WHERE r.message_id = o.message_id AND r.replay > o.replay) AS replayed,
+        EXISTS (SELECT 1 FROM {outbox} AS r WHERE {open_replay o}) AS replayed,
+        (SELECT MAX(r.replay) FROM {outbox} AS r WHERE r.message_id = o.message_id AND r.event_type = o.event_type) AS last_replay,
         {text o.handler_progress} AS handler_progress, o.operated_by, o.operator_reason
       FROM {outbox} AS o WHERE o.id = :id";
 
@@ -43,13 +47,13 @@ const COPY: &str = "INSERT INTO {outbox} (message_id, replay, correlation_id, ca
       FROM {outbox} WHERE id = :id";
 
 /// `claims` continues to grow, because receivers can use it as a fencing token.
-const SAME_MESSAGE: &str = "message_id, replay + 1, correlation_id, causation_id, claims, {json :progress}";
+const SAME_MESSAGE: &str = "message_id, :replay, correlation_id, causation_id, claims, {json :progress}";
 
 const NEW_MESSAGE: &str = ":message_id, 0, COALESCE(correlation_id, :conversation), message_id, 0, NULL";
 
 /// The operator of a resolved row is the one who skipped it. These rows weren't skipped, so they have none.
 const RESOLVE: &str = "UPDATE {outbox} SET resolved_at = :now, operated_by = NULL, operator_reason = NULL
-     WHERE message_id = :message_id AND replay < :replay AND status = 'dead' AND resolved_at IS NULL";
+     WHERE message_id = :message_id AND event_type = :event_type AND replay < :replay AND status = 'dead' AND resolved_at IS NULL";
 
 const RESOLVE_DEAD: &str =
     "UPDATE {outbox} SET resolved_at = :now, operated_by = :by, operator_reason = :reason
@@ -73,6 +77,8 @@ const RELEASE: &str = "UPDATE {outbox}
 /// The message of a row.
 pub(super) struct RowMessage {
     id: MessageId,
+    /// The stored name of its event.
+    event_type: String,
     replay: i16,
     pub(super) key: Option<String>,
 }
@@ -82,6 +88,8 @@ struct Locked {
     status: Status,
     progress: Progress,
     message: RowMessage,
+    /// The number of the newest row of the message.
+    last_replay: i16,
     /// The last action of an operator.
     earlier: Option<OperatorAction>,
 }
@@ -97,16 +105,21 @@ impl SeaOrmStore {
         all_handlers: bool,
     ) -> Result<RowId, OperateError> {
         OperateError::check_texts(by, reason)?;
+        let (table, store) = (Table::of(id), &*self.of(Table::of(id)));
+        let (id, replay) = (table.id(id), RowState::replay);
         retry_conflicts(|| async move {
-            let (tx, Locked { mut progress, message, .. }) =
-                self.locked(id, None, RowState::replay, false).await?;
+            let (tx, Locked { mut progress, message, last_replay, .. }) =
+                store.locked(id, None, replay, false).await?;
             progress.retain(|_, state| !all_handlers && *state != HandlerState::Refused);
             let progress = (!progress.is_empty()).then(|| serde_json::json!(progress).to_string());
-            let identity = (SAME_MESSAGE, Params::default().with("progress", progress));
+            let identity = (
+                SAME_MESSAGE,
+                Params::default().with("progress", progress).with("replay", last_replay.saturating_add(1)),
+            );
             let params = self.dialect.at(None).with("id", id.0).with("by", by).with("reason", reason);
-            let new = self.copy(&tx, message.id, identity, params).await.map_err(failed)?;
+            let new = store.copy(&tx, &message, identity, params).await.map_err(failed)?;
             tx.commit().await.map_err(commit_failed)?;
-            Ok(new)
+            Ok(table.id(new))
         })
         .await
     }
@@ -128,14 +141,19 @@ impl OutboxOperator for SeaOrmStore {
 
     async fn process_again(&self, id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError> {
         OperateError::check_texts(by, reason)?;
+        if id.is_delivery() {
+            let status = self.show(id, false).await?.row.known_status();
+            return Err(only_for_events(id, status.unwrap_or(Status::Pending)));
+        }
         retry_conflicts(|| async move {
             let (tx, Locked { message, .. }) = self.locked(id, None, RowState::process_again, true).await?;
             let (new_id, conversation) = (MessageId::new(), message.id.to_string());
             let identity =
                 Params::default().with("message_id", new_id.as_uuid()).with("conversation", conversation);
             let params = self.dialect.at(None).with("id", id.0).with("by", by).with("reason", reason);
-            let new =
-                self.copy(&tx, new_id, (NEW_MESSAGE, identity), params.clone()).await.map_err(failed)?;
+            let copy =
+                RowMessage { id: new_id, event_type: message.event_type.clone(), replay: 0, key: None };
+            let new = self.copy(&tx, &copy, (NEW_MESSAGE, identity), params.clone()).await.map_err(failed)?;
             self.resolve(&tx, RESOLVE_DEAD, &params, &message, None).await.map_err(failed)?;
             tx.commit().await.map_err(commit_failed)?;
             Ok(new)
@@ -149,7 +167,16 @@ impl OutboxOperator for SeaOrmStore {
         by: &str,
         reason: Option<&str>,
     ) -> Result<u64, OperateError> {
-        super::publish_again::publish_again(self, request, by, reason).await
+        match request.catch_up(self, by, reason).await {
+            Err(OperateError::OldRelays { .. }) => {
+                super::publish_again::reopen_rows(self, request, by, reason).await
+            }
+            result => result,
+        }
+    }
+
+    async fn catch_up_step(&self, step: &mut CatchUpStep<'_>) -> Result<bool, StoreError> {
+        super::catch_up::step(self, step).await
     }
 
     async fn skip_at(
@@ -160,9 +187,10 @@ impl OutboxOperator for SeaOrmStore {
         now: Option<DateTime<Utc>>,
     ) -> Result<(), OperateError> {
         OperateError::check_texts(by, reason)?;
+        let (store, id) = (&*self.of(Table::of(id)), Table::of(id).id(id));
         retry_conflicts(|| async move {
             let (tx, Locked { status, message, earlier, .. }) =
-                self.locked(id, now, RowState::skip, false).await?;
+                store.locked(id, now, RowState::skip, false).await?;
             let action = earlier.map(|earlier| earlier.followed_by(by, reason));
             let reason = action.and_then(|action| action.reason).or(reason.map(str::to_owned));
             let params = self
@@ -174,28 +202,30 @@ impl OutboxOperator for SeaOrmStore {
                 .with("class", ErrorClass::Skipped.as_str())
                 .with("error", SKIPPED);
             let sql = if status == Status::Dead { RESOLVE_DEAD } else { SKIP_LIVE };
-            self.resolve(&tx, sql, &params, &message, now).await.map_err(failed)?;
+            store.resolve(&tx, sql, &params, &message, now).await.map_err(failed)?;
             Ok(tx.commit().await.map_err(commit_failed)?)
         })
         .await
     }
 
     async fn retry_now_at(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<(), OperateError> {
+        let (store, id) = (&*self.of(Table::of(id)), Table::of(id).id(id));
         retry_conflicts(|| async move {
-            let (tx, _) = self.locked(id, now, RowState::retry_now, false).await?;
+            let (tx, _) = store.locked(id, now, RowState::retry_now, false).await?;
             let params = self.dialect.at(now).with("id", id.0);
-            self.execute(&tx, RETRY_NOW, &params).await.map_err(failed)?;
+            store.execute(&tx, RETRY_NOW, &params).await.map_err(failed)?;
             Ok(tx.commit().await.map_err(commit_failed)?)
         })
         .await
     }
 
     async fn release_at(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<(), OperateError> {
+        let (store, id) = (&*self.of(Table::of(id)), Table::of(id).id(id));
         retry_conflicts(|| async move {
-            let (tx, _) = self.locked(id, now, RowState::release, false).await?;
-            record(self, &tx, &[(id, &FailedAttempt::lost())], now).await.map_err(failed)?;
+            let (tx, _) = store.locked(id, now, RowState::release, false).await?;
+            record(store, &tx, &[(id, &FailedAttempt::lost())], now).await.map_err(failed)?;
             let params = self.dialect.at(now).with("id", id.0);
-            self.execute(&tx, RELEASE, &params).await.map_err(failed)?;
+            store.execute(&tx, RELEASE, &params).await.map_err(failed)?;
             Ok(tx.commit().await.map_err(commit_failed)?)
         })
         .await
@@ -214,11 +244,14 @@ impl OutboxOperator for SeaOrmStore {
     }
 
     async fn list(&self, request: &ListRequest<'_>) -> Result<ListPage, StoreError> {
-        super::list::list(self, request).await
+        list_both(request, |table, request| async move { super::list::list(&self.of(table), &request).await })
+            .await
     }
 
     async fn show(&self, id: RowId, contents: bool) -> Result<RowDetails, OperateError> {
-        super::list::show(self, id, contents).await
+        let table = Table::of(id);
+        let shown = super::list::show(&self.of(table), table.id(id), contents).await;
+        shown.map(|row| table.shown(row)).map_err(|error| table.refused(error))
     }
 
     async fn pause(&self, pause: &Pause, by: &str, reason: Option<&str>) -> Result<(), OperateError> {
@@ -260,7 +293,7 @@ impl SeaOrmStore {
             Err(refusal) => {
                 // A dropped transaction would keep its locks for a while, and claims would skip the row.
                 tx.rollback().await.map_err(failed)?;
-                Err(refusal)
+                Err(self.names.table.refused(refusal))
             }
         }
     }
@@ -302,7 +335,8 @@ impl SeaOrmStore {
         let text = |column| row.try_get::<Option<String>>("", column).map_err(failed);
         let reason = text("operator_reason")?;
         let earlier = text("operated_by")?.map(|by| OperatorAction { by, reason });
-        Ok(Locked { status, progress: progress(&row, id)?, message, earlier })
+        let last_replay = row.try_get("", "last_replay").map_err(failed)?;
+        Ok(Locked { status, progress: progress(&row, id)?, message, last_replay, earlier })
     }
 
     /// Returns the message of a row.
@@ -312,25 +346,33 @@ impl SeaOrmStore {
         id: RowId,
     ) -> Result<Option<RowMessage>, DbErr> {
         let params = Params::default().with("id", id.0);
-        let sql = "SELECT message_id, replay, ordering_key FROM {outbox} WHERE id = :id";
+        let sql = "SELECT message_id, event_type, replay, ordering_key FROM {outbox} WHERE id = :id";
         let Some(row) = tx.query_one_raw(self.statement(sql, &params)).await? else { return Ok(None) };
         let id = row.try_get::<uuid::Uuid>("", "message_id")?.into();
-        Ok(Some(RowMessage { id, replay: row.try_get("", "replay")?, key: row.try_get("", "ordering_key")? }))
+        let event_type = row.try_get("", "event_type")?;
+        Ok(Some(RowMessage {
+            id,
+            event_type,
+            replay: row.try_get("", "replay")?,
+            key: row.try_get("", "ordering_key")?,
+        }))
     }
 
-    /// Copies a row as a message with this id, and returns the new row.
+    /// Copies a row as this message, and returns the new row.
     async fn copy(
         &self,
         tx: &GuardedTransaction,
-        message_id: MessageId,
+        message: &RowMessage,
         (identity, values): (&'static str, Params),
         params: Params,
     ) -> Result<RowId, DbErr> {
         let params = params.with("identity", Param::Each(identity, vec![values]));
         self.execute(tx, COPY, &params).await?;
-        let newest = Params::default().with("message_id", message_id.as_uuid());
-        let sql = format!("SELECT id FROM {{outbox}} {NEWEST}");
-        let row = tx.query_one_raw(self.statement(&sql, &newest)).await?;
+        let newest = Params::default()
+            .with("message_id", message.id.as_uuid())
+            .with("event_type", &*message.event_type);
+        let sql = "SELECT id FROM {outbox} WHERE message_id = :message_id AND event_type = :event_type ORDER BY replay DESC LIMIT 1";
+        let row = tx.query_one_raw(self.statement(sql, &newest)).await?;
         row.ok_or(DbErr::RecordNotInserted)?.try_get("", "id").map(RowId)
     }
 
@@ -347,10 +389,14 @@ impl SeaOrmStore {
         if self.execute(tx, sql, params).await? == 0 {
             return Ok(false);
         }
-        let earlier =
-            self.dialect.at(now).with("message_id", message.id.as_uuid()).with("replay", message.replay);
+        let earlier = self
+            .dialect
+            .at(now)
+            .with("message_id", message.id.as_uuid())
+            .with("replay", message.replay)
+            .with("event_type", &*message.event_type);
         self.execute(tx, RESOLVE, &earlier).await?;
-        self.give_turn(tx, message.key.as_deref(), now).await?;
+        self.give_turns(tx, message.key.as_slice(), now).await?;
         Ok(true)
     }
 }

@@ -1,4 +1,4 @@
-//! Publishes delivered events again: their rows become pending, for one publication.
+//! Publishes delivered events again while relays without deliveries run: their rows become pending, for one publication.
 //!
 //! A row keeps its id, and with it the message id and the place in its ordering key. So the events of a key are published in
 //! their order, before new ones.
@@ -17,7 +17,6 @@ use outbox_core::{
 };
 use sea_orm::{ConnectionTrait, DbErr};
 use serde_json::json;
-use std::collections::BTreeSet;
 
 /// Rows in one statement. MySQL accepts 65,535 values.
 const MAX_ROWS: usize = 10_000;
@@ -31,22 +30,18 @@ const DELIVERED: &str = "SELECT o.id, o.ordering_key FROM {outbox} AS o
        AND EXISTS (SELECT 1 FROM {route_list} WHERE r.event_type = o.event_type AND r.event_version = o.event_version)
      LIMIT :limit";
 
-/// Like claims, so that none sees only a part of the rows.
-const LOCK_LANES: &str = "SELECT lane FROM {lanes}{by_id} WHERE lane {ids} ORDER BY lane{lock}";
-
 const PUBLISH_AGAIN: &str = "UPDATE {outbox}{by_id}
        SET status = 'pending', finished_at = NULL, resolved_at = NULL, error_class = NULL, last_error = NULL,
            failing_since = NULL, give_up_at = NULL, attempts = 0, crashes = 0, available_at = :now, turn_at = :now,
            handler_progress = {json :progress}, operated_by = :by, operator_reason = :reason
      WHERE id {ids} AND finished_at IS NOT NULL";
 
-pub(super) async fn publish_again(
+pub(super) async fn reopen_rows(
     store: &SeaOrmStore,
     request: &PublishAgain<'_>,
     by: &str,
     reason: Option<&str>,
 ) -> Result<u64, OperateError> {
-    OperateError::check_texts(by, reason)?;
     let events = request.events(&store.control(request.now).await?)?;
     let now = clock(store, request.now).await.map_err(failed)?;
     retry_conflicts(|| async {
@@ -91,12 +86,7 @@ async fn reopen(
     rows: &[(i64, Option<String>)],
     params: &Params,
 ) -> Result<(), DbErr> {
-    let lanes: BTreeSet<_> =
-        rows.iter().filter_map(|(_, key)| key.as_deref()).map(|key| i64::from(lane(key))).collect();
-    if !lanes.is_empty() {
-        let params = Params::default().with("ids", store.dialect.ids(lanes.into_iter()));
-        tx.query_all_raw(store.statement(LOCK_LANES, &params)).await?;
-    }
+    store.lock_lanes(tx, rows.iter().filter_map(|(_, key)| key.as_deref()).map(lane).collect()).await?;
     for part in rows.chunks(MAX_ROWS) {
         let ids = store.dialect.ids(part.iter().map(|(id, _)| *id));
         store.execute(tx, PUBLISH_AGAIN, &params.clone().with("ids", ids)).await?;

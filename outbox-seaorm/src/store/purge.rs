@@ -7,7 +7,7 @@ use crate::{
 };
 use outbox_core::{
     StoreError,
-    spi::{Purge, PurgeReport, PurgeTarget},
+    spi::{Purge, PurgeReport, PurgeTarget, delivery::Table},
 };
 use sea_orm::{ConnectionTrait, DbErr, QueryResult, TryGetable};
 
@@ -25,7 +25,7 @@ fn old_rows(target: PurgeTarget) -> (&'static str, &'static str) {
             // PostgreSQL would turn NOT EXISTS into a join that reads the whole table.
             "SELECT d.id FROM {outbox} AS d WHERE d.resolved_at < :before AND d.status = 'dead' AND (
                 SELECT r.id FROM {outbox} AS r
-                 WHERE r.message_id = d.message_id AND r.resolved_at IS NULL LIMIT 1) IS NULL
+                 WHERE r.message_id = d.message_id AND r.event_type = d.event_type AND r.resolved_at IS NULL LIMIT 1) IS NULL
              ORDER BY d.resolved_at LIMIT :limit",
             "{delete outbox} FROM {with_ids outbox}",
         ),
@@ -77,6 +77,12 @@ pub(super) async fn purge(store: &SeaOrmStore, purge: &Purge) -> Result<PurgeRep
     purged.map_err(|error| store_error("purge finished rows", error))
 }
 
+/// The rest of a purge that has found so many rows in the outbox.
+pub(super) fn of_deliveries(purge: &Purge, found: u64) -> Option<Purge> {
+    let limit = purge.limit.saturating_sub(u32::try_from(found).unwrap_or(u32::MAX));
+    (limit > 0 && purge.target != PurgeTarget::Keys).then_some(Purge { limit, ..*purge })
+}
+
 fn first_column<T: TryGetable>(rows: &[QueryResult]) -> Result<Vec<T>, DbErr> {
     rows.iter().map(|row| row.try_get_by_index(0)).collect()
 }
@@ -88,6 +94,12 @@ impl SeaOrmStore {
     ///
     /// The database's error.
     pub async fn purgeable(&self, purge: &Purge) -> Result<u64, StoreError> {
+        let events = self.count_old(purge).await?;
+        let Some(rest) = of_deliveries(purge, events) else { return Ok(events) };
+        Ok(events + self.of(Table::Deliveries).count_old(&rest).await?)
+    }
+
+    async fn count_old(&self, purge: &Purge) -> Result<u64, StoreError> {
         let (find, _) = old_rows(purge.target);
         let params = Params::default()
             .with("before", self.dialect.earlier(purge.now, purge.older_than))

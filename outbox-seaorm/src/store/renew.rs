@@ -4,7 +4,7 @@ use super::{SeaOrmStore, retried};
 use crate::{connection::GuardedTransaction, store::convert::store_error};
 use outbox_core::{
     RowId, StoreError,
-    spi::{LeaseToken, Renewal, RenewalReport},
+    spi::{LeaseToken, Renewal, RenewalReport, delivery::Table},
 };
 use sea_orm::{ConnectionTrait, DbErr, Statement};
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,18 +16,19 @@ const RENEW: &str =
 const HELD: &str = "SELECT id FROM {outbox} WHERE id {ids} AND lease_token = :token";
 
 pub(super) async fn renew(store: &SeaOrmStore, renewal: &Renewal<'_>) -> Result<RenewalReport, StoreError> {
-    let mut claims: BTreeMap<LeaseToken, BTreeSet<i64>> = BTreeMap::new();
+    let mut claims: BTreeMap<(LeaseToken, bool), BTreeSet<i64>> = BTreeMap::new();
     for (id, token) in renewal.rows {
-        claims.entry(*token).or_default().insert(id.0);
+        claims.entry((*token, id.is_delivery())).or_default().insert(Table::of(*id).id(*id).0);
     }
     let mut renewed = RenewalReport::default();
-    for (token, rows) in claims {
+    for ((token, is_delivery), rows) in claims {
+        let table = if is_delivery { Table::Deliveries } else { Table::Outbox };
         let claim = || async {
-            let claim = renew_claim(store, renewal, token, &rows).await;
+            let claim = renew_claim(&store.of(table), renewal, token, &rows).await;
             claim.map_err(|error| store_error("renew leases", error))
         };
         let (lost, skipped) = retried(claim).await?;
-        let key = |id| (RowId(id), token);
+        let key = |id| (table.id(RowId(id)), token);
         renewed.lost.extend(lost.into_iter().map(key));
         renewed.skipped.extend(skipped.into_iter().map(key));
     }

@@ -9,10 +9,13 @@ use chrono::{DateTime, TimeDelta, Utc};
 use outbox_core::{
     ErrorClass, EventName, OutboxStore, StoreError,
     operate::{BlockedSignals, EventSignals, HandlerFailures, Signals, Throughput},
-    spi::Control,
+    spi::{Control, delivery::Table},
 };
 use sea_orm::{ConnectionTrait, DbErr, QueryResult};
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 /// Maximum number of blocked keys that are counted.
 const MAX_BLOCKED: usize = 1_000;
@@ -26,13 +29,18 @@ pub(super) async fn signals(store: &SeaOrmStore, now: Option<DateTime<Utc>>) -> 
     let at = clock(store, now).await.map_err(failed)?;
     let control = store.control(Some(at)).await?;
     let found: Result<_, DbErr> = async {
-        let (mut keys, is_complete) = blocked::scan(store, &control, MAX_BLOCKED, at).await?;
-        blocked::count_followers(store, &mut keys).await?;
+        let (keys, is_complete) = blocked::of_both(store, &control, MAX_BLOCKED, at).await?;
+        let (mut events, mut failed) = (ByEvent::new(), Vec::new());
+        for table in tables(&control) {
+            let store = store.of(table);
+            events.append(&mut live_events(&store, &control, at).await?);
+            add_dead_letters(&store, &control, &mut events).await?;
+            add_failing(&store, &control, at, &mut events).await?;
+            failed.append(&mut failures(&store, at).await?);
+        }
+        failed.sort_by_key(|failures| Reverse(failures.last));
         let blocked = BlockedSignals::count(&keys, is_complete);
-        let mut events = live_events(store, &control, at).await?;
-        add_dead_letters(store, &control, &mut events).await?;
-        add_failing(store, &control, at, &mut events).await?;
-        Ok((events, blocked, throughput(store, at).await?, failures(store, at).await?))
+        Ok((events, blocked, throughput(store, at).await?, HandlerFailures::group(failed)))
     }
     .await;
     let (events, blocked, throughput, failures) = found.map_err(failed)?;
@@ -40,6 +48,11 @@ pub(super) async fn signals(store: &SeaOrmStore, now: Option<DateTime<Utc>>) -> 
     signals.failures = failures;
     signals.tables = store.names.names().outbox_table();
     Ok(signals)
+}
+
+/// The tables that can have open rows.
+pub(super) fn tables(control: &Control) -> impl Iterator<Item = Table> + use<> {
+    Table::ALL.into_iter().take(if control.queues.is_empty() { 1 } else { 2 })
 }
 
 /// Counts the live rows of one event. `unordered` and `ordered` are the times since when the first free row is due,
@@ -78,7 +91,7 @@ const DEAD_LETTERS: &str =
         MAX(finished_at) AS latest
       FROM (SELECT d.event_type, d.event_version, d.error_class, d.finished_at
               FROM {outbox} AS d
-             WHERE {unresolved d} AND NOT EXISTS (SELECT 1 FROM {outbox} AS r WHERE r.message_id = d.message_id AND r.replay > d.replay)
+             WHERE {unresolved d} AND NOT EXISTS (SELECT 1 FROM {outbox} AS r WHERE {open_replay d})
              LIMIT :limit) AS dead
      GROUP BY event_type, event_version, error_class";
 
@@ -99,7 +112,7 @@ const DISPATCHED: &str = "SELECT COUNT(*) AS n, MAX(finished_at) AS latest
 /// The last failures of handlers, for events that are still unfinished.
 const FAILURES: &str =
     "SELECT a.handler_id, a.outbox_id, a.error_class, a.error, a.first_failed_at, a.failed_at,
-        o.event_type, o.event_version
+        {event_of o.event_type} AS event_type, o.event_version
       FROM (SELECT outbox_id, handler_id, error_class, error, first_failed_at, failed_at
               FROM {attempts}
              WHERE failed_at > :since AND handler_id IS NOT NULL
@@ -157,7 +170,7 @@ async fn failures(store: &SeaOrmStore, at: DateTime<Utc>) -> Result<Vec<HandlerF
             last: row.try_get("", "failed_at")?,
         });
     }
-    Ok(HandlerFailures::group(failures))
+    Ok(failures)
 }
 
 /// The events with live rows that follow another one, sorted. The first ones follow the empty name.

@@ -4,7 +4,7 @@ use super::{SeaOrmStore, recover::RESET};
 use crate::{connection::GuardedTransaction, sql::template::Params};
 use chrono::{DateTime, Utc};
 use outbox_core::spi::{BLOCKED, Queue, Selection, WITHOUT_TURN, lane};
-use sea_orm::{ConnectionTrait, DbErr};
+use sea_orm::{ConnectionTrait, DbErr, QueryResult};
 use serde_json::json;
 use std::collections::BTreeSet;
 
@@ -111,11 +111,16 @@ pub(super) async fn first_rows_of(
     params: &Params,
     keys: usize,
 ) -> Result<Vec<(usize, i64)>, DbErr> {
-    let mut first = Vec::new();
     if keys == 0 {
-        return Ok(first);
+        return Ok(Vec::new());
     }
-    for row in db.query_all_raw(store.statement(sql, params)).await? {
+    places(&db.query_all_raw(store.statement(sql, params)).await?)
+}
+
+/// Reads the result of such a statement.
+pub(super) fn places(rows: &[QueryResult]) -> Result<Vec<(usize, i64)>, DbErr> {
+    let mut first = Vec::new();
+    for row in rows {
         let place = usize::try_from(row.try_get::<i64>("", "n")?).unwrap_or_default();
         first.extend(row.try_get::<Option<i64>>("", "id")?.map(|id| (place, id)));
     }
@@ -131,17 +136,28 @@ impl SeaOrmStore {
         tx.query_all_raw(self.statement(sql, &params)).await.map(drop)
     }
 
-    /// Gives the turn of a key to its first waiting row. The caller holds the key's lane.
-    pub(super) async fn give_turn(
+    /// Locks lanes, and waits for them. Then no claim sees only a part of a change.
+    pub(super) async fn lock_lanes(&self, tx: &GuardedTransaction, lanes: BTreeSet<u8>) -> Result<(), DbErr> {
+        if lanes.is_empty() {
+            return Ok(());
+        }
+        let sql = "SELECT lane FROM {lanes}{by_id} WHERE lane {ids} ORDER BY lane{lock}";
+        let params = Params::default().with("ids", self.dialect.ids(lanes.into_iter().map(i64::from)));
+        tx.query_all_raw(self.statement(sql, &params)).await.map(drop)
+    }
+
+    /// Gives the turn of each key to its first waiting row. The caller holds their lanes.
+    pub(super) async fn give_turns(
         &self,
         tx: &GuardedTransaction,
-        key: Option<&str>,
+        keys: &[String],
         now: Option<DateTime<Utc>>,
     ) -> Result<(), DbErr> {
-        let Some(key) = key.map(str::to_owned) else { return Ok(()) };
-        let params = keys_params(self, now, std::iter::once(&key), &[]);
-        for (_, id) in first_rows_of(tx, self, NEXT, &params, 1).await? {
-            let params = self.dialect.at(now).with("ids", self.dialect.ids([id].into_iter()));
+        let params = keys_params(self, now, keys.iter(), &[]);
+        let next = first_rows_of(tx, self, NEXT, &params, keys.len()).await?;
+        if !next.is_empty() {
+            let params =
+                self.dialect.at(now).with("ids", self.dialect.ids(next.into_iter().map(|(_, id)| id)));
             self.execute(tx, GIVE_TURN, &params).await?;
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! The history of failures.
 
-use super::Tables;
-use crate::row::{FailedAttempt, OutboxRow, RowId, Status};
+use super::{Tables, is_open};
+use crate::row::{FailedAttempt, RowId};
 use chrono::{DateTime, Utc};
 
 /// An entry in the history of a row: one for all equal failures.
@@ -52,9 +52,6 @@ impl Tables {
 
     /// Keeps the history of rows that aren't dispatched or resolved.
     pub(super) fn purge_history(&mut self, before: DateTime<Utc>, limit: usize) -> usize {
-        let is_open = |row: &OutboxRow| {
-            row.finished_at.is_none() || (row.status == Status::Dead && row.resolved_at.is_none())
-        };
         let is_old = |entry: &mut HistoryEntry| {
             entry.failed_at[1] < before && !self.rows.get(&entry.id).is_some_and(is_open)
         };

@@ -5,7 +5,7 @@ use crate::{
     consume::{InboundStore, KnownEvents, PositionChange, Positions},
     raise::Envelope,
     row::OutboxRow,
-    store::{StoreError, StoreErrorKind},
+    store::{StoreError, StoreErrorKind, delivery::Table},
 };
 use std::collections::BTreeSet;
 
@@ -41,7 +41,8 @@ impl InboundStore for MemoryStore {
     }
 
     async fn unfinished(&self, limit: u32) -> Result<u32, StoreError> {
-        let unfinished = self.lock().rows.values().filter(|row| row.finished_at.is_none()).count();
+        let count = |table| self.table(table).rows.values().filter(|row| row.finished_at.is_none()).count();
+        let unfinished: usize = Table::ALL.into_iter().map(count).sum();
         Ok(u32::try_from(unfinished).unwrap_or(limit).min(limit))
     }
 }

@@ -1,20 +1,21 @@
 //! Lists and details of rows.
 
-use super::{MemoryStore, Tables, delta, is_expired};
+use super::{MemoryStore, Tables, delta, is_expired, is_open};
 use crate::{
-    event::MessageId,
     operate::{
         ListFilter, ListPage, ListRequest, ListedAttempt, ListedRow, OperateError, RowContents, RowDetails,
         StateFilter,
     },
+    raise::Envelope,
     row::{OutboxRow, RowId, Status},
+    store::delivery::{Table, event_type_of, key_of, split_queue_name},
 };
 use chrono::{DateTime, Utc};
 
 impl MemoryStore {
-    pub(super) fn page(&self, request: &ListRequest<'_>) -> ListPage {
+    pub(super) fn page(&self, table: Table, request: &ListRequest<'_>) -> ListPage {
         let now = self.at(request.now);
-        let tables = self.lock();
+        let tables = self.table(table);
         let is_after = |id: RowId| match request.after {
             Some(after) if request.newest_first => id < after,
             Some(after) => id > after,
@@ -37,8 +38,8 @@ impl MemoryStore {
         ListPage { next, rows, unreadable: Vec::new() }
     }
 
-    pub(super) fn shown(&self, id: RowId, contents: bool) -> Result<RowDetails, OperateError> {
-        let tables = self.lock();
+    pub(super) fn shown(&self, table: Table, id: RowId, contents: bool) -> Result<RowDetails, OperateError> {
+        let tables = self.table(table);
         let row = tables.rows.get(&id).ok_or(OperateError::NotFound(id))?;
         let entries = tables.history.iter().filter(|entry| entry.id == id);
         let attempts = entries.map(|entry| ListedAttempt {
@@ -54,21 +55,24 @@ impl MemoryStore {
         Ok(RowDetails::new(
             tables.listed(row, contents),
             attempts.collect(),
-            tables.of_message(row.envelope.message_id).map(|row| row.id).collect(),
+            tables.of_message(&row.envelope).map(|row| row.id).collect(),
         ))
     }
 }
 
 impl Tables {
     /// The rows of a message: the original one, then its replays.
-    pub(super) fn of_message(&self, id: MessageId) -> impl DoubleEndedIterator<Item = &OutboxRow> {
-        self.rows.values().filter(move |row| row.envelope.message_id == id)
+    pub(super) fn of_message(&self, message: &Envelope) -> impl DoubleEndedIterator<Item = &OutboxRow> {
+        // The deliveries of a message to different handlers have different names.
+        let is_same = |row: &&OutboxRow| {
+            row.envelope.message_id == message.message_id && row.envelope.event_type == message.event_type
+        };
+        self.rows.values().filter(is_same)
     }
 
-    /// The next replay of a dead letter.
-    pub(super) fn replay_of(&self, dead: &OutboxRow) -> Option<RowId> {
-        let mut rows = self.of_message(dead.envelope.message_id);
-        rows.find(|row| row.replay > dead.replay).map(|row| row.id)
+    /// Whether a later row of a dead letter's message is unfinished or an unresolved dead letter.
+    pub(super) fn is_replayed(&self, dead: &OutboxRow) -> bool {
+        self.of_message(&dead.envelope).any(|row| row.replay > dead.replay && is_open(row))
     }
 
     fn fits(&self, row: &OutboxRow, filter: &ListFilter, now: DateTime<Utc>) -> bool {
@@ -78,7 +82,7 @@ impl Tables {
             StateFilter::Live => row.finished_at.is_none(),
             StateFilter::Status(status) => row.status == status,
             StateFilter::Unresolved => is_unresolved,
-            StateFilter::Replayable => is_unresolved && self.replay_of(row).is_none(),
+            StateFilter::Replayable => is_unresolved && !self.is_replayed(row),
             StateFilter::Skipped => row.resolved_at.is_some() && row.operated.is_some(),
             StateFilter::Expired => is_expired(row, now),
             _ if row.finished_at.is_some() || row.lease.is_some() => false,
@@ -93,14 +97,18 @@ impl Tables {
         let ago = |age| now.checked_sub_signed(delta(age));
         let is =
             |wanted: Option<&str>, found: Option<&str>| wanted.is_none_or(|wanted| found == Some(wanted));
+        let handler = split_queue_name(&envelope.event_type).map(|(handler, _)| handler);
+        let key =
+            envelope.ordering_key.as_deref().map(|key| if handler.is_some() { key_of(key) } else { key });
         has_state
-            && is(filter.event_type.as_deref(), Some(&envelope.event_type))
+            && is(filter.handler.as_deref(), handler)
+            && is(filter.event_type.as_deref(), Some(event_type_of(&envelope.event_type)))
             && filter.event_version.is_none_or(|version| envelope.event_version == version)
             && (!filter.failed || row.last_error.is_some())
             && filter
                 .class
                 .is_none_or(|class| row.last_error.as_ref().is_some_and(|(last, _)| *last == class))
-            && is(filter.ordering_key.as_deref(), envelope.ordering_key.as_deref())
+            && is(filter.ordering_key.as_deref(), key)
             && is(filter.aggregate_type.as_deref(), envelope.aggregate_type.as_deref())
             && is(filter.aggregate_id.as_deref(), envelope.aggregate_id.as_deref())
             && filter.message_id.is_none_or(|id| envelope.message_id == id)
@@ -146,10 +154,10 @@ impl Tables {
             failing_since: row.failing_since,
             replay: i16::try_from(row.replay).unwrap_or(i16::MAX),
             replay_of: self
-                .of_message(envelope.message_id)
+                .of_message(envelope)
                 .find(|dead| dead.replay + 1 == row.replay)
                 .map(|dead| dead.id),
-            replayed_as: self.replay_of(row),
+            replayed_as: self.of_message(envelope).find(|next| next.replay > row.replay).map(|next| next.id),
             operated_by: row.operated.as_ref().map(|operated| operated.by.clone()),
             operator_reason: row.operated.as_ref().and_then(|operated| operated.reason.clone()),
             contents: contents

@@ -1,9 +1,11 @@
 //! An outbox in memory, for tests. The SQL stores are compared with it.
 
 mod append;
+mod deliveries;
 mod history;
 mod inbound;
 mod list;
+mod mark;
 mod operate;
 mod ordered;
 mod signals;
@@ -14,13 +16,13 @@ use crate::{
     consume::Positions,
     event::{EventName, MessageId},
     row::{
-        AttemptOutcome, ClaimedRow, DeadLetter, ErrorClass, FailedAttempt, HandlerState, Lease, OutboxRow,
-        Recovery, RowId, Status, TOO_LATE, Transition,
+        ClaimedRow, DeadLetter, ErrorClass, FailedAttempt, HandlerState, Lease, OutboxRow, Recovery, RowId,
+        Status,
     },
     store::{
-        Announcement, ClaimRequest, Claimed, Control, HandlerSets, LiveRelay, Mark, MarkReport, OutboxStore,
-        Pause, PauseEntry, Purge, PurgeReport, PurgeTarget, Renewal, RenewalReport, RetryFailing,
-        RetryReport, Selection, StoreError,
+        Announcement, ClaimRequest, Claimed, Control, FENCE, HandlerSets, LiveRelay, Mark, MarkReport,
+        OutboxStore, Pause, PauseEntry, Purge, PurgeReport, PurgeTarget, Registry, RegistryUpdate, Renewal,
+        RenewalReport, RetryFailing, RetryReport, Selection, StoreError, delivery::Table,
     },
 };
 use chrono::{DateTime, TimeDelta, Utc};
@@ -36,7 +38,8 @@ use tokio::time::Instant;
 /// It uses tokio's clock, so tests can pause it.
 #[derive(Clone, Debug)]
 pub struct MemoryStore {
-    tables: Arc<Mutex<Tables>>,
+    /// The outbox, which also has the registry, and the deliveries. They are locked in this order.
+    tables: Arc<[Mutex<Tables>; 2]>,
     started: (DateTime<Utc>, Instant),
 }
 
@@ -54,6 +57,9 @@ struct Tables {
     relays: BTreeMap<String, (LiveRelay, DateTime<Utc>)>,
     relays_version: u64,
     programs: BTreeMap<String, HandlerSets>,
+    registry: Registry,
+    queues: BTreeSet<String>,
+    fence: HandlerSets,
     /// The positions of each subscription.
     positions: BTreeMap<String, Positions>,
     last_id: i64,
@@ -69,7 +75,7 @@ impl MemoryStore {
         requested.unwrap_or_else(|| self.now())
     }
 
-    /// All rows in the order of their ids.
+    /// All rows of the outbox, in the order of their ids.
     pub fn rows(&self) -> Vec<OutboxRow> {
         self.lock().rows.values().cloned().collect()
     }
@@ -80,7 +86,17 @@ impl MemoryStore {
     }
 
     fn lock(&self) -> MutexGuard<'_, Tables> {
-        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table(Table::Outbox)
+    }
+
+    fn table(&self, table: Table) -> MutexGuard<'_, Tables> {
+        self.tables[table as usize].lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Completes the result of a claim. The caller holds no lock.
+    fn versioned(&self, request: &ClaimRequest<'_>, claimed: Claimed) -> Claimed {
+        let relays_version = (!claimed.rows.is_empty()).then(|| self.lock().relays_version.to_string());
+        Table::of_events(request.routes).claimed(Claimed { relays_version, ..claimed })
     }
 }
 
@@ -91,7 +107,7 @@ impl OutboxStore for MemoryStore {
 
     async fn claim(&self, request: &ClaimRequest<'_>) -> Result<Claimed, StoreError> {
         let now = self.at(request.now);
-        let mut tables = self.lock();
+        let mut tables = self.table(Table::of_events(request.routes));
         let mut picked = Vec::new();
         for rows in tables.due_by_event(request, now, |row| row.lease.is_none() && row.crashes == 0) {
             let room = (request.limit as usize).saturating_sub(picked.len());
@@ -109,7 +125,8 @@ impl OutboxStore for MemoryStore {
                 claimed.rows.push(row);
             }
         }
-        Ok(tables.versioned(claimed))
+        drop(tables);
+        Ok(self.versioned(request, claimed))
     }
 
     async fn claim_ordered(
@@ -117,13 +134,12 @@ impl OutboxStore for MemoryStore {
         request: &ClaimRequest<'_>,
         recovery: Recovery,
     ) -> Result<Claimed, StoreError> {
-        let claimed = self.claim_in_order(request, recovery);
-        Ok(self.lock().versioned(claimed))
+        Ok(self.versioned(request, self.claim_in_order(request, recovery)))
     }
 
     async fn recover(&self, request: &ClaimRequest<'_>, recovery: Recovery) -> Result<Claimed, StoreError> {
         let now = self.at(request.now);
-        let mut tables = self.lock();
+        let mut tables = self.table(Table::of_events(request.routes));
         let mut selection = Selection::new(request, recovery);
         let mut ids = Vec::new();
         for id in tables.lost(request, now) {
@@ -135,42 +151,22 @@ impl OutboxStore for MemoryStore {
         let mut claimed = Claimed::default();
         tables.apply_recovery(&selection, now, &mut claimed);
         claimed.rows = ids.into_iter().filter_map(|id| tables.take(id, request, now)).collect();
-        Ok(tables.versioned(claimed))
+        drop(tables);
+        Ok(self.versioned(request, claimed))
     }
 
     async fn mark(&self, marks: &[Mark], now: Option<DateTime<Utc>>) -> Result<MarkReport, StoreError> {
         let now = self.at(now);
-        let mut tables = self.lock();
-        let mut report = MarkReport::default();
-        for mark in marks {
-            let tables = &mut *tables;
-            let row = tables.rows.get_mut(&mark.id);
-            match row.filter(|row| row.lease.as_ref().is_some_and(|lease| lease.token == mark.token)) {
-                Some(row) => {
-                    let failed = apply(row, &mark.transition, now);
-                    if matches!(mark.transition, Transition::Dispatched | Transition::Deleted)
-                        && mark.is_replay
-                    {
-                        tables.resolve_earlier(mark.id, now);
-                    }
-                    if mark.transition == Transition::Deleted {
-                        tables.rows.remove(&mark.id);
-                    }
-                    tables.record(failed);
-                    report.marked += 1;
-                }
-                None => report.lost += 1,
-            }
-        }
-        Ok(report)
+        let [events, deliveries] = Table::ALL.map(|table| self.write_marks(table, &table.marks(marks), now));
+        Ok(MarkReport { marked: events.marked + deliveries.marked, lost: events.lost + deliveries.lost })
     }
 
     async fn renew(&self, renewal: &Renewal<'_>) -> Result<RenewalReport, StoreError> {
         let now = self.at(renewal.now);
-        let mut tables = self.lock();
         let mut lost = Vec::new();
         for (id, token) in renewal.rows {
-            let lease = tables.rows.get_mut(id).and_then(|row| row.lease.as_mut());
+            let mut tables = self.table(Table::of(*id));
+            let lease = tables.rows.get_mut(&Table::of(*id).id(*id)).and_then(|row| row.lease.as_mut());
             match lease.filter(|lease| lease.token == *token) {
                 Some(lease) => lease.expires_at = now + delta(renewal.lease),
                 None => lost.push((*id, *token)),
@@ -184,13 +180,15 @@ impl OutboxStore for MemoryStore {
         let Some(before) = self.at(purge.now).checked_sub_signed(age) else {
             return Ok(PurgeReport::default());
         };
-        let mut tables = self.lock();
-        let limit = purge.limit as usize;
-        let rows = if purge.target == PurgeTarget::History {
-            tables.purge_history(before, limit)
-        } else {
-            tables.purge_rows(purge.target, before, limit)
-        };
+        let mut rows = 0;
+        for mut tables in Table::ALL.into_iter().map(|table| self.table(table)) {
+            let limit = purge.limit as usize - rows;
+            rows += if purge.target == PurgeTarget::History {
+                tables.purge_history(before, limit)
+            } else {
+                tables.purge_rows(purge.target, before, limit)
+            };
+        }
         Ok(PurgeReport { rows: rows as u64, busy: false })
     }
 
@@ -210,7 +208,8 @@ impl OutboxStore for MemoryStore {
                 && row.progress.get(request.handler).is_none_or(|state| *state == HandlerState::Again)
         };
         let mut rows = 0;
-        for row in self.lock().rows.values_mut().filter(is_waiting).take(request.limit as usize) {
+        let mut tables = self.table(Table::of_events(request.events));
+        for row in tables.rows.values_mut().filter(is_waiting).take(request.limit as usize) {
             (row.available_at, row.turn_at) = (now, now);
             row.attempts = row.attempts.saturating_sub(1);
             rows += 1;
@@ -246,31 +245,41 @@ impl OutboxStore for MemoryStore {
         Ok(self.lock().control(now))
     }
 
+    async fn update_registry(&self, update: &RegistryUpdate<'_>) -> Result<u64, StoreError> {
+        Ok(self.change_registry(update))
+    }
+
+    async fn open_queue_keys(&self, keys: &BTreeSet<String>) -> Result<BTreeSet<String>, StoreError> {
+        let tables = self.table(Table::Deliveries);
+        let open = tables.rows.values().filter(|row| is_open(row)).flat_map(|row| &row.envelope.ordering_key);
+        Ok(open.filter(|key| keys.contains(*key)).cloned().collect())
+    }
+
     async fn unfinished_events(&self) -> Result<BTreeSet<EventName>, StoreError> {
-        let tables = self.lock();
-        let live = tables.rows.values().filter(|row| matches!(row.status, Status::Pending | Status::Claimed));
-        Ok(live.map(|row| row.envelope.event_name()).collect())
+        let mut events = BTreeSet::new();
+        for tables in Table::ALL.into_iter().map(|table| self.table(table)) {
+            let live = tables.rows.values().filter(|row| row.finished_at.is_none());
+            events.extend(live.map(|row| row.envelope.event_name()));
+        }
+        Ok(events)
     }
 
     async fn find(&self, id: MessageId) -> Result<Option<OutboxRow>, StoreError> {
-        Ok(self.lock().of_message(id).next_back().cloned())
+        Ok(self.lock().rows.values().rfind(|row| row.envelope.message_id == id).cloned())
     }
 }
 
 impl Tables {
     fn control(&self, now: DateTime<Utc>) -> Control {
         let live = self.relays.values().filter(|(_, until)| *until > now);
-        Control {
-            pauses: self.pauses.values().cloned().collect(),
-            relays: live.map(|(relay, _)| relay.clone()).collect(),
-            version: self.relays_version.to_string(),
-            programs: self.programs.clone(),
-        }
-    }
-
-    fn versioned(&self, claimed: Claimed) -> Claimed {
-        let relays_version = (!claimed.rows.is_empty()).then(|| self.relays_version.to_string());
-        Claimed { relays_version, ..claimed }
+        let mut control = Control::default();
+        control.pauses = self.pauses.values().cloned().collect();
+        control.relays = live.map(|(relay, _)| relay.clone()).collect();
+        (control.version, control.at) = (self.relays_version.to_string(), now);
+        (control.registry, control.queues) = (self.registry.clone(), self.queues.clone());
+        control.programs = self.programs.clone();
+        control.programs.insert(FENCE.to_owned(), self.fence.clone());
+        control.completed()
     }
 
     fn purge_rows(&mut self, target: PurgeTarget, before: DateTime<Utc>, limit: usize) -> usize {
@@ -281,7 +290,7 @@ impl Tables {
                 is_done && row.finished_at.is_some_and(|at| at < before)
             }
             PurgeTarget::Resolved => {
-                let mut copies = self.of_message(row.envelope.message_id);
+                let mut copies = self.of_message(&row.envelope);
                 row.status == Status::Dead
                     && row.resolved_at.is_some_and(|at| at < before)
                     && copies.all(|copy| copy.resolved_at.is_some())
@@ -357,6 +366,7 @@ impl Tables {
                     attempts: row.attempts,
                     class: entry.failed.class,
                     error: entry.failed.error.clone(),
+                    handler: None,
                 });
             }
             self.record([entry]);
@@ -394,64 +404,13 @@ fn reset(row: &mut OutboxRow) {
     row.lease = None;
 }
 
+/// Whether a row is unfinished, or an unresolved dead letter.
+fn is_open(row: &OutboxRow) -> bool {
+    row.finished_at.is_none() || (row.status == Status::Dead && row.resolved_at.is_none())
+}
+
 fn is_expired(row: &OutboxRow, now: DateTime<Utc>) -> bool {
     row.lease.as_ref().is_some_and(|lease| lease.expires_at <= now)
-}
-
-/// Applies a transition. Returns the new entries of the history.
-fn apply(row: &mut OutboxRow, transition: &Transition, now: DateTime<Utc>) -> Vec<HistoryEntry> {
-    let relay = row.lease.take().map(|lease| lease.claimed_by).unwrap_or_default();
-    let (id, attempt) = (row.id, row.attempts);
-    let failed = match transition {
-        Transition::Dispatched | Transition::Deleted => {
-            finish(row, Status::Dispatched, now);
-            (row.last_error, row.failing_since) = (None, None);
-            &[][..]
-        }
-        Transition::Release => {
-            row.status = Status::Pending;
-            row.attempts = row.attempts.saturating_sub(1);
-            &[]
-        }
-        Transition::Retry { delay, outcome } => {
-            row.status = Status::Pending;
-            row.available_at = now + delta(*delay);
-            (row.turn_at, row.crashes) = (row.available_at, 0);
-            store_outcome(row, outcome, now)
-        }
-        Transition::Wait { delay, outcome } => {
-            row.status = Status::Pending;
-            row.attempts = row.attempts.saturating_sub(1);
-            row.available_at = now + delta(*delay);
-            (row.turn_at, row.crashes) = (row.available_at, 0);
-            store_outcome(row, outcome, now)
-        }
-        Transition::TooLate => {
-            finish(row, Status::Dead, now);
-            row.attempts = row.attempts.saturating_sub(1);
-            row.resolved_at = Some(now);
-            row.last_error = Some((ErrorClass::TooLate, TOO_LATE.to_owned()));
-            &[]
-        }
-        Transition::Dead(outcome) => {
-            finish(row, Status::Dead, now);
-            store_outcome(row, outcome, now)
-        }
-    };
-    failed.iter().map(|failed| HistoryEntry::new(id, attempt, relay.clone(), failed.clone(), now)).collect()
-}
-
-fn store_outcome<'a>(
-    row: &mut OutboxRow,
-    outcome: &'a AttemptOutcome,
-    now: DateTime<Utc>,
-) -> &'a [FailedAttempt] {
-    for (handler, state) in &outcome.progress {
-        row.progress.entry(handler.clone()).or_insert(*state);
-    }
-    row.last_error = outcome.last_error.clone().or(row.last_error.take());
-    row.failing_since = row.failing_since.or(outcome.is_failure().then_some(now));
-    &outcome.failed
 }
 
 fn finish(row: &mut OutboxRow, status: Status, now: DateTime<Utc>) {

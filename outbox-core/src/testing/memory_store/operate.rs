@@ -4,15 +4,25 @@ use super::{HistoryEntry, MemoryStore, Tables, finish};
 use crate::{
     event::MessageId,
     operate::{
-        BlockedKey, ListPage, ListRequest, OperateError, OutboxOperator, PublishAgain, RowDetails, RowState,
-        Signals,
+        BlockedKey, CatchUpStep, ListPage, ListRequest, OperateError, OutboxOperator, PublishAgain,
+        RowDetails, RowState, Signals, list_both, only_for_events,
     },
     row::{ErrorClass, FailedAttempt, HandlerState, OperatorAction, OutboxRow, RowId, Status},
-    store::{OutboxStore, Pause, PauseEntry, StoreError},
+    store::{OutboxStore, Pause, PauseEntry, StoreError, delivery::Table},
 };
 use chrono::{DateTime, Utc};
 
 impl MemoryStore {
+    /// Runs an action on the table of a row, with its stored id.
+    fn act<T>(
+        &self,
+        id: RowId,
+        action: impl FnOnce(&mut Tables, RowId) -> Result<T, OperateError>,
+    ) -> Result<T, OperateError> {
+        let table = Table::of(id);
+        action(&mut self.table(table), table.id(id)).map_err(|error| table.refused(error))
+    }
+
     fn add_replay(
         &self,
         id: RowId,
@@ -22,16 +32,18 @@ impl MemoryStore {
     ) -> Result<RowId, OperateError> {
         OperateError::check_texts(by, reason)?;
         let now = self.now();
-        let mut tables = self.lock();
-        let mut dead = tables.permitted(id, now, RowState::replay)?.clone();
-        dead.progress.retain(|_, state| !all_handlers && *state != HandlerState::Refused);
-        Ok(tables.insert(|id| OutboxRow {
-            replay: dead.replay + 1,
-            claims: dead.claims,
-            progress: dead.progress,
-            operated: Some(operated(by, reason)),
-            ..OutboxRow::pending(id, dead.envelope, now)
-        }))
+        let replay = self.act(id, |tables, id| {
+            let mut dead = tables.permitted(id, now, RowState::replay)?.clone();
+            dead.progress.retain(|_, state| !all_handlers && *state != HandlerState::Refused);
+            Ok(tables.insert(|id| OutboxRow {
+                replay: dead.replay + 1,
+                claims: dead.claims,
+                progress: dead.progress,
+                operated: Some(operated(by, reason)),
+                ..OutboxRow::pending(id, dead.envelope, now)
+            }))
+        });
+        replay.map(|new| Table::of(id).id(new))
     }
 }
 
@@ -52,6 +64,12 @@ impl OutboxOperator for MemoryStore {
     async fn process_again(&self, id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError> {
         OperateError::check_texts(by, reason)?;
         let now = self.now();
+        if id.is_delivery() {
+            return Err(only_for_events(
+                id,
+                self.act(id, |tables, id| Ok(tables.permitted(id, now, |_| Ok(()))?.status))?,
+            ));
+        }
         let mut tables = self.lock();
         let old = tables.permitted(id, now, RowState::process_again)?;
         let old_id = old.envelope.message_id;
@@ -74,33 +92,11 @@ impl OutboxOperator for MemoryStore {
         by: &str,
         reason: Option<&str>,
     ) -> Result<u64, OperateError> {
-        OperateError::check_texts(by, reason)?;
-        let now = self.at(request.now);
-        let mut tables = self.lock();
-        let events = request.events(&tables.control(now))?;
-        let period = Some(request.since)..=Some(request.until.unwrap_or(now));
-        let is_delivered = |row: &&OutboxRow| {
-            let mut copies = tables.of_message(row.envelope.message_id);
-            let is_done = row.status == Status::Dispatched
-                || (row.resolved_at.is_some() && copies.any(|copy| copy.status == Status::Dispatched));
-            is_done
-                && row.replay == 0
-                && period.contains(&row.finished_at.max(row.resolved_at))
-                && events.contains(&row.envelope.event_name())
-        };
-        let ids: Vec<_> = tables.rows.values().filter(is_delivered).map(|row| row.id).collect();
-        let count = request.check(ids.len())?;
-        for row in ids.iter().filter(|_| !request.dry_run) {
-            let Some(row) = tables.rows.get_mut(row) else { continue };
-            *row = OutboxRow {
-                claims: row.claims,
-                created_at: row.created_at,
-                progress: [(request.publication.to_owned(), HandlerState::Again)].into(),
-                operated: Some(operated(by, reason)),
-                ..OutboxRow::pending(row.id, row.envelope.clone(), now)
-            };
-        }
-        Ok(count)
+        request.catch_up(self, by, reason).await
+    }
+
+    async fn catch_up_step(&self, step: &mut CatchUpStep<'_>) -> Result<bool, StoreError> {
+        Ok(self.catch_up_part(step))
     }
 
     async fn skip_at(
@@ -112,36 +108,39 @@ impl OutboxOperator for MemoryStore {
     ) -> Result<(), OperateError> {
         OperateError::check_texts(by, reason)?;
         let now = self.at(now);
-        let mut tables = self.lock();
-        let row = tables.permitted(id, now, RowState::skip)?;
-        if row.status != Status::Dead {
-            finish(row, Status::Dead, now);
-            row.last_error = Some((ErrorClass::Skipped, crate::row::SKIPPED.to_owned()));
-        }
-        let action = row.operated.as_ref().map(|earlier| earlier.followed_by(by, reason));
-        row.operated = Some(action.unwrap_or_else(|| operated(by, reason)));
-        row.resolved_at = Some(now);
-        tables.resolve_earlier(id, now);
-        Ok(())
+        self.act(id, |tables, id| {
+            let row = tables.permitted(id, now, RowState::skip)?;
+            if row.status != Status::Dead {
+                finish(row, Status::Dead, now);
+                row.last_error = Some((ErrorClass::Skipped, crate::row::SKIPPED.to_owned()));
+            }
+            let action = row.operated.as_ref().map(|earlier| earlier.followed_by(by, reason));
+            row.operated = Some(action.unwrap_or_else(|| operated(by, reason)));
+            row.resolved_at = Some(now);
+            tables.resolve_earlier(id, now);
+            Ok(())
+        })
     }
 
     async fn retry_now_at(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<(), OperateError> {
         let now = self.at(now);
-        let mut tables = self.lock();
-        let row = tables.permitted(id, now, RowState::retry_now)?;
-        (row.available_at, row.turn_at) = (row.available_at.min(now), row.turn_at.min(now));
-        Ok(())
+        self.act(id, |tables, id| {
+            let row = tables.permitted(id, now, RowState::retry_now)?;
+            (row.available_at, row.turn_at) = (row.available_at.min(now), row.turn_at.min(now));
+            Ok(())
+        })
     }
 
     async fn release_at(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<(), OperateError> {
         let now = self.at(now);
-        let mut tables = self.lock();
-        let row = tables.permitted(id, now, RowState::release)?;
-        let relay = row.lease.take().map(|lease| lease.claimed_by).unwrap_or_default();
-        row.status = Status::Pending;
-        let entry = HistoryEntry::new(id, row.attempts, relay, FailedAttempt::lost(), now);
-        tables.record([entry]);
-        Ok(())
+        self.act(id, |tables, id| {
+            let row = tables.permitted(id, now, RowState::release)?;
+            let relay = row.lease.take().map(|lease| lease.claimed_by).unwrap_or_default();
+            row.status = Status::Pending;
+            let entry = HistoryEntry::new(id, row.attempts, relay, FailedAttempt::lost(), now);
+            tables.record([entry]);
+            Ok(())
+        })
     }
 
     async fn blocked_keys_at(
@@ -150,7 +149,7 @@ impl OutboxOperator for MemoryStore {
         now: Option<DateTime<Utc>>,
     ) -> Result<Vec<BlockedKey>, StoreError> {
         let now = self.at(now);
-        Ok(self.lock().blocked_keys(now, limit as usize))
+        Ok(self.all_blocked_keys(&self.control(Some(now)).await?, now, limit as usize))
     }
 
     async fn signals_at(&self, now: Option<DateTime<Utc>>) -> Result<Signals, StoreError> {
@@ -160,11 +159,14 @@ impl OutboxOperator for MemoryStore {
     }
 
     async fn list(&self, request: &ListRequest<'_>) -> Result<ListPage, StoreError> {
-        Ok(self.page(request))
+        list_both(request, |table, request| std::future::ready(Ok(self.page(table, &request)))).await
     }
 
     async fn show(&self, id: RowId, contents: bool) -> Result<RowDetails, OperateError> {
-        self.shown(id, contents)
+        let table = Table::of(id);
+        self.shown(table, table.id(id), contents)
+            .map(|row| table.shown(row))
+            .map_err(|error| table.refused(error))
     }
 
     async fn pause(&self, pause: &Pause, by: &str, reason: Option<&str>) -> Result<(), OperateError> {
@@ -192,7 +194,7 @@ impl Tables {
         now: DateTime<Utc>,
         rule: fn(RowState) -> Result<(), &'static str>,
     ) -> Result<&mut OutboxRow, OperateError> {
-        let replayed = self.rows.get(&id).is_some_and(|row| self.replay_of(row).is_some());
+        let replayed = self.rows.get(&id).is_some_and(|row| self.is_replayed(row));
         let row = self.rows.get_mut(&id).ok_or(OperateError::NotFound(id))?;
         let state = RowState {
             status: row.status,
@@ -217,8 +219,11 @@ impl Tables {
     /// Resolves the dead letters that a row replays, and gives the turn of its key to the next row.
     pub(super) fn resolve_earlier(&mut self, id: RowId, now: DateTime<Utc>) {
         let Some(OutboxRow { envelope, replay, .. }) = self.rows.get(&id).cloned() else { return };
-        let is_earlier =
-            |row: &&mut OutboxRow| row.envelope.message_id == envelope.message_id && row.replay < replay;
+        let is_earlier = |row: &&mut OutboxRow| {
+            row.envelope.message_id == envelope.message_id
+                && row.envelope.event_type == envelope.event_type
+                && row.replay < replay
+        };
         for row in self.rows.values_mut().filter(is_earlier).filter(|row| row.resolved_at.is_none()) {
             (row.resolved_at, row.operated) = (Some(now), None);
         }

@@ -5,8 +5,9 @@ use crate::{
     operate::{BlockCause, BlockedKey},
     row::{OutboxRow, Recovery, RowId, Status, key_order::rows_per_key},
     store::{
-        BLOCKED, Behind, ClaimRequest, Claimed, JUST_CLAIMED, LockedRow, Queue, QueuedRow, Selection,
-        WITHOUT_TURN,
+        BLOCKED, Behind, ClaimRequest, Claimed, Control, JUST_CLAIMED, LockedRow, Queue, QueuedRow,
+        Selection, WITHOUT_TURN,
+        delivery::{Table, event_type_of},
     },
 };
 use chrono::{DateTime, Utc};
@@ -18,9 +19,25 @@ const MAX_READS: usize = 8;
 const MAX_RUN: usize = 500;
 
 impl MemoryStore {
+    /// The blocked keys of both tables.
+    pub(super) fn all_blocked_keys(
+        &self,
+        control: &Control,
+        now: DateTime<Utc>,
+        limit: usize,
+    ) -> Vec<BlockedKey> {
+        let of = |table: Table| {
+            self.table(table).blocked_keys(control, now, limit).into_iter().map(move |key| table.blocked(key))
+        };
+        let mut keys: Vec<_> = Table::ALL.into_iter().flat_map(of).collect();
+        keys.sort_by_key(|key| !matches!(key.cause, BlockCause::Dead | BlockCause::Replaying));
+        keys.truncate(limit);
+        keys
+    }
+
     pub(super) fn claim_in_order(&self, request: &ClaimRequest<'_>, recovery: Recovery) -> Claimed {
         let now = self.at(request.now);
-        let mut tables = self.lock();
+        let mut tables = self.table(Table::of_events(request.routes));
         let mut claimed = Claimed::default();
         let mut window = (request.limit as usize * 2).min(MAX_WINDOW);
         for _ in 0..MAX_READS {
@@ -163,14 +180,13 @@ impl Tables {
             row.status == Status::Dead
                 && row.resolved_at.is_none()
                 && row.envelope.ordering_key.as_deref() == Some(key)
-                && !proceed.contains(&&*row.envelope.event_type)
+                && !proceed.contains(&event_type_of(&row.envelope.event_type))
         };
         self.rows.values().any(blocks)
     }
 
     /// Blocked keys, those with dead letters first.
-    pub(super) fn blocked_keys(&self, now: DateTime<Utc>, limit: usize) -> Vec<BlockedKey> {
-        let control = self.control(now);
+    fn blocked_keys(&self, control: &Control, now: DateTime<Utc>, limit: usize) -> Vec<BlockedKey> {
         let proceed: Vec<_> = control.proceed().into_iter().collect();
         let is_read = |row: &OutboxRow| control.is_read(&row.envelope.event_name()) != Some(false);
         let first_by_key = |of: &dyn Fn(&OutboxRow) -> bool| {
@@ -183,12 +199,12 @@ impl Tables {
         let blocks = |row: &OutboxRow| {
             row.status == Status::Dead
                 && row.resolved_at.is_none()
-                && !proceed.contains(&&*row.envelope.event_type)
+                && !proceed.contains(&event_type_of(&row.envelope.event_type))
         };
         let dead = first_by_key(&blocks).into_iter();
         let dead = dead.map(|row| {
             let is_live = |row: &OutboxRow| row.finished_at.is_none();
-            let is_replaying = self.of_message(row.envelope.message_id).any(is_live);
+            let is_replaying = self.of_message(&row.envelope).any(is_live);
             let cause = if is_replaying { BlockCause::Replaying } else { BlockCause::Dead };
             (row, cause, row.finished_at.unwrap_or(row.created_at))
         });
@@ -214,7 +230,7 @@ impl Tables {
         let followers = self.of_key(&key).filter(|follower| follower.id > row.id).count() as u64;
         let followers = followers.min(BlockedKey::MAX_FOLLOWERS);
         let event = row.envelope.event_name();
-        let newest = self.of_message(row.envelope.message_id).last().map_or(row.id, |newest| newest.id);
+        let newest = self.of_message(&row.envelope).last().map_or(row.id, |newest| newest.id);
         Some(BlockedKey { key, head: row.id, newest, event, cause, since, followers })
     }
 }

@@ -2,21 +2,26 @@
 
 use super::{HistoryEntry, MemoryStore, Tables, is_expired};
 use crate::{
+    event::EventName,
     operate::{BlockedSignals, EventSignals, HandlerFailures, Signals, Throughput},
     row::{ErrorClass, OutboxRow, Status},
-    store::Control,
+    store::{
+        Control,
+        delivery::{Table, event_type_of},
+    },
 };
 use chrono::{DateTime, TimeDelta, Utc};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl MemoryStore {
     pub(super) fn snapshot(&self, now: DateTime<Utc>, control: Control) -> Signals {
-        let tables = self.lock();
-        let keys = tables.blocked_keys(now, usize::MAX);
-        let blocked = BlockedSignals::count(&keys, true);
-        let events = tables.events(&control, now);
-        let mut signals = Signals::new(now, events, blocked, control, tables.throughput(now));
-        signals.failures = tables.failures(now);
+        let blocked = BlockedSignals::count(&self.all_blocked_keys(&control, now, usize::MAX), true);
+        let events =
+            Table::ALL.into_iter().flat_map(|table| self.table(table).events(&control, now)).collect();
+        let throughput = self.lock().throughput(now);
+        let mut signals = Signals::new(now, events, blocked, control, throughput);
+        let failures = Table::ALL.into_iter().rev().flat_map(|table| self.table(table).failures(now));
+        signals.failures = HandlerFailures::group(failures);
         signals
     }
 }
@@ -36,7 +41,10 @@ impl Tables {
             let failures = HandlerFailures {
                 handler: entry.failed.handler.clone()?,
                 events: 1,
-                event: row.envelope.event_name(),
+                event: EventName::stored(
+                    event_type_of(&row.envelope.event_type).to_owned(),
+                    row.envelope.event_version,
+                ),
                 class: entry.failed.class,
                 error: entry.failed.error.clone(),
                 since,
@@ -59,7 +67,7 @@ impl Tables {
         for row in self.rows.values() {
             let (name, version) = (row.envelope.event_type.to_string(), row.envelope.event_version);
             let is_dead = row.status == Status::Dead && row.resolved_at.is_none();
-            let waits_for_operator = is_dead && self.replay_of(row).is_none();
+            let waits_for_operator = is_dead && !self.is_replayed(row);
             if row.finished_at.is_some() && !waits_for_operator {
                 continue;
             }

@@ -1,0 +1,99 @@
+//! Presents the outbox and the deliveries to operators as one set of rows. For stores.
+
+use super::{BlockedKey, ListPage, ListRequest, ListedRow, OperateError, RowDetails};
+use crate::{
+    event::EventName,
+    row::{RowId, Status},
+    store::{
+        StoreError,
+        delivery::{Table, event_type_of, key_of, split_queue_name},
+    },
+};
+use std::future::Future;
+
+impl Table {
+    fn listed(self, row: &mut ListedRow) {
+        let Some((handler, name)) = split_queue_name(&row.event_type).filter(|_| self == Self::Deliveries)
+        else {
+            return;
+        };
+        (row.handler, row.event_type) = (Some(handler.to_owned()), name.to_owned());
+        row.ordering_key = row.ordering_key.as_deref().map(|key| key_of(key).to_owned());
+        let replays = row.replay_of.iter_mut().chain(&mut row.replayed_as);
+        replays.chain([&mut row.id]).for_each(|id| *id = self.id(*id));
+    }
+
+    /// Converts a stored row and its history into what operators see.
+    pub fn shown(self, details: RowDetails) -> RowDetails {
+        let RowDetails { mut row, attempts, replay_chain, .. } = details;
+        self.listed(&mut row);
+        RowDetails::new(row, attempts, replay_chain.into_iter().map(|id| self.id(id)).collect())
+    }
+
+    /// The same for a blocked key.
+    pub fn blocked(self, blocked: BlockedKey) -> BlockedKey {
+        if self == Self::Outbox {
+            return blocked;
+        }
+        BlockedKey {
+            key: key_of(&blocked.key).to_owned(),
+            head: self.id(blocked.head),
+            newest: self.id(blocked.newest),
+            event: EventName::stored(event_type_of(&blocked.event.name).to_owned(), blocked.event.version),
+            ..blocked
+        }
+    }
+
+    /// The same for the error of an action.
+    pub fn refused(self, error: OperateError) -> OperateError {
+        match error {
+            OperateError::NotFound(id) => OperateError::NotFound(self.id(id)),
+            OperateError::State { id, status, problem } => {
+                OperateError::State { id: self.id(id), status, problem }
+            }
+            other => other,
+        }
+    }
+}
+
+/// The refusal to process a delivery again as a new event.
+pub fn only_for_events(id: RowId, status: Status) -> OperateError {
+    let problem = "and a delivery to one handler; replay it, or process its event again for all handlers";
+    OperateError::State { id, status, problem }
+}
+
+/// Lists the outbox and then the deliveries, or the reverse for the newest first. `page` lists one table, with stored ids.
+///
+/// # Errors
+///
+/// That of `page`.
+pub async fn list_both<'a, F>(
+    request: &ListRequest<'a>,
+    page: impl Fn(Table, ListRequest<'a>) -> F,
+) -> Result<ListPage, StoreError>
+where
+    F: Future<Output = Result<ListPage, StoreError>>,
+{
+    let mut tables = Table::ALL.to_vec();
+    if request.newest_first {
+        tables.reverse();
+    }
+    tables.retain(|table| *table == Table::Deliveries || request.filter.handler.is_none());
+    let first = request.after.and_then(|after| tables.iter().position(|table| *table == Table::of(after)));
+    let mut all = ListPage::default();
+    for table in tables.into_iter().skip(first.unwrap_or(0)) {
+        let found = u32::try_from(all.rows.len() + all.unreadable.len()).unwrap_or(u32::MAX);
+        let after = request.after.filter(|after| Table::of(*after) == table).map(|after| table.id(after));
+        let limit = request.bounded_limit().saturating_sub(found);
+        let mut part = page(table, ListRequest { after, limit, ..*request }).await?;
+        part.rows.iter_mut().for_each(|row| table.listed(row));
+        part.unreadable.iter_mut().for_each(|row| row.id = table.id(row.id));
+        all.rows.append(&mut part.rows);
+        all.unreadable.append(&mut part.unreadable);
+        all.next = part.next.map(|next| table.id(next));
+        if all.next.is_some() {
+            break;
+        }
+    }
+    Ok(all)
+}

@@ -1,0 +1,243 @@
+//! Gives one handler deliveries of events that are still kept.
+//!
+//! It reads the outbox in the order of the ids, a part at a time, until it has reached the end. An event that the handler gets
+//! in between is reached later, and repeated. So the handler ends on the newest event of each key. That holds only if no relay
+//! has a row of the key while its deliveries are added. Such a key is put off to the next round.
+
+use super::{OperateError, OutboxOperator};
+use crate::{
+    event::EventName,
+    row::{ErrorClass, HandlerState, Progress, RowId},
+    store::{Control, LINGER, RegistryUpdate, suggestion},
+};
+use chrono::{DateTime, Utc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+use tokio::time::{Instant, sleep};
+
+/// How long busy keys are tried again, and the pause between two rounds.
+const PATIENCE: Duration = Duration::from_mins(1);
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Past events that a handler gets, for [`catch_up`](OutboxOperator::catch_up).
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct CatchUp<'a> {
+    /// The id of the handler or publication.
+    pub handler: &'a str,
+    /// The name of the only event, without the version; `None`: all that the handler reads.
+    pub event: Option<&'a str>,
+    /// Events that were dispatched at this time or later.
+    pub since: DateTime<Utc>,
+    /// Events that were dispatched until this time; `None`: all. With a time, the handler can end on an old event.
+    pub until: Option<DateTime<Utc>>,
+    /// Only counts the events.
+    pub dry_run: bool,
+    /// Replaces the database's clock in tests.
+    pub(super) now: Option<DateTime<Utc>>,
+}
+
+impl<'a> CatchUp<'a> {
+    /// All events of this handler since this time.
+    pub fn new(handler: &'a str, since: DateTime<Utc>) -> Self {
+        Self { handler, event: None, since, until: None, dry_run: false, now: None }
+    }
+}
+
+/// The result of a catch-up.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CatchUpReport {
+    /// The number of new deliveries.
+    pub events: u64,
+    /// When the first of their events was dispatched. Older ones may have been purged.
+    pub oldest: Option<DateTime<Utc>>,
+    /// Ordering keys that relays were handling for a whole minute. Some of their events are missing; repeat the catch-up.
+    pub busy_keys: Vec<String>,
+}
+
+/// The first row of a message, as a catch-up reads it.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct PastRow {
+    /// The row.
+    pub id: RowId,
+    /// Its event.
+    pub event: EventName,
+    /// Its ordering key.
+    pub key: Option<String>,
+    /// When it was dispatched or resolved.
+    pub finished_at: Option<DateTime<Utc>>,
+    /// Whether the newest row of the message is dispatched.
+    pub is_dispatched: bool,
+    /// The progress of the newest row.
+    pub progress: Progress,
+    /// Whether it has a lease, even an expired one: its mark can still arrive.
+    pub is_leased: bool,
+}
+
+/// The delivery that a message has already.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PastDelivery {
+    /// A relay has it.
+    Leased,
+    /// An operator has skipped it, so it stays as it is.
+    Skipped,
+    /// It is replaced, so that it comes after the earlier events.
+    Other,
+}
+
+impl PastDelivery {
+    /// Classifies the newest row of a delivery.
+    pub fn of(is_leased: bool, is_resolved_by_operator: bool, class: Option<ErrorClass>) -> Self {
+        if is_leased {
+            Self::Leased
+        } else if is_resolved_by_operator && class != Some(ErrorClass::TooLate) {
+            Self::Skipped
+        } else {
+            Self::Other
+        }
+    }
+}
+
+/// One part of a catch-up.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct CatchUpStep<'a> {
+    /// The request, with the stored id of the handler.
+    pub request: CatchUp<'a>,
+    /// The operator.
+    pub by: &'a str,
+    /// The operator's reason.
+    pub reason: Option<&'a str>,
+    /// Replaces the database's clock in tests.
+    pub now: Option<DateTime<Utc>>,
+    /// The last row that was read. `None`: the store chooses one before all that the request selects.
+    pub after: Option<RowId>,
+    events: BTreeSet<EventName>,
+    /// In later rounds, the keys that were put off, each with its first missing row.
+    only: Option<BTreeMap<String, RowId>>,
+    put_off: BTreeMap<String, RowId>,
+    report: CatchUpReport,
+}
+
+impl CatchUpStep<'_> {
+    /// The number of rows that a store reads in one step.
+    pub const ROWS: u32 = 1_000;
+
+    /// Whether it is for the keys that an earlier round has put off. A store may then wait a moment for their rows.
+    pub fn is_repeated(&self) -> bool {
+        self.only.is_some()
+    }
+
+    /// Whether the handler gets the event of a row, or may get it once the row is marked.
+    pub fn wants(&self, row: &PastRow) -> bool {
+        let CatchUp { handler, since, until, dry_run, .. } = self.request;
+        let is_done = row.is_dispatched || row.progress.get(handler) == Some(&HandlerState::Done);
+        let is_in_time = match row.finished_at {
+            Some(at) => at >= since && until.is_none_or(|until| at <= until),
+            None => until.is_none(),
+        };
+        let first = |keys: &BTreeMap<String, RowId>| row.key.as_ref().and_then(|key| keys.get(key)).copied();
+        (is_done || (row.is_leased && row.key.is_some() && !dry_run))
+            && is_in_time
+            && self.events.contains(&row.event)
+            && first(&self.put_off).is_none()
+            && self.only.as_ref().is_none_or(|only| first(only).is_some_and(|first| row.id >= first))
+    }
+
+    /// Returns the rows that get deliveries, and counts them. `busy` are the keys of which a relay has a row in the
+    /// outbox. The store holds the lanes of all keys since before it read any of this.
+    pub fn choose(
+        &mut self,
+        rows: &[PastRow],
+        busy: &BTreeSet<String>,
+        delivery: impl Fn(RowId) -> Option<PastDelivery>,
+    ) -> Vec<RowId> {
+        let mut chosen = Vec::new();
+        for row in rows {
+            if !self.wants(row) {
+                continue;
+            }
+            let delivery = delivery(row.id);
+            let is_leased = row.is_leased || delivery == Some(PastDelivery::Leased);
+            match &row.key {
+                Some(key) if !self.request.dry_run && (is_leased || busy.contains(key)) => {
+                    self.put_off.insert(key.clone(), row.id);
+                }
+                _ if matches!(delivery, Some(PastDelivery::Leased | PastDelivery::Skipped)) => {}
+                _ => {
+                    chosen.push(row.id);
+                    self.report.oldest = self.report.oldest.into_iter().chain(row.finished_at).min();
+                }
+            }
+        }
+        self.report.events += chosen.len() as u64;
+        chosen
+    }
+}
+
+pub(super) async fn catch_up<S: OutboxOperator + ?Sized>(
+    store: &S,
+    request: &CatchUp<'_>,
+    by: &str,
+    reason: Option<&str>,
+) -> Result<CatchUpReport, OperateError> {
+    OperateError::check_texts(by, reason)?;
+    let control = store.control(request.now).await?;
+    let request = CatchUp { handler: control.handler(request.handler)?, ..*request };
+    let events = events_of(&control, &request)?;
+    let (only, put_off, report) = <_>::default();
+    let mut step =
+        CatchUpStep { request, by, reason, now: request.now, after: None, events, only, put_off, report };
+    let (mut opened, mut first_round_ended) = (None::<Instant>, None);
+    loop {
+        if !request.dry_run && opened.is_none_or(|at| at.elapsed() >= LINGER / 2) {
+            open_queue(store, &request).await?;
+            opened = Some(Instant::now());
+        }
+        if store.catch_up_step(&mut step).await? {
+            continue;
+        }
+        let busy = std::mem::take(&mut step.put_off);
+        if busy.is_empty() || first_round_ended.get_or_insert_with(Instant::now).elapsed() >= PATIENCE {
+            return Ok(CatchUpReport { busy_keys: busy.into_keys().collect(), ..step.report });
+        }
+        step.after = busy.values().min().map(|first| RowId(first.0 - 1));
+        step.only = Some(busy);
+        sleep(PAUSE).await;
+    }
+}
+
+/// The events that some build of the handler reads.
+fn events_of(control: &Control, request: &CatchUp<'_>) -> Result<BTreeSet<EventName>, OperateError> {
+    let CatchUp { handler: id, event, .. } = *request;
+    let announced =
+        control.relays.iter().flat_map(|relay| &relay.handlers).filter(|(_, ids)| ids.contains(id));
+    let registered = control.registry.handlers.get(id).into_iter().flat_map(|handler| handler.reads());
+    let all: BTreeSet<_> = announced.map(|(event, _)| event.clone()).chain(registered).collect();
+    let events: BTreeSet<_> =
+        all.iter().filter(|read| event.is_none_or(|name| read.name == name)).cloned().collect();
+    if events.is_empty() {
+        let nearest = event.and_then(|event| suggestion(event, all.iter().map(|read| &*read.name)));
+        let (event, nearest) = (event.map(str::to_owned), nearest.map(str::to_owned));
+        return Err(OperateError::NotOwed { id: id.to_owned(), event, nearest });
+    }
+    Ok(events)
+}
+
+async fn open_queue<S: OutboxOperator + ?Sized>(
+    store: &S,
+    request: &CatchUp<'_>,
+) -> Result<(), OperateError> {
+    let change = |control: &mut Control| control.need_queue(request.handler);
+    store.update_registry(&RegistryUpdate { change: &change, now: request.now }).await?;
+    let control = store.control(request.now).await?;
+    if control.queues.contains(request.handler) {
+        return Ok(());
+    }
+    Err(OperateError::OldRelays { relays: control.old_relays.into_iter().collect() })
+}

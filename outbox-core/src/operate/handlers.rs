@@ -1,0 +1,176 @@
+//! The handlers that the registry knows, with their backlogs.
+
+use super::{EventSignals, OperateError};
+use crate::{
+    event::EventName,
+    store::{Control, OutboxStore, RegistryUpdate, StoreError, delivery::split_queue_name, suggestion},
+};
+use chrono::{DateTime, Utc};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A handler or publication that is registered, runs, or has deliveries.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HandlerSignals {
+    /// Its stored id.
+    pub id: String,
+    /// Its id in the code, if it was renamed.
+    pub renamed_to: Option<String>,
+    /// Whether a live relay has it.
+    pub is_running: bool,
+    /// Whether it was independent in the relay that started last.
+    pub is_independent: bool,
+    /// When a relay last had it (database clock); up to ten seconds ago while it runs. `None` if it was never registered.
+    pub seen_at: Option<DateTime<Utc>>,
+    /// The program and relay that registered it last: `shop on web-3`.
+    pub registered_by: Option<String>,
+    /// Who retired it, if it is retired.
+    pub retired_by: Option<String>,
+    /// The names of the events that it is owed.
+    pub events: BTreeSet<String>,
+    /// The rows of these events in the outbox, which it shares with their other handlers. It may have handled some.
+    pub shared: Vec<EventSignals>,
+    /// Its deliveries, by event. [`is_routable`](EventSignals::is_routable) shows whether a live relay has it for that event.
+    pub deliveries: Vec<EventSignals>,
+}
+
+impl HandlerSignals {
+    fn all(&self) -> impl Iterator<Item = &EventSignals> {
+        self.shared.iter().chain(&self.deliveries)
+    }
+
+    /// The unfinished rows of its events, and its unfinished deliveries.
+    pub fn backlog(&self) -> u64 {
+        self.all().map(EventSignals::unfinished).sum()
+    }
+
+    /// Its deliveries that are unfinished or unresolved dead letters.
+    pub fn open_deliveries(&self) -> u64 {
+        self.deliveries.iter().map(|event| event.unfinished() + event.dead_letters()).sum()
+    }
+
+    /// Its dead deliveries. For a handler that isn't independent, also the dead letters of its events.
+    pub fn dead_letters(&self) -> u64 {
+        let shared = self.shared.iter().filter(|_| !self.is_independent);
+        shared.chain(&self.deliveries).map(EventSignals::dead_letters).sum()
+    }
+
+    /// Since when the first event is ready for it; [`Signals::age`](super::Signals::age) of this is its lag.
+    pub fn ready_since(&self) -> Option<DateTime<Utc>> {
+        self.all().filter_map(|event| event.ready_since).min()
+    }
+
+    /// When the oldest event of its backlog was stored.
+    pub fn oldest(&self) -> Option<DateTime<Utc>> {
+        self.all().filter_map(|event| event.oldest).min()
+    }
+
+    /// Whether all rows were counted.
+    pub fn is_complete(&self) -> bool {
+        self.all().all(|event| event.is_complete)
+    }
+
+    /// Sorts the rows of both tables by handler.
+    pub(super) fn of(control: &Control, stored: &[EventSignals]) -> Vec<Self> {
+        let mut handlers: BTreeMap<&str, Self> = BTreeMap::new();
+        for (id, known) in &control.registry.handlers {
+            let signals = handlers.entry(id).or_default();
+            (signals.renamed_to, signals.retired_by) = (known.name.clone(), known.retired_by.clone());
+            (signals.is_independent, signals.seen_at) = (known.independent, known.seen_at());
+            signals.registered_by = Some(known.registered_by.clone()).filter(|by| !by.is_empty());
+            signals.events = known.subscriptions().map(|(name, _)| name.clone()).collect();
+        }
+        for (event, ids) in control.relays.iter().flat_map(|relay| &relay.handlers) {
+            for id in ids {
+                let signals = handlers.entry(id).or_default();
+                signals.is_running = true;
+                signals.events.insert(event.name.to_string());
+            }
+        }
+        for event in stored {
+            if let Some((id, name)) = split_queue_name(&event.event_type) {
+                let event = EventSignals { event_type: name.to_owned(), ..event.clone() };
+                handlers.entry(id).or_default().deliveries.push(event);
+                continue;
+            }
+            for id in control.owed(&[&event.event_type], event.event_version) {
+                handlers.get_mut(id).into_iter().for_each(|signals| signals.shared.push(event.clone()));
+            }
+        }
+        let exists = |signals: &Self| {
+            signals.seen_at.is_some() || signals.is_running || !signals.deliveries.is_empty()
+        };
+        handlers
+            .into_iter()
+            .map(|(id, signals)| Self { id: id.to_owned(), ..signals })
+            .filter(exists)
+            .collect()
+    }
+}
+
+impl Control {
+    /// Returns the stored id of a handler that is registered, runs or has a queue. It accepts the new id of a renamed one.
+    ///
+    /// # Errors
+    ///
+    /// [`OperateError::Handler`], with the nearest id.
+    pub fn handler<'a>(&'a self, id: &'a str) -> Result<&'a str, OperateError> {
+        let announced = self.relays.iter().flat_map(|relay| relay.handlers.values().flatten());
+        let names = self.registry.handlers.values().flat_map(|handler| &handler.name);
+        let known: BTreeSet<_> =
+            self.registry.handlers.keys().chain(announced).chain(names).map(String::as_str).collect();
+        if known.contains(id) {
+            return Ok(self.registry.stored_id(id));
+        }
+        Err(OperateError::Handler { id: id.to_owned(), nearest: suggestion(id, known).map(str::to_owned) })
+    }
+}
+
+pub(super) async fn retire<S: OutboxStore + ?Sized>(
+    store: &S,
+    id: &str,
+    event: Option<&str>,
+    by: &str,
+) -> Result<u64, OperateError> {
+    OperateError::check_texts(by, None)?;
+    let control = store.control(None).await?;
+    let id = control.handler(id)?;
+    let fits = |read: &EventName| event.is_none_or(|name| read.name == name);
+    let running = || OperateError::Running { id: id.to_owned() };
+    if control.runs(id, fits) {
+        return Err(running());
+    }
+    let events = || control.registry.handlers.get(id).into_iter().flat_map(|handler| handler.events.keys());
+    if let Some(event) = event.filter(|event| events().all(|name| name != event)) {
+        let nearest = suggestion(event, events().map(String::as_str)).map(str::to_owned);
+        return Err(OperateError::NotOwed { id: id.to_owned(), event: Some(event.to_owned()), nearest });
+    }
+    let change = |control: &mut Control| {
+        if !control.runs(id, fits) {
+            control.registry.handlers.entry(id.to_owned()).or_default().retire(event, by);
+        }
+    };
+    let deleted = update_fully(store, &change).await?;
+    if store.control(None).await?.runs(id, fits) { Err(running()) } else { Ok(deleted) }
+}
+
+/// Changes the registry, and deletes all deliveries that have ended. Returns their number.
+///
+/// # Errors
+///
+/// The store's error.
+#[doc(hidden)]
+pub async fn update_fully<S: OutboxStore + ?Sized>(
+    store: &S,
+    change: &(dyn Fn(&mut Control) + Sync),
+) -> Result<u64, StoreError> {
+    let (mut update, mut all) = (RegistryUpdate { change, now: None }, 0);
+    loop {
+        let deleted = store.update_registry(&update).await?;
+        all += deleted;
+        if deleted < u64::from(RegistryUpdate::MAX_DELETED) {
+            return Ok(all);
+        }
+        update.change = &|_| {};
+    }
+}

@@ -1,0 +1,80 @@
+//! What a relay holds of one table, and how much more it can take.
+
+use super::{
+    claim_sizer::ClaimSizer,
+    context::RelayContext,
+    in_flight::{InFlight, share},
+};
+use crate::store::{OutboxStore, delivery::Table};
+use std::sync::Arc;
+
+/// The claims from one table. The outbox and the deliveries each have their own slots and rows, so neither holds up the other.
+pub(super) struct Feed<S> {
+    context: Arc<RelayContext<S>>,
+    pub(super) in_flight: InFlight<S>,
+    pub(super) sizer: ClaimSizer,
+    pub(super) ordered_sizer: ClaimSizer,
+    /// Which kind of rows the next claim begins with.
+    pub(super) ordered_first: bool,
+    /// Whether the last claim left out events that held enough rows.
+    pub(super) left_out: bool,
+}
+
+/// How much room the claimed rows leave.
+pub(super) struct Room {
+    /// Rows that can be claimed.
+    pub(super) rows: usize,
+    /// Payload bytes that can be claimed.
+    pub(super) bytes: u64,
+    /// Rows of one event that can be claimed.
+    pub(super) event_rows: usize,
+}
+
+impl<S: OutboxStore> Feed<S> {
+    pub(super) fn new(context: &Arc<RelayContext<S>>, table: Table) -> Self {
+        Self {
+            context: context.clone(),
+            in_flight: InFlight::new(context.clone(), table),
+            sizer: ClaimSizer::unordered(),
+            ordered_sizer: ClaimSizer::ordered(),
+            ordered_first: true,
+            left_out: false,
+        }
+    }
+
+    /// `unmarked` rows have ended, and wait for their marks.
+    pub(super) fn room(&self, unmarked: usize) -> Room {
+        let config = &self.context.config;
+        let batch = config.batch_size as usize;
+        let bytes = config.max_payload_bytes.saturating_sub(self.in_flight.bytes());
+        let groups = self.in_flight.groups();
+        let others =
+            || (0..groups.len()).filter(|group| !self.is_crowded(*group)).map(|group| groups[group].rows);
+        let waiting = others().sum::<usize>() + unmarked;
+        let share = share(batch, groups.len());
+        let (rows, event_rows) = match others().max() {
+            None => (0, 0),
+            Some(_) if self.claims_are_enlarged() => (batch, share),
+            // The share of a batch of two is one, and would leave half of it empty.
+            Some(most) => (batch.saturating_sub(waiting), share.saturating_sub(most).max(1)),
+        };
+        Room { rows, bytes, event_rows }
+    }
+
+    /// Whether a group of events has so many claimed rows that it is left out of claims. This needs at least two groups.
+    pub(super) fn is_crowded(&self, group: usize) -> bool {
+        let groups = self.in_flight.groups();
+        let enough = groups[group].max_running.saturating_mul(8);
+        groups.len() > 1 && groups[group].rows * 2 > enough.min(self.context.config.batch_size as usize)
+    }
+
+    /// Whether events that the last claim left out can be claimed again.
+    pub(super) fn has_room_again(&self) -> bool {
+        self.left_out && !(0..self.in_flight.groups().len()).any(|group| self.is_crowded(group))
+    }
+
+    /// Whether handlers are faster than claims. Then claims are larger, and rows that still run don't count.
+    pub(super) fn claims_are_enlarged(&self) -> bool {
+        self.context.store.claims_at_once() && self.sizer.batches() > 1
+    }
+}

@@ -1,0 +1,155 @@
+//! Decides what a relay does with each event: call its handlers, hand some over, or leave it to others.
+//!
+//! Leaving an event only saves deliveries, and keeps the order between its handlers. A wrong guess loses nothing.
+
+use super::config::RelayConfig;
+use crate::{
+    event::EventName,
+    router::Router,
+    store::{
+        Control,
+        delivery::{Table, queue_event},
+    },
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+/// How often a relay repeats its announcement.
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a relay counts as live after its announcement, and how long events wait for a handler that was just there.
+pub(super) const HEARTBEAT_EXPIRY: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
+
+/// What a relay does under one version of the registry.
+#[derive(Debug, Default)]
+pub(crate) struct Plan {
+    pub(super) version: String,
+    /// The handlers that are handed over, for each route of the router.
+    pub(super) hand_over: Vec<Vec<String>>,
+    /// The handlers that have queues.
+    pub(super) queues: BTreeSet<String>,
+    /// The queues that this relay needs.
+    pub(super) needed: BTreeSet<String>,
+    /// Events that this relay doesn't claim, and why.
+    pub(super) deferred: BTreeMap<EventName, String>,
+    /// Those of them that wait for a program which isn't running.
+    pub(super) awaited: BTreeMap<EventName, String>,
+    /// The events that it claims from each table, and whether their rows are handed over to some handler.
+    open: [Vec<(EventName, bool)>; 2],
+}
+
+/// A relay that makes a plan.
+pub(super) struct Planner<'a> {
+    pub(super) control: &'a Control,
+    pub(super) router: &'a Router,
+    pub(super) config: &'a RelayConfig,
+    /// A test relay waits for no other one.
+    pub(super) is_alone: bool,
+}
+
+type Ids<'a> = BTreeSet<&'a str>;
+
+impl Plan {
+    pub(super) fn open(&self, table: Table) -> &[(EventName, bool)] {
+        &self.open[table as usize]
+    }
+}
+
+impl Planner<'_> {
+    pub(super) fn plan(&self) -> Plan {
+        let Self { control, router, .. } = self;
+        let mut plan =
+            Plan { version: control.version.clone(), queues: control.queues.clone(), ..Plan::default() };
+        let independent: Ids<'_> =
+            router.subscribers().filter(|own| own.is_independent).map(|own| own.id).collect();
+        plan.needed.extend(independent.iter().map(|id| (*id).to_owned()));
+        let has_queue = |id: &&str| control.queues.contains(*id);
+        for route in router.routes() {
+            let (names, ours): (_, Ids<'_>) = (router.names_of(route), router.readers(route).collect());
+            let missing = &control.owed(&names, route.version) - &ours;
+            let awaited = self.away_program(route, &ours, &missing);
+            plan.awaited.extend(awaited.clone().map(|reason| (route.clone(), reason)));
+            let mut reason = awaited.or_else(|| self.other_relay(route, &ours, &missing));
+            if reason.is_none() {
+                plan.needed.extend(missing.iter().map(|id| (*id).to_owned()));
+                reason = missing.iter().find(|id| !has_queue(id)).map(|id| self.without_queue(id));
+            }
+            // Without a queue, an independent handler is called like any other.
+            let handed = ours.intersection(&independent).copied().filter(has_queue).chain(missing);
+            let handed: Vec<_> = handed.map(str::to_owned).collect();
+            match reason {
+                Some(reason) => drop(plan.deferred.insert(route.clone(), reason)),
+                None => plan.open[Table::Outbox as usize].push((route.clone(), !handed.is_empty())),
+            }
+            plan.hand_over.push(handed);
+            let queued = ours.into_iter().filter(has_queue).map(|id| (queue_event(id, route), false));
+            plan.open[Table::Deliveries as usize].extend(queued);
+        }
+        plan
+    }
+
+    fn is_ordinary(&self, id: &str) -> bool {
+        self.control.registry.handlers.get(id).is_none_or(|handler| !handler.independent)
+    }
+
+    /// The ordinary handlers that another build has and we lack, if it also has all of ours. So no two wait for each other.
+    fn more<'a>(&self, theirs: Option<&BTreeSet<String>>, ours: &Ids<'_>, missing: &Ids<'a>) -> Vec<&'a str> {
+        let has = |id: &str| theirs.is_some_and(|theirs| theirs.contains(id));
+        let has_ours = ours.iter().all(|id| has(id) || !self.is_ordinary(id));
+        missing.iter().copied().filter(|id| has_ours && has(id) && self.is_ordinary(id)).collect()
+    }
+
+    /// How long no relay has had a handler for an event. `None` while one has it, and if none ever had.
+    fn gone_for(&self, id: &str, route: &EventName) -> Option<Duration> {
+        let read_at = self.control.registry.handlers.get(id)?.read_at(route)?;
+        (!self.control.runs(id, |event| event == route)).then(|| self.control.age(read_at))
+    }
+
+    /// Another program isn't replaced by this one, so it probably comes back.
+    fn away_program(&self, route: &EventName, ours: &Ids<'_>, missing: &Ids<'_>) -> Option<String> {
+        let longest = self.config.wait_for_programs.unwrap_or(Duration::MAX);
+        let mut away =
+            self.control.away().filter(|(name, _)| !self.is_alone && **name != self.config.program);
+        away.find_map(|(name, theirs)| {
+            let mut more = self.more(theirs.get(route), ours, missing);
+            more.retain(|id| self.gone_for(id, route).is_some_and(|gone| gone < longest));
+            let more = Some(more.join(", ")).filter(|more| !more.is_empty())?;
+            Some(format!(
+                "{name} also handles it with {more}, and isn't running. Start it, or run `outbox forget {name}` if it was removed for good"
+            ))
+        })
+    }
+
+    /// A relay has more handlers, or had them a moment ago.
+    fn other_relay(&self, route: &EventName, ours: &Ids<'_>, missing: &Ids<'_>) -> Option<String> {
+        let live = self.control.delivering().find_map(|relay| {
+            let more = self.more(relay.handlers.get(route), ours, missing).join(", ");
+            let more = Some(more).filter(|more| !more.is_empty())?;
+            Some(if relay.program == self.config.program {
+                format!("one of them also has {more}. This is normal during a deploy")
+            } else {
+                format!("{} also handles it with {more}", relay.program)
+            })
+        });
+        let was_just_there = |id: &&&str| {
+            !self.is_alone
+                && self.is_ordinary(id)
+                && !self.control.queues.contains(**id)
+                && self.gone_for(id, route).is_some_and(|gone| gone < HEARTBEAT_EXPIRY)
+        };
+        live.or_else(|| {
+            let id = missing.iter().find(was_just_there)?;
+            Some(format!("one with {id} has just stopped, and gets {HEARTBEAT_EXPIRY:?} to come back"))
+        })
+    }
+
+    fn without_queue(&self, id: &str) -> String {
+        match self.control.old_relays.first() {
+            Some(old) => format!(
+                "this one lacks {id}, and can't hand the event over while relays of an older version of this library run, such as {old}"
+            ),
+            None => format!("this one lacks {id}, and has no queue for it yet"),
+        }
+    }
+}

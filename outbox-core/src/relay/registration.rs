@@ -1,0 +1,87 @@
+//! Registers the handlers of a relay, and applies the rules with which its router ends subscriptions.
+
+use super::config::RelayConfig;
+use crate::{
+    router::Router,
+    store::{Control, Evidence, LINGER, Registered, suggestion},
+};
+
+/// Adds the handlers of a router to the registry. Those of a relay without a program are only announced.
+pub(super) fn register(control: &mut Control, router: &Router, config: &RelayConfig, is_start: bool) {
+    let RelayConfig { program, name: relay, .. } = config;
+    if !program.is_empty() {
+        control.registry.add(program, &router.handler_sets(), Evidence::Running, control.at);
+    }
+    for subscriber in router.subscribers() {
+        let Some(handler) = control.registry.handlers.get_mut(subscriber.id) else { continue };
+        handler.retired_by = None;
+        if is_start && !program.is_empty() {
+            handler.independent = subscriber.is_independent;
+            handler.name = subscriber.name.map(str::to_owned).or(handler.name.take());
+            handler.registered_by = format!("{program} on {relay}");
+        }
+    }
+    for id in router.retired() {
+        if !control.runs(id, |_| true)
+            && let Some(handler) = control.registry.handlers.get_mut(id)
+        {
+            handler
+                .retire(None, &format!("`.retired` in {}", if program.is_empty() { relay } else { program }));
+        }
+    }
+    decline_ignored(control, router);
+}
+
+/// An event that a router ignores is no longer owed to its own handlers, once their builds that read it are gone.
+fn decline_ignored(control: &mut Control, router: &Router) {
+    for (event, subscriber) in
+        router.ignored().iter().flat_map(|event| router.subscribers().map(move |s| (event, s)))
+    {
+        let read_at = control.registry.handlers.get(subscriber.id).and_then(|handler| handler.read_at(event));
+        if read_at.is_some_and(|at| control.age(at) < LINGER)
+            || control.runs(subscriber.id, |read| read == event)
+        {
+            continue;
+        }
+        let handler = control.registry.handlers.get_mut(subscriber.id);
+        if let Some(subscription) = handler.and_then(|handler| handler.events.get_mut(&*event.name)) {
+            subscription.reads.remove(&event.version);
+            subscription.declines.insert(event.version);
+        }
+    }
+}
+
+/// Describes the renames of a router that contradict the registry. Each would give a handler its events twice, or not at all.
+pub(super) fn rename_problems(control: &Control, router: &Router) -> Vec<String> {
+    let is_owed = |id: &str, handler: &Registered| {
+        handler.subscriptions().next().is_some() && !router.retired().contains(id)
+    };
+    let owed = || control.registry.handlers.iter().filter(|(id, handler)| is_owed(id, handler));
+    let is_registered = |id: &str| owed().any(|(known, _)| known == id);
+    let first_id =
+        |name: &str| owed().find(|(_, handler)| handler.name.as_deref() == Some(name)).map(|(id, _)| id);
+    let lacking =
+        || owed().map(|(id, _)| id.as_str()).filter(|id| router.subscribers().all(|own| own.id != *id));
+    let mut problems = Vec::new();
+    for subscriber in router.subscribers() {
+        let (id, name) = (subscriber.id, subscriber.name.unwrap_or(subscriber.id));
+        let is_typo = |near: &&str| strsim::damerau_levenshtein(id, near) <= 2;
+        if let Some(first) = first_id(id).filter(|first| lacking().any(|other| other == *first)) {
+            problems.push(format!(
+                "{id:?} is stored as {first:?}; write `.formerly({name:?}, {first:?})`, or `.retired({first:?})` if it is another handler"
+            ));
+        } else if name != id && is_registered(name) {
+            problems.push(format!(
+                "{name:?} has already run under its new id; remove `.formerly`, and add `.retired({id:?})`"
+            ));
+        } else if name != id
+            && !is_registered(id)
+            && let Some(near) = suggestion(id, lacking()).filter(is_typo)
+        {
+            problems.push(format!(
+                "no handler {id:?} was ever registered; did you mean `.formerly({name:?}, {near:?})`?"
+            ));
+        }
+    }
+    problems
+}

@@ -1,0 +1,93 @@
+//! Logs the events and handlers that no running relay has. A forgotten or deleted handler would otherwise go unnoticed.
+
+use super::{context::RelayContext, plan::HEARTBEAT_EXPIRY};
+use crate::{
+    event::EventName,
+    store::{
+        Control, LINGER, OutboxStore, STORE_TIMEOUT, StoreError, delivery::split_queue_name, with_time_limit,
+    },
+};
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::time::Instant;
+
+/// What was logged.
+#[derive(Debug, Default)]
+pub(super) struct Unhandled {
+    /// Each is logged once.
+    events: BTreeSet<EventName>,
+    /// Each is logged every ten minutes.
+    handlers: BTreeMap<String, Instant>,
+}
+
+impl Unhandled {
+    pub(super) async fn report<S: OutboxStore>(
+        &mut self,
+        context: &RelayContext<S>,
+    ) -> Result<(), StoreError> {
+        let mut waiting = with_time_limit(STORE_TIMEOUT, context.store.unfinished_events()).await?;
+        waiting.retain(|event| !context.router.routes().contains(event));
+        if waiting.is_empty() && context.plan().needed.is_empty() {
+            *self = Self::default();
+            return Ok(());
+        }
+        let control = context.control().await?;
+        waiting.retain(|event| control.is_read(event) != Some(true));
+        let (deliveries, events): (BTreeSet<_>, _) =
+            waiting.into_iter().partition(|event| split_queue_name(&event.name).is_some());
+        for event in events.difference(&self.events) {
+            tracing::warn!(
+                %event,
+                "no running relay handles this event; it waits, and so do later events of its aggregate; start the relay that handles it, add a handler, or `.ignore` it; if you renamed the event, add `alias = \"…\"` with the old name"
+            );
+        }
+        self.events = events;
+        let problems = problems(&control, &context.plan().needed, &deliveries);
+        self.handlers.retain(|id, at| problems.contains_key(id) && at.elapsed() < LINGER);
+        for (handler, problem) in problems {
+            self.handlers.entry(handler.clone()).or_insert_with(|| {
+                tracing::warn!(handler, "{problem}");
+                Instant::now()
+            });
+        }
+        Ok(())
+    }
+}
+
+/// Describes each handler that has deliveries which no relay reads, or that doesn't run and will get some.
+fn problems(
+    control: &Control,
+    needed: &BTreeSet<String>,
+    unread: &BTreeSet<EventName>,
+) -> BTreeMap<String, String> {
+    let mut problems = BTreeMap::new();
+    for event in unread {
+        let Some((id, name)) = split_queue_name(&event.name) else { continue };
+        let problem = if control.runs(id, |_| true) {
+            format!(
+                "no running relay has handler {id} for {name}.v{}; these events wait for it, and so do later ones of their keys. Deploy a build in which it reads them, or run `outbox retire {id} --event {name}`",
+                event.version
+            )
+        } else {
+            absent(control, id)
+        };
+        problems.insert(id.to_owned(), problem);
+    }
+    for id in needed.iter().filter(|id| !control.runs(id, |_| true)) {
+        let seen_at = control.registry.handlers.get(id).and_then(|handler| handler.seen_at());
+        if seen_at.is_some_and(|at| control.age(at) >= HEARTBEAT_EXPIRY) {
+            problems.insert(id.clone(), absent(control, id));
+        }
+    }
+    problems
+}
+
+fn absent(control: &Control, id: &str) -> String {
+    let registered = control.registry.handlers.get(id).and_then(|handler| {
+        let seen_at = handler.seen_at()?.format("%Y-%m-%d %H:%M UTC");
+        Some(format!(" (last seen {seen_at}, registered by {})", handler.registered_by))
+    });
+    format!(
+        "no running relay has handler {id}{}; its events are kept for it, and `outbox handlers` counts them. Start it, or add `.retired({id:?})`, or run `outbox retire {id}`",
+        registered.unwrap_or_default()
+    )
+}

@@ -1,0 +1,263 @@
+//! The registry: which handler is owed which event. It outlives relays and builds, so only a person ends a subscription.
+
+use super::{HandlerSets, delivery::queue_name};
+use crate::event::EventName;
+use chrono::{DateTime, Utc};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+type Time = DateTime<Utc>;
+
+/// The handlers that relays have registered. A store keeps it as JSON.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Registry {
+    /// By their stored ids.
+    pub(crate) handlers: BTreeMap<String, Registered>,
+}
+
+/// One handler or publication.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Registered {
+    /// Its id in the code, if it was renamed.
+    pub(crate) name: Option<String>,
+    /// As the relay that started last has it.
+    pub(crate) independent: bool,
+    pub(crate) programs: BTreeSet<String>,
+    /// The program and the relay that registered it last.
+    pub(crate) registered_by: String,
+    /// When a relay or a command last needed its queue.
+    pub(crate) needed_at: Option<Time>,
+    pub(crate) retired_by: Option<String>,
+    /// By the name of the event.
+    pub(crate) events: BTreeMap<String, Subscription>,
+    /// Fields of later releases, which are written back.
+    #[serde(flatten)]
+    unknown: serde_json::Map<String, serde_json::Value>,
+}
+
+/// A handler is owed all versions of an event, except those that it has declined and never read.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Subscription {
+    /// The versions, each with the time at which a relay last had the handler for it.
+    pub(crate) reads: BTreeMap<u16, Time>,
+    /// Versions that the handler's own router ignores, or gives to other handlers alone.
+    pub(crate) declines: BTreeSet<u16>,
+    pub(crate) retired: bool,
+}
+
+/// Deliveries that their handler is no longer owed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Ended {
+    /// Their first and last stored event name.
+    pub names: [String; 2],
+    /// Their first and last version.
+    pub versions: [u16; 2],
+}
+
+impl Ended {
+    /// All deliveries of a handler.
+    pub fn all_of(handler: &str) -> Self {
+        // `;` follows `:`.
+        Self { names: [queue_name(handler, ""), format!("@{handler};")], versions: [0, u16::MAX] }
+    }
+
+    /// Whether it includes a stored event.
+    pub fn contains(&self, event: &EventName) -> bool {
+        let ([first, last], [oldest, newest]) = (&self.names, self.versions);
+        (first.as_str()..=last.as_str()).contains(&&*event.name) && (oldest..=newest).contains(&event.version)
+    }
+}
+
+impl Subscription {
+    fn is_owed(&self, version: u16) -> bool {
+        !self.retired && (self.reads.contains_key(&version) || !self.declines.contains(&version))
+    }
+}
+
+impl Registered {
+    pub(crate) fn is_owed(&self, name: &str, version: u16) -> bool {
+        self.events.get(name).is_some_and(|subscription| subscription.is_owed(version))
+    }
+
+    pub(crate) fn subscriptions(&self) -> impl Iterator<Item = (&String, &Subscription)> {
+        self.events.iter().filter(|(_, subscription)| !subscription.retired)
+    }
+
+    /// The events that some build of it reads.
+    pub(crate) fn reads(&self) -> impl Iterator<Item = EventName> {
+        self.subscriptions().flat_map(|(name, subscription)| {
+            subscription.reads.keys().map(|version| EventName::stored(name.clone(), *version))
+        })
+    }
+
+    /// When a relay last had it.
+    pub(crate) fn seen_at(&self) -> Option<Time> {
+        self.events.values().flat_map(|subscription| subscription.reads.values()).max().copied()
+    }
+
+    /// When a relay last had it for this event.
+    pub(crate) fn read_at(&self, event: &EventName) -> Option<Time> {
+        self.events.get(&*event.name)?.reads.get(&event.version).copied()
+    }
+
+    /// Ends one subscription, or all.
+    pub(crate) fn retire(&mut self, event: Option<&str>, by: &str) {
+        for (name, subscription) in &mut self.events {
+            subscription.retired |= event.is_none_or(|event| event == name);
+        }
+        if self.subscriptions().next().is_none() {
+            self.retired_by.get_or_insert_with(|| by.to_owned());
+        }
+    }
+
+    pub(super) fn ended(&self, id: &str) -> Vec<Ended> {
+        if self.retired_by.is_some() {
+            return vec![Ended::all_of(id)];
+        }
+        let mut ended = Vec::new();
+        for (name, subscription) in &self.events {
+            let of = |versions| Ended { names: [(); 2].map(|()| queue_name(id, name)), versions };
+            if subscription.retired {
+                ended.push(of([0, u16::MAX]));
+            } else {
+                let declined =
+                    subscription.declines.iter().filter(|version| !subscription.is_owed(**version));
+                ended.extend(declined.map(|version| of([*version; 2])));
+            }
+        }
+        ended
+    }
+}
+
+/// How much the handlers of a build are worth as evidence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Evidence {
+    /// The caller knows that it runs at this moment.
+    Running,
+    /// Its announcement hasn't expired.
+    Announced,
+    /// It ran at some time, so it changes nothing that is registered or retired.
+    Remembered,
+}
+
+impl Registry {
+    /// Adds the handlers of a build. It never removes what another one has added.
+    pub(crate) fn add(&mut self, program: &str, build: &HandlerSets, evidence: Evidence, at: Time) {
+        for (event, id) in build.iter().flat_map(|(event, ids)| ids.iter().map(move |id| (event, id))) {
+            let handler = self.handlers.entry(id.clone()).or_default();
+            let is_known = handler.retired_by.is_some() || handler.events.contains_key(&*event.name);
+            if is_known && evidence == Evidence::Remembered {
+                continue;
+            }
+            handler.retired_by = None;
+            if !handler.programs.contains(program) {
+                handler.programs.insert(program.to_owned());
+            }
+            if handler.registered_by.is_empty() {
+                program.clone_into(&mut handler.registered_by);
+            }
+            let subscription = handler.events.entry(event.name.to_string()).or_default();
+            if subscription.retired {
+                *subscription = Subscription::default();
+            }
+            for (version, readers) in build.iter().filter(|(other, _)| other.name == event.name) {
+                if !readers.contains(id) {
+                    subscription.declines.insert(version.version);
+                } else if evidence == Evidence::Running {
+                    subscription.reads.insert(version.version, at);
+                } else {
+                    subscription.reads.entry(version.version).or_insert(at);
+                }
+            }
+        }
+    }
+
+    /// The handlers that are owed an event. `names` are its name and those that it had or has in other builds.
+    pub(crate) fn owed<'a>(&'a self, names: &'a [&str], version: u16) -> impl Iterator<Item = &'a str> {
+        let is_owed = move |handler: &Registered| match names {
+            // What a handler has declined or retired under this name doesn't come back under another one.
+            [name, ..] if handler.events.contains_key(*name) => handler.is_owed(name, version),
+            _ => names.iter().any(|name| handler.is_owed(name, version)),
+        };
+        self.handlers.iter().filter(move |(_, handler)| is_owed(handler)).map(|(id, _)| id.as_str())
+    }
+
+    /// The stored id of a handler that may have been renamed.
+    pub(crate) fn stored_id<'a>(&'a self, id: &'a str) -> &'a str {
+        let is_named =
+            |handler: &Registered| handler.name.as_deref() == Some(id) && handler.retired_by.is_none();
+        self.handlers.iter().find(|(_, handler)| is_named(handler)).map_or(id, |(stored, _)| stored)
+    }
+
+    /// Whether both differ at most in times. Otherwise relays have to read the new one before they start rows.
+    pub fn has_rules_of(&self, other: &Self) -> bool {
+        let rules = |registry: &Self| {
+            let mut registry = registry.clone();
+            for handler in registry.handlers.values_mut() {
+                handler.needed_at = None;
+                let times =
+                    handler.events.values_mut().flat_map(|subscription| subscription.reads.values_mut());
+                times.for_each(|time| *time = Time::UNIX_EPOCH);
+            }
+            registry
+        };
+        rules(self) == rules(other)
+    }
+}
+
+/// The known id that is most like the wanted one.
+pub(crate) fn suggestion<'a>(wanted: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    known.into_iter().min_by_key(|known| strsim::damerau_levenshtein(wanted, known))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn build(sets: &[(&str, &[&str])]) -> HandlerSets {
+        let ids = |ids: &[&str]| ids.iter().map(|id| (*id).to_owned()).collect();
+        sets.iter().map(|(event, handlers)| (event.parse().unwrap(), ids(handlers))).collect()
+    }
+
+    fn owed(registry: &Registry, names: &[&str], version: u16) -> Vec<String> {
+        registry.owed(names, version).map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn a_handler_is_owed_all_versions_and_names_except_those_that_it_declines() {
+        let (mut registry, at) = (Registry::default(), Time::UNIX_EPOCH);
+        registry.add(
+            "shop",
+            &build(&[("a.b.v1", &["x.y", "x.z"]), ("a.b.v2", &["x.y"])]),
+            Evidence::Running,
+            at,
+        );
+        assert_eq!(owed(&registry, &["a.b"], 2), ["x.y"]);
+        assert_eq!(owed(&registry, &["a.renamed", "a.b"], 3), ["x.y", "x.z"]);
+        registry.add("shop", &build(&[("a.b.v2", &["x.z"])]), Evidence::Running, at);
+        assert_eq!(owed(&registry, &["a.b"], 2), ["x.y", "x.z"], "reading wins");
+    }
+
+    #[test]
+    fn only_a_running_build_ends_a_retirement() {
+        let (mut registry, at) = (Registry::default(), Time::UNIX_EPOCH);
+        let fax = build(&[("a.b.v1", &["fax.send"])]);
+        registry.add("shop", &fax, Evidence::Running, at);
+        registry.handlers.get_mut("fax.send").unwrap().retire(None, "ops");
+        registry.add("shop", &fax, Evidence::Remembered, at);
+        assert_eq!(owed(&registry, &["a.b"], 1), [""; 0]);
+        registry.add("shop", &fax, Evidence::Announced, at);
+        assert_eq!(owed(&registry, &["a.b"], 1), ["fax.send"]);
+    }
+
+    #[test]
+    fn fields_of_later_releases_are_written_back() {
+        let stored = r#"{"x.y": {"rate": 10, "events": {"a.b": {"reads": {"1": "2026-01-01T00:00:00Z"}}}}}"#;
+        let registry: Registry = serde_json::from_str(stored).unwrap();
+        assert_eq!(owed(&registry, &["a.b"], 1), ["x.y"]);
+        assert_eq!(serde_json::to_value(&registry).unwrap()["x.y"]["rate"], 10);
+    }
+}

@@ -1,0 +1,94 @@
+//! Adds deliveries, and finds the keys that have open ones. `outbox_core::spi::delivery` describes how they are stored.
+
+use super::{
+    SeaOrmStore,
+    turns::{keys_params, places},
+};
+use crate::{
+    connection::GuardedTransaction,
+    sql::{
+        lists::one_of,
+        template::{Param, Params},
+    },
+};
+use chrono::{DateTime, Utc};
+use outbox_core::{
+    RowId,
+    spi::delivery::{queue_key, queue_name},
+};
+use sea_orm::{ConnectionTrait, DbErr};
+use std::collections::BTreeSet;
+
+/// The ids follow those of the outbox, and so does the order of each key. `claims` continues to grow, because it is the fencing
+/// token.
+const COPY: &str = "INSERT INTO {deliveries} (message_id, event_type, event_version, aggregate_type, aggregate_id,
+        aggregate_version, ordering_key, ordered, correlation_id, causation_id, occurred_at, created_at, payload_bytes, claims,
+        headers, payload, available_at, turn_at, give_up_at, operated_by, operator_reason)
+    SELECT o.message_id, {queue_name o.event_type}, o.event_version, o.aggregate_type, o.aggregate_id,
+           o.aggregate_version, {queue_key o.ordering_key}, o.ordered, o.correlation_id, o.causation_id, o.occurred_at, o.created_at,
+           o.payload_bytes, o.claims, o.headers, o.payload, :now, :now, :rest
+      FROM {outbox} AS o{by_id} WHERE o.id {ids} ORDER BY o.id
+    {unless_stored}";
+
+/// The lock keeps a queue from being closed before its new deliveries are committed.
+const QUEUES: &str = "SELECT name FROM {control} WHERE kind = 'queue' AND name IN (:handlers){share}";
+
+/// An open row of each key.
+const OPEN: &str = "SELECT {bigint r.n} AS n, COALESCE(
+        (SELECT id FROM {outbox} {live_key_index}
+          WHERE finished_at IS NULL AND {same_key r.k} ORDER BY ordering_key, id LIMIT 1),
+        (SELECT d.id FROM {outbox} AS d WHERE d.ordering_key = r.k{and_same_length r.k} AND {unresolved d} LIMIT 1)) AS id
+      FROM {key_list}";
+
+/// Returns those of the handlers that have queues, which stay open until the transaction ends.
+pub(super) async fn open_queues(
+    store: &SeaOrmStore,
+    tx: &GuardedTransaction,
+    handlers: &BTreeSet<&String>,
+) -> Result<BTreeSet<String>, DbErr> {
+    if handlers.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+    let params = Params::default().with("handlers", one_of(handlers.iter().map(|id| id.as_str())));
+    tx.query_all_raw(store.statement(QUEUES, &params))
+        .await?
+        .iter()
+        .map(|row| row.try_get("", "name"))
+        .collect()
+}
+
+/// Copies rows of the outbox for a handler, except those of which it has a delivery. With an operator and a reason, the copies
+/// have no `give_up_after`.
+pub(super) async fn hand_over(
+    store: &SeaOrmStore,
+    tx: &GuardedTransaction,
+    handler: &str,
+    rows: &[RowId],
+    operator: Option<(&str, Option<&str>)>,
+    now: Option<DateTime<Utc>>,
+) -> Result<(), DbErr> {
+    if rows.is_empty() {
+        return Ok(());
+    }
+    let rest = operator.map_or(Param::Sql("o.give_up_at, NULL, NULL"), |(by, reason)| {
+        Param::Each("NULL, :by, :reason", vec![Params::default().with("by", by).with("reason", reason)])
+    });
+    let params = store
+        .dialect
+        .at(now)
+        .with("ids", store.dialect.ids(rows.iter().map(|id| id.0)))
+        .with("queue", queue_name(handler, ""))
+        .with("queue_key", queue_key(handler, ""))
+        .with("rest", rest);
+    store.execute(tx, COPY, &params).await.map(drop)
+}
+
+/// `store` is that of the deliveries.
+pub(super) async fn open_keys(
+    store: &SeaOrmStore,
+    keys: &BTreeSet<String>,
+) -> Result<BTreeSet<String>, DbErr> {
+    let (params, keys) = (keys_params(store, None, keys.iter(), &[]), Vec::from_iter(keys));
+    let open = places(&store.search(OPEN, &params).await?)?;
+    Ok(open.into_iter().map(|(place, _)| keys[place].clone()).collect())
+}

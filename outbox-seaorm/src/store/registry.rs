@@ -1,0 +1,174 @@
+//! Changes the registry, the queues of handlers and the fence. They are rows of `outbox_control`.
+
+use super::{
+    SeaOrmStore,
+    conflict::retried,
+    control::{FORGET_PROGRAM, NEW_VERSION, REMEMBER, as_stored, new_version, reading},
+};
+use crate::{connection::GuardedTransaction, sql::template::Params, store::convert::store_error};
+use chrono::{DateTime, Utc};
+use outbox_core::{
+    OutboxStore, StoreError,
+    operate::update_fully,
+    spi::{Control, Ended, FENCE, RegistryUpdate, StoreErrorKind, delivery::Table, lane},
+};
+use sea_orm::{ConnectionTrait, DbErr};
+use serde_json::json;
+use std::collections::BTreeSet;
+
+/// New announcements change this row, so they wait too.
+const LOCK: &str = "SELECT name FROM {control} WHERE kind = 'version' AND name = 'relays'{lock}";
+
+const WRITE: &str =
+    "INSERT INTO {control} (kind, name, value, updated_at) VALUES (:kind, :name, {json :value}, :now)
+    {on_conflict kind, name} value = {new value}, updated_at = {new updated_at}";
+
+/// A transaction that is adding deliveries shares this row.
+const LOCK_QUEUE: &str = "SELECT name FROM {control} WHERE kind = 'queue' AND name = :name{skip_locked}";
+const CLOSE_QUEUE: &str = "DELETE FROM {control} WHERE kind = 'queue' AND name = :name";
+
+/// The open deliveries of some events, except those that a relay has if `:only_free` is 1.
+const OPEN: &str = "SELECT * FROM (
+        SELECT id, ordering_key FROM {outbox} {live_index}
+         WHERE finished_at IS NULL AND event_type >= :first AND event_type <= :last AND event_version BETWEEN :oldest AND :newest
+           AND (:only_free = 0 OR lease_token IS NULL OR lease_expires_at <= :now) LIMIT :limit) AS live
+     UNION ALL SELECT * FROM (
+        SELECT d.id, d.ordering_key FROM {outbox} AS d
+         WHERE {unresolved d} AND d.event_type >= :first AND d.event_type <= :last AND d.event_version BETWEEN :oldest AND :newest
+         LIMIT :limit) AS dead";
+
+const DELETE: &str =
+    "{delete outbox} FROM {with_ids outbox} AND (lease_token IS NULL OR lease_expires_at <= :now)";
+
+pub(super) async fn update(store: &SeaOrmStore, update: &RegistryUpdate<'_>) -> Result<u64, StoreError> {
+    let updated = async {
+        let (tx, now) = (store.begin_search().await?, update.now);
+        tx.query_all_raw(store.statement(LOCK, &Params::default())).await?;
+        let stored = as_stored(&tx.query_all_raw(reading(store, now)).await?, now)?;
+        let mut control = stored.clone().completed();
+        (update.change)(&mut control);
+        let deliveries = store.of(Table::Deliveries);
+        let deleted = delete(&deliveries, &tx, &control.ended(), now).await?;
+        for handler in control.idle_queues() {
+            if close(&deliveries, &tx, &handler, now).await? {
+                control.queues.remove(&handler);
+            }
+        }
+        write(store, &tx, &stored, &control, now).await?;
+        tx.commit().await.map(|()| deleted)
+    };
+    updated.await.map_err(|error| store_error("register handlers", error))
+}
+
+/// Writes what has changed.
+async fn write(
+    store: &SeaOrmStore,
+    tx: &GuardedTransaction,
+    stored: &Control,
+    control: &Control,
+    now: Option<DateTime<Utc>>,
+) -> Result<(), DbErr> {
+    let row = |kind: &str, name: &str, value: String| {
+        store.dialect.at(now).with("kind", kind).with("name", name).with("value", value)
+    };
+    if control.registry != stored.registry {
+        store.execute(tx, WRITE, &row("registry", "handlers", json!(control.registry).to_string())).await?;
+    }
+    for handler in control.queues.difference(&stored.queues) {
+        store.execute(tx, WRITE, &row("queue", handler, "{}".to_owned())).await?;
+    }
+    let fence = control.next_fence();
+    let has_moved = fence != control.fence;
+    if has_moved {
+        let value = json!({ "program": FENCE, "handlers": fence }).to_string();
+        let params = store.dialect.at(now).with("program", FENCE).with("value", value);
+        store.execute(tx, if fence.is_empty() { FORGET_PROGRAM } else { REMEMBER }, &params).await?;
+    }
+    if has_moved || control.queues != stored.queues || !control.registry.has_rules_of(&stored.registry) {
+        store.execute(tx, NEW_VERSION, &store.dialect.at(now).with("version", new_version())).await?;
+    }
+    Ok(())
+}
+
+/// Returns up to `limit` unfinished deliveries and as many dead ones, with their keys.
+async fn open_rows(
+    store: &SeaOrmStore,
+    tx: &GuardedTransaction,
+    Ended { names: [first, last], versions: [oldest, newest] }: &Ended,
+    params: Params,
+) -> Result<Vec<(i64, Option<String>)>, DbErr> {
+    let params = params.with("first", first.as_str()).with("last", last.as_str());
+    let params = params.with("oldest", i32::from(*oldest)).with("newest", i32::from(*newest));
+    let rows = tx.query_all_raw(store.statement(OPEN, &params)).await?;
+    rows.iter().map(|row| Ok((row.try_get("", "id")?, row.try_get("", "ordering_key")?))).collect()
+}
+
+/// Deletes some deliveries that have ended. The next ones of their keys may be of other events, and get their turns.
+async fn delete(
+    store: &SeaOrmStore,
+    tx: &GuardedTransaction,
+    ended: &[Ended],
+    now: Option<DateTime<Utc>>,
+) -> Result<u64, DbErr> {
+    let (mut rows, limit) = (Vec::new(), RegistryUpdate::MAX_DELETED);
+    for ended in ended {
+        if rows.len() < limit as usize {
+            let params = store.dialect.at(now).with("only_free", 1).with("limit", i64::from(limit));
+            rows.append(&mut open_rows(store, tx, ended, params).await?);
+        }
+    }
+    rows.truncate(limit as usize);
+    if rows.is_empty() {
+        return Ok(0);
+    }
+    let keys: BTreeSet<_> = rows.iter().filter_map(|(_, key)| key.clone()).collect();
+    store.lock_lanes(tx, keys.iter().map(|key| lane(key)).collect()).await?;
+    let params = store.dialect.at(now).with("ids", store.dialect.ids(rows.iter().map(|(id, _)| *id)));
+    let deleted = store.execute(tx, DELETE, &params).await?;
+    store.give_turns(tx, &Vec::from_iter(keys), now).await?;
+    Ok(deleted)
+}
+
+/// Closes a queue if it is empty. Returns whether it did.
+async fn close(
+    store: &SeaOrmStore,
+    tx: &GuardedTransaction,
+    handler: &str,
+    now: Option<DateTime<Utc>>,
+) -> Result<bool, DbErr> {
+    let is_empty = async || {
+        let params = store.dialect.at(now).with("only_free", 0).with("limit", 1_i64);
+        Ok::<_, DbErr>(open_rows(store, tx, &Ended::all_of(handler), params).await?.is_empty())
+    };
+    let name = Params::default().with("name", handler);
+    // Only the second look counts, because it is under the lock. The first one keeps that from delaying hand-overs.
+    let closes = is_empty().await?
+        && tx.query_one_raw(store.statement(LOCK_QUEUE, &name)).await?.is_some()
+        && is_empty().await?;
+    if closes {
+        store.execute(tx, CLOSE_QUEUE, &name).await?;
+    }
+    Ok(closes)
+}
+
+pub(super) async fn forget_program(store: &SeaOrmStore, program: &str) -> Result<bool, StoreError> {
+    let before = store.control(None).await?;
+    let is_known = if program == FENCE { !before.fence.is_empty() } else { before.has_program(program) };
+    if !is_known {
+        return Ok(false);
+    }
+    update_fully(store, &|control| control.forget(program)).await?;
+    if program == FENCE {
+        let queues = Vec::from_iter(store.control(None).await?.queues).join(", ");
+        let text = format!(
+            "older relays would overtake the deliveries of {queues}; let them be delivered, or skip or retire them, then stop the new relays and try again"
+        );
+        return if queues.is_empty() { Ok(true) } else { Err(StoreError::new(StoreErrorKind::Other, text)) };
+    }
+    let params = Params::default().with("program", program);
+    let forget = || async {
+        let deleted = store.write(FORGET_PROGRAM, &params, false).await;
+        deleted.map(|_| true).map_err(|error| store_error("forget a program", error))
+    };
+    retried(forget).await
+}
