@@ -1,9 +1,8 @@
 //! The tables of a run: in memory, or in a real database.
 
-use crate::{scenario::Side, stage::Stage};
+use crate::scenario::Side;
 use chrono::{DateTime, Utc};
 use outbox_core::{Envelope, OutboxOperator, consume::InboundStore, testing::MemoryStore};
-use std::sync::Arc;
 
 /// Two empty sets of tables.
 pub trait Database: Send + Sync + 'static {
@@ -43,29 +42,5 @@ impl Database for InMemory {
 
     fn epoch(&self) -> Option<DateTime<Utc>> {
         None
-    }
-}
-
-/// One set of tables, without faults.
-pub(crate) struct Tables<D> {
-    pub(crate) database: Arc<D>,
-    pub(crate) stage: Arc<Stage>,
-    pub(crate) side: Side,
-}
-
-impl<D> Clone for Tables<D> {
-    fn clone(&self) -> Self {
-        Self { database: self.database.clone(), stage: self.stage.clone(), side: self.side }
-    }
-}
-
-impl<D: Database> Tables<D> {
-    /// Calls the store. The closure also gets the time that replaces the database's clock.
-    pub(crate) async fn call<'a, T: Send, F: Future<Output = T> + Send>(
-        &'a self,
-        call: impl FnOnce(&'a D::Store, Option<DateTime<Utc>>) -> F,
-    ) -> T {
-        let now = self.database.epoch().map(|epoch| epoch + self.stage.elapsed());
-        self.database.complete(call(self.database.store(self.side), now)).await
     }
 }

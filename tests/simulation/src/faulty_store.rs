@@ -1,39 +1,32 @@
 //! The store of one process. It adds latencies and faults to the calls.
 
 use crate::{
-    database::{Database, Tables},
+    database::Database,
     events,
     history::{Entry, Process},
     scenario::{Fault, StoreCall},
+    tables::{Answer, Tables},
 };
 use chrono::{DateTime, Utc};
 use outbox_core::{
     Envelope, EventName, MessageId, OutboxRow, OutboxStore, StoreError, StoreErrorKind,
     consume::{InboundStore, PositionChange, Positions},
     spi::{
-        Announcement, ClaimRequest, Claimed, Control, HandlerSets, Mark, MarkReport, Purge, PurgeReport,
-        Recovery, Renewal, RenewalReport, RetryFailing, RetryReport,
+        Announcement, ClaimRequest, Claimed, Control, Mark, MarkReport, Purge, PurgeReport, Recovery,
+        RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
     },
 };
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
-use tokio::time::{Instant, sleep};
-
-type Answer<T> = Result<T, StoreError>;
+use std::collections::BTreeSet;
+use tokio::time::sleep;
 
 pub(crate) struct FaultyStore<D> {
-    tables: Tables<D>,
-    process: Process,
-    /// The last announcement. The relay times its heartbeats by the real clock, so this store repeats them.
-    announced: Arc<Mutex<Option<(Instant, Announced)>>>,
+    pub(crate) tables: Tables<D>,
+    pub(crate) process: Process,
 }
 
 impl<D> Clone for FaultyStore<D> {
     fn clone(&self) -> Self {
-        Self { tables: self.tables.clone(), process: self.process, announced: self.announced.clone() }
+        Self { tables: self.tables.clone(), process: self.process }
     }
 }
 
@@ -44,26 +37,11 @@ enum Claim {
     Recover(Recovery),
 }
 
-/// An announcement that owns its parts.
-#[derive(Clone)]
-struct Announced {
-    relay: String,
-    program: String,
-    handlers: HandlerSets,
-    publications: Vec<String>,
-    lasts: Duration,
-    is_new: bool,
-}
-
 impl<D: Database> FaultyStore<D> {
-    pub(crate) fn new(tables: Tables<D>, process: Process) -> Self {
-        Self { tables, process, announced: Arc::default() }
-    }
-
     fn fault(&self, call: StoreCall, applies: impl Fn(Fault) -> bool) -> Option<Fault> {
         let Tables { stage, side, .. } = &self.tables;
         let fault = stage.fault(*side, call, applies)?;
-        stage.note(|| format!("{}: {call:?} {fault:?}", self.process));
+        stage.record(Entry::Disturbed(self.process, call, fault));
         Some(fault)
     }
 
@@ -75,9 +53,6 @@ impl<D: Database> FaultyStore<D> {
     }
 
     async fn before(&self, call: StoreCall) -> Answer<()> {
-        if self.tables.stage.is_down(self.tables.side) {
-            return Err(error(StoreErrorKind::Unavailable));
-        }
         match self.fault(call, |fault| !matches!(fault, Fault::LosesAnswer | Fault::AnswersLate(_))) {
             Some(Fault::Hangs(time)) => sleep(time).await,
             // A consumer would make a dead letter of a message that its database rejects.
@@ -108,22 +83,15 @@ impl<D: Database> FaultyStore<D> {
             return Ok(());
         };
         let (stage, process, effect) = (self.tables.stage.clone(), self.process, effect(self.clone()));
-        stage.state().late_calls += 1;
-        tokio::spawn(async move {
+        self.tables.stage.spawn(async move {
             sleep(time).await;
             stage.note(|| format!("{process}: {call:?} arrives"));
             effect.await;
-            stage.state().late_calls -= 1;
         });
         Err(error(StoreErrorKind::Unavailable))
     }
 
-    /// The way to the database, or back. Calls without rows take no time, which keeps idle relays cheap.
-    async fn travel(&self) {
-        let stage = &self.tables.stage;
-        sleep(stage.up_to(stage.settings.store_time) + Duration::from_micros(1)).await;
-    }
-
+    /// Claims without rows take no time, which keeps idle relays cheap.
     async fn disturbed_claim(&self, claim: Claim, request: &ClaimRequest<'_>) -> Answer<Claimed> {
         self.report_start();
         self.unless_late(StoreCall::Claim, |store| {
@@ -137,24 +105,22 @@ impl<D: Database> FaultyStore<D> {
             self.after(StoreCall::Claim).await?;
         }
         if !claimed.rows.is_empty() || claimed.needs_idle_relay {
-            self.travel().await;
+            self.tables.stage.travel().await;
         }
         Ok(claimed)
     }
 
     async fn take(&self, claim: Claim, request: &ClaimRequest<'_>) -> Answer<Claimed> {
-        let call = self.tables.call(|store, now| async move {
-            let request = ClaimRequest { now, ..*request };
-            match claim {
-                Claim::Unordered => store.claim(&request).await,
-                Claim::Ordered(recovery) => store.claim_ordered(&request, recovery).await,
-                Claim::Recover(recovery) => store.recover(&request, recovery).await,
-            }
-        });
-        let claimed = call.await?;
+        let claimed = match claim {
+            Claim::Unordered => self.tables.claim(request).await,
+            Claim::Ordered(recovery) => self.tables.claim_ordered(request, recovery).await,
+            Claim::Recover(recovery) => self.tables.recover(request, recovery).await,
+        }?;
         for row in &claimed.rows {
             let event = || events::number(&row.envelope.payload);
-            self.tables.stage.note(|| format!("{} claims row {} (event {})", self.process, row.id, event()));
+            self.tables
+                .stage
+                .note(|| format!("{} claims row {} (event {})", self.process, row.id.0, event()));
         }
         Ok(claimed)
     }
@@ -170,37 +136,12 @@ impl<D: Database> FaultyStore<D> {
     }
 
     async fn write(&self, marks: &[Mark]) -> Answer<MarkReport> {
-        let report = self.tables.call(|store, now| store.mark(marks, now)).await;
+        let report = self.tables.mark(marks, None).await?;
         self.tables.stage.note(|| {
             let marks: Vec<_> = marks.iter().map(describe).collect();
-            format!("{} marks {}: {report:?}", self.process, marks.join(", "))
+            format!("{} marks {}; {} lost", self.process, marks.join(", "), report.lost)
         });
-        report
-    }
-
-    async fn extend(&self, renewal: &Renewal<'_>) -> Answer<RenewalReport> {
-        self.tables.call(|store, now| async move { store.renew(&Renewal { now, ..*renewal }).await }).await
-    }
-
-    async fn publish(&self, announced: &Announced) -> Answer<()> {
-        let Announced { relay, program, handlers, lasts, is_new, .. } = announced;
-        let publications: &Vec<_> = &announced.publications.iter().map(String::as_str).collect();
-        let (lasts, is_new, proceed) = (*lasts, *is_new, &[]);
-        let call = self.tables.call(|store, now| async move {
-            store
-                .announce(&Announcement {
-                    relay,
-                    program,
-                    handlers,
-                    publications,
-                    proceed,
-                    lasts,
-                    is_new,
-                    now,
-                })
-                .await
-        });
-        call.await
+        Ok(report)
     }
 }
 
@@ -209,13 +150,17 @@ fn error(kind: StoreErrorKind) -> StoreError {
 }
 
 fn describe(mark: &Mark) -> String {
-    let transition = format!("{:?}", mark.transition);
-    format!("row {} {}", mark.id, transition.split([' ', '(']).next().unwrap_or_default())
+    let transition = format!("{:?}", mark.transition.of_row());
+    let text = format!("row {} {}", mark.id.0, transition.split([' ', '(']).next().unwrap_or_default());
+    match mark.transition.handed_over() {
+        [] => text,
+        handlers => format!("{text} with deliveries for {}", handlers.join(" and ")),
+    }
 }
 
 impl<D: Database> OutboxStore for FaultyStore<D> {
     async fn check(&self) -> Answer<()> {
-        self.call(StoreCall::Other, self.tables.call(|store, _| store.check())).await
+        self.call(StoreCall::Other, self.tables.check()).await
     }
 
     async fn claim(&self, request: &ClaimRequest<'_>) -> Answer<Claimed> {
@@ -235,7 +180,7 @@ impl<D: Database> OutboxStore for FaultyStore<D> {
     }
 
     async fn mark(&self, marks: &[Mark], _: Option<DateTime<Utc>>) -> Answer<MarkReport> {
-        self.travel().await;
+        self.tables.stage.travel().await;
         self.unless_late(StoreCall::Mark, |store| {
             let marks = marks.to_vec();
             async move { store.write(&marks).await }
@@ -244,63 +189,64 @@ impl<D: Database> OutboxStore for FaultyStore<D> {
     }
 
     async fn renew(&self, renewal: &Renewal<'_>) -> Answer<RenewalReport> {
-        self.unless_late(StoreCall::Renew, |store| {
+        self.unless_late(StoreCall::Renew, |Self { tables, .. }| {
             let (rows, lease) = (renewal.rows.to_vec(), renewal.lease);
-            async move { store.extend(&Renewal { rows: &rows, lease, now: None }).await }
+            async move { tables.renew(&Renewal { rows: &rows, lease, now: None }).await }
         })?;
-        self.call(StoreCall::Renew, self.extend(renewal)).await
+        self.call(StoreCall::Renew, self.tables.renew(renewal)).await
     }
 
     async fn retry_failing(&self, request: &RetryFailing<'_>) -> Answer<RetryReport> {
-        let retry = |store, now| async move {
-            D::Store::retry_failing(store, &RetryFailing { now, ..*request }).await
-        };
-        self.call(StoreCall::Other, self.tables.call(retry)).await
+        self.call(StoreCall::Other, self.tables.retry_failing(request)).await
     }
 
     async fn purge(&self, purge: &Purge) -> Answer<PurgeReport> {
-        let purge = |store, now| async move { D::Store::purge(store, &Purge { now, ..*purge }).await };
-        self.call(StoreCall::Other, self.tables.call(purge)).await
+        self.call(StoreCall::Other, self.tables.purge(purge)).await
     }
 
     async fn announce(&self, announcement: &Announcement<'_>) -> Answer<()> {
-        let announced = Announced {
-            relay: announcement.relay.to_owned(),
-            program: announcement.program.to_owned(),
-            handlers: announcement.handlers.clone(),
-            publications: announcement.publications.iter().map(|id| (*id).to_owned()).collect(),
-            lasts: announcement.lasts,
-            is_new: announcement.is_new,
-        };
-        *self.announced.lock().unwrap() = Some((Instant::now(), announced.clone()));
-        self.unless_late(StoreCall::Announce, |store| {
-            let announced = announced.clone();
-            async move { store.publish(&announced).await }
+        self.tables.stage.travel().await;
+        self.unless_late(StoreCall::Announce, |Self { tables, .. }| {
+            let Announcement { relay, program, handlers, publications, lasts, is_new, now, .. } =
+                *announcement;
+            let publications: Vec<_> = publications.iter().map(|id| (*id).to_owned()).collect();
+            let owned = (relay.to_owned(), program.to_owned(), handlers.clone());
+            async move {
+                let ((relay, program, handlers), proceed) = (&owned, &[]);
+                let publications: &Vec<_> = &publications.iter().map(String::as_str).collect();
+                let late =
+                    Announcement { relay, program, handlers, publications, proceed, lasts, is_new, now };
+                tables.announce(&late).await
+            }
         })?;
-        self.travel().await;
-        self.call(StoreCall::Announce, self.publish(&announced)).await
+        self.call(StoreCall::Announce, self.tables.announce(announcement)).await
     }
 
     async fn withdraw(&self, relay: &str) -> Answer<()> {
-        self.call(StoreCall::Announce, self.tables.call(|store, _| store.withdraw(relay))).await
+        self.call(StoreCall::Announce, self.tables.withdraw(relay)).await
     }
 
-    async fn control(&self, _: Option<DateTime<Utc>>) -> Answer<Control> {
-        let due = self.announced.lock().unwrap().take_if(|(at, _)| at.elapsed() >= Duration::from_secs(10));
-        if let Some((at, last)) = due {
-            let heartbeat = Announced { is_new: at.elapsed() >= Duration::from_secs(20), ..last };
-            let is_sent = self.call(StoreCall::Announce, self.publish(&heartbeat)).await.is_ok();
-            *self.announced.lock().unwrap() = Some((if is_sent { Instant::now() } else { at }, heartbeat));
-        }
-        self.call(StoreCall::Control, self.tables.call(OutboxStore::control)).await
+    async fn control(&self, now: Option<DateTime<Utc>>) -> Answer<Control> {
+        self.call(StoreCall::Control, self.tables.control(now)).await
+    }
+
+    async fn update_registry(&self, update: &RegistryUpdate<'_>) -> Answer<u64> {
+        self.tables.stage.travel().await;
+        self.call(StoreCall::Register, self.tables.update_registry(update)).await
+    }
+
+    async fn open_queue_keys(&self, keys: &BTreeSet<String>) -> Answer<BTreeSet<String>> {
+        let open = self.call(StoreCall::QueueKeys, self.tables.open_queue_keys(keys)).await;
+        self.tables.stage.travel().await;
+        open
     }
 
     async fn unfinished_events(&self) -> Answer<BTreeSet<EventName>> {
-        self.call(StoreCall::Other, self.tables.call(|store, _| store.unfinished_events())).await
+        self.call(StoreCall::Other, self.tables.unfinished_events()).await
     }
 
     async fn find(&self, id: MessageId) -> Answer<Option<OutboxRow>> {
-        self.call(StoreCall::Other, self.tables.call(|store, _| store.find(id))).await
+        self.call(StoreCall::Other, self.tables.find(id)).await
     }
 }
 
@@ -311,20 +257,19 @@ impl<D: Database> InboundStore for FaultyStore<D> {
         events: &[Envelope],
         change: &PositionChange,
     ) -> Answer<Option<u64>> {
-        self.travel().await;
+        self.tables.stage.travel().await;
         self.unless_late(StoreCall::Receive, |Self { tables, .. }| {
             let (name, events, change) = (name.to_owned(), events.to_vec(), change.clone());
-            async move { tables.call(|store, _| store.store_received(&name, &events, &change)).await }
+            async move { tables.store_received(&name, &events, &change).await }
         })?;
-        self.call(StoreCall::Receive, self.tables.call(|store, _| store.store_received(name, events, change)))
-            .await
+        self.call(StoreCall::Receive, self.tables.store_received(name, events, change)).await
     }
 
     async fn positions(&self, subscription: &str) -> Answer<Positions> {
-        self.call(StoreCall::Other, self.tables.call(|store, _| store.positions(subscription))).await
+        self.call(StoreCall::Other, self.tables.positions(subscription)).await
     }
 
     async fn unfinished(&self, limit: u32) -> Answer<u32> {
-        self.call(StoreCall::Other, self.tables.call(|store, _| store.unfinished(limit))).await
+        self.call(StoreCall::Other, self.tables.unfinished(limit)).await
     }
 }

@@ -48,8 +48,16 @@ fn settings() -> impl Strategy<Value = Settings> {
     let sizes = (select(&[100, 100, 4, 2, 1][..]), select(&[32, 32, 2, 1][..]));
     let limits = (select(&[100, 100, 3, 1][..]), select(&[4, 4, 2][..]));
     let times = (millis(&[30_000, 10_000, 10_000, 4_000]), millis(&[0, 20, 20, 400]), millis(&[1, 4, 40]));
-    (sizes, limits, times, retention, any::<bool>()).prop_map(
-        |(sizes, limits, (lease, handler_time, store_time), retention, parallel_claims)| Settings {
+    let waits = select(&[None, None, Some(Duration::ZERO), Some(Duration::from_secs(40))][..]);
+    (sizes, limits, times, retention, any::<bool>(), waits).prop_map(
+        |(
+            sizes,
+            limits,
+            (lease, handler_time, store_time),
+            retention,
+            parallel_claims,
+            wait_for_programs,
+        )| Settings {
             lease,
             batch_size: sizes.0,
             concurrency: sizes.1,
@@ -59,6 +67,7 @@ fn settings() -> impl Strategy<Value = Settings> {
             handler_time,
             store_time,
             parallel_claims,
+            wait_for_programs,
         },
     )
 }
@@ -71,11 +80,20 @@ fn handlers(probability: f64) -> impl Strategy<Value = BTreeSet<Handler>> {
 }
 
 fn build() -> impl Strategy<Value = Build> {
-    (handlers(0.6), weighted(0.6), weighted(0.15)).prop_map(|(handlers, reads_v2, ignores_others)| Build {
-        handlers,
-        reads_v2,
-        ignores_others,
-    })
+    let independent =
+        prop_oneof![3 => Just(BTreeSet::new()), 3 => handlers(0.4), 1 => Just(Handler::ALL.into())];
+    let sets = (handlers(0.6), independent, handlers(0.1), handlers(0.08));
+    (sets, weighted(0.6), weighted(0.15), weighted(0.15)).prop_map(
+        |((handlers, independent, renamed, retired), reads_v2, ignores_v2, ignores_others)| Build {
+            reads_v2,
+            ignores_others,
+            ignores_v2: ignores_v2 && !reads_v2,
+            independent: &independent & &handlers,
+            renamed: &renamed & &handlers,
+            retired: &retired - &handlers,
+            handlers,
+        },
+    )
 }
 
 /// Most waits are short, so that steps meet running calls. The long ones outlast leases and announcements.
@@ -145,9 +163,9 @@ fn outcome() -> impl Strategy<Value = Outcome> {
 }
 
 fn store_fault(side: impl Strategy<Value = Side> + Clone) -> impl Strategy<Value = Step> {
-    use StoreCall::{Announce, Claim, Control, Mark, Other, Receive, Renew};
-    let call =
-        select(&[Mark, Mark, Mark, Mark, Mark, Claim, Claim, Renew, Announce, Control, Receive, Other][..]);
+    use StoreCall::{Announce, Claim, Control, Mark, Other, QueueKeys, Receive, Register, Renew};
+    let others = select(&[Claim, Claim, Renew, Announce, Control, Register, QueueKeys, Receive, Other][..]);
+    let call = prop_oneof![Just(Mark), others];
     let time = millis(&[200, 2_000, 6_000, 13_000, 13_000, 35_000, 70_000]);
     let fault = prop_oneof![
         3 => select(&[Fault::Fails, Fault::Conflicts, Fault::Rejected, Fault::LosesAnswer][..]),
@@ -175,6 +193,8 @@ fn command() -> impl Strategy<Value = Command> {
         1 => (0..4_usize).prop_map(Command::Release),
         2 => paused.prop_map(Command::Pause),
         2 => Just(Command::Resume),
-        2 => Just(Command::PublishAgain),
+        1 => Just(Command::PublishAgain),
+        4 => handler().prop_map(Command::CatchUp),
+        1 => handler().prop_map(Command::Retire),
     ]
 }

@@ -25,20 +25,33 @@ struct Actor {
 
 pub(crate) fn router(stage: &Arc<Stage>, process: Process, build: &Build) -> Router {
     let mut router = Router::builder().discover_only([]);
-    for handler in &build.handlers {
-        router = Actor { stage: stage.clone(), process, handler: *handler }.register(router, build);
+    let independent_only = build.independent == build.handlers;
+    for handler in build.handlers.iter().copied() {
+        let is_renamed = build.renamed.contains(&handler);
+        let id = format!("{}{}", handler.id(), if is_renamed { "-renamed" } else { "" });
+        router = Actor { stage: stage.clone(), process, handler }.register(router, &id, build);
+        if is_renamed {
+            router = router.formerly(&id, handler.id());
+        }
+        if build.independent.contains(&handler) {
+            router = router.independent(if independent_only { "*" } else { &id });
+        }
+    }
+    for handler in &build.retired {
+        router = router.retired(handler.id());
     }
     for kind in Kind::ALL {
         if build.ignores_others && build.handlers_of(kind).next().is_none() {
             router = router.ignore_versions(events::name(kind), 1..=1 + u16::from(kind.has_v2()));
+        } else if build.ignores_v2 && kind.has_v2() {
+            router = router.ignore_versions(events::name(kind), [2]);
         }
     }
     router.build().expect("all builds are valid")
 }
 
 impl Actor {
-    fn register(self, router: RouterBuilder, build: &Build) -> RouterBuilder {
-        let id = self.handler.id();
+    fn register(self, router: RouterBuilder, id: &str, build: &Build) -> RouterBuilder {
         match (self.handler, build.reads_v2) {
             (Handler::Mail | Handler::Sms, false) => self.on::<PlacedV1>(router, id),
             (Handler::Mail | Handler::Sms, true) => self.on::<PlacedV2>(router, id),

@@ -1,6 +1,6 @@
 //! What happened in a run, as users and operators can see it. The checker gets nothing else.
 
-use crate::scenario::{Build, Event, Handler, Outcome, Program, Side};
+use crate::scenario::{Build, Event, Fault, Handler, Outcome, Program, Side, StoreCall};
 use std::fmt;
 
 /// A process with one relay or consumer. They are numbered in the order of their launches.
@@ -18,16 +18,44 @@ pub(crate) enum Entry {
     Started(Process),
     Stopped(Process),
     Crashed(Process),
-    /// The relay panicked, or can't start although its store works.
-    Failed(Process, String),
+    /// A call of its store meets a fault.
+    Disturbed(Process, StoreCall, Fault),
+    /// A relay has panicked, or a start or a command has failed although the store works.
+    Failed(String),
     Called(Process, Handler, usize),
     Returned(Process, Handler, usize, Outcome),
     /// An operator has skipped the event for these handlers.
     Skipped(Side, usize, Vec<Handler>),
-    /// An operator has asked for earlier events again.
-    Repeats(Side, Handler),
+    Retired(Side, Handler),
+    /// An operator asks for earlier events again.
+    RepeatBegins(Side, Handler),
+    /// The command that began at this place in the history has ended, and promises these events.
+    RepeatEnds {
+        side: Side,
+        handler: Handler,
+        began: usize,
+        events: Vec<usize>,
+    },
     /// For readers of the history. The checker ignores it.
     Note(String),
+}
+
+/// A row that an operator sees as unfinished, or as an unresolved dead letter.
+#[derive(Clone, Debug)]
+pub(crate) struct OpenRow {
+    pub(crate) side: Side,
+    pub(crate) id: i64,
+    pub(crate) event: usize,
+    /// The handler, if it is a delivery.
+    pub(crate) handler: Option<Handler>,
+    pub(crate) status: String,
+}
+
+impl fmt::Display for OpenRow {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} row {} of {:?} with event {}", self.status, self.id, self.side, self.event)?;
+        self.handler.map_or(Ok(()), |handler| write!(f, " for {handler:?}"))
+    }
 }
 
 impl fmt::Display for Process {
@@ -44,7 +72,7 @@ impl fmt::Display for Entry {
             Self::Started(process) => write!(f, "{process} has started"),
             Self::Stopped(process) => write!(f, "{process} has stopped"),
             Self::Crashed(process) => write!(f, "{process} crashes"),
-            Self::Failed(process, error) => write!(f, "{process} fails: {error}"),
+            Self::Disturbed(process, call, fault) => write!(f, "{process}: {call:?} {fault:?}"),
             Self::Called(process, handler, event) => {
                 write!(f, "{process} calls {handler:?} with event {event}")
             }
@@ -54,8 +82,12 @@ impl fmt::Display for Entry {
             Self::Skipped(side, event, handlers) => {
                 write!(f, "{side:?}: an operator skips event {event} for {handlers:?}")
             }
-            Self::Repeats(side, handler) => write!(f, "{side:?}: an operator repeats events for {handler:?}"),
-            Self::Note(text) => f.write_str(text),
+            Self::Retired(side, handler) => write!(f, "{side:?}: an operator retires {handler:?}"),
+            Self::RepeatBegins(side, handler) => write!(f, "{side:?}: a catch-up of {handler:?} begins"),
+            Self::RepeatEnds { side, handler, events, .. } => {
+                write!(f, "{side:?}: a catch-up of {handler:?} ends, and promises events {events:?}")
+            }
+            Self::Failed(text) | Self::Note(text) => f.write_str(text),
         }
     }
 }

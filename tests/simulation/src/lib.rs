@@ -16,6 +16,7 @@ mod run;
 mod scenario;
 mod shrink;
 mod stage;
+mod tables;
 #[cfg(test)]
 mod tests;
 

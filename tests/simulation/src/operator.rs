@@ -1,15 +1,16 @@
 //! The commands of an operator, on the rows that the operator can list.
 
 use crate::{
-    database::{Database, Tables},
+    database::Database,
     events,
-    history::Entry,
+    history::{Entry, OpenRow},
     scenario::{Command, Handler, Paused},
+    tables::Tables,
 };
 use chrono::DateTime;
 use outbox_core::{
     OutboxOperator, Status,
-    operate::{ListFilter, ListRequest, ListedRow, OperateError, Pause, PublishAgain, StateFilter},
+    operate::{CatchUp, ListFilter, ListRequest, ListedRow, OperateError, Pause, PublishAgain, StateFilter},
 };
 
 const BY: &str = "simulation";
@@ -25,78 +26,118 @@ impl<D: Database> Tables<D> {
                 self.on_row(&[StateFilter::Status(Status::Pending)], nth, command).await
             }
             Command::Release(nth) => self.on_row(&[StateFilter::Status(Status::Claimed)], nth, command).await,
-            Command::Pause(paused) => {
-                let pause = pause(paused);
-                self.call(|store, _| store.pause(&pause, BY, None)).await
+            Command::Pause(paused) => self.pause(&pause(paused), BY, None).await,
+            Command::Resume => self.resume_except(&[]).await.map(drop),
+            Command::Retire(handler) => {
+                let retired = self.retire(handler.id(), None, BY).await;
+                retired.map(|_| self.stage.record(Entry::Retired(self.side, handler)))
             }
-            Command::Resume => self.resume().await,
-            Command::PublishAgain => self.publish_again().await,
+            Command::PublishAgain => return self.start_repeat(Handler::Broker, command),
+            Command::CatchUp(handler) => return self.start_repeat(handler, command),
         };
-        if let Err(OperateError::Store(error)) = &result {
-            panic!("{command:?} fails although the store works: {error}");
+        self.report(command, result);
+    }
+
+    /// A command can be refused, but the operator's store has no faults.
+    fn report(&self, command: Command, result: Result<(), OperateError>) {
+        match result {
+            Ok(()) => self.stage.note(|| format!("{:?}: {command:?} is done", self.side)),
+            Err(OperateError::Store(error)) => {
+                self.stage.record(Entry::Failed(format!("{command:?}: {error}")))
+            }
+            Err(error) => self.stage.note(|| format!("{:?}: {command:?} is refused: {error}", self.side)),
         }
-        self.stage.note(|| format!("{:?}: {command:?}: {result:?}", self.side));
     }
 
     async fn on_row(&self, states: &[StateFilter], nth: usize, command: Command) -> Result<(), OperateError> {
-        let rows = self.list(states).await;
+        let rows = self.rows(states).await;
         let Some(row) = nth.checked_rem(rows.len()).map(|nth| &rows[nth]) else { return Ok(()) };
-        self.stage.note(|| format!("{:?}: an operator selects {}", self.side, describe(row)));
+        self.stage.note(|| format!("an operator selects {}", self.open_row(row)));
         match command {
-            Command::Replay(_) => self.call(|store, _| store.replay(row.id, BY, None)).await.map(drop),
-            Command::RetryNow(_) => self.call(|store, now| store.retry_now_at(row.id, now)).await,
-            Command::Release(_) => self.call(|store, now| store.release_at(row.id, now)).await,
-            _ => self.skip(row).await,
+            Command::Replay(_) => self.replay(row.id, BY, None).await.map(drop),
+            Command::RetryNow(_) => self.retry_now(row.id).await,
+            Command::Release(_) => self.release(row.id).await,
+            _ => {
+                self.skip(row.id, BY, None).await?;
+                let (skipped, left) = (self.open_row(row), self.open_rows().await);
+                // A handler that has a delivery of the event isn't affected by its row in the outbox.
+                let has_delivery = |handler| {
+                    left.iter().any(|row| row.event == skipped.event && row.handler == Some(handler))
+                };
+                let is_affected = |handler: &Handler| {
+                    skipped.handler.map_or(!has_delivery(*handler), |only| only == *handler)
+                };
+                let handlers = Handler::ALL.into_iter().filter(is_affected).collect();
+                self.stage.record(Entry::Skipped(self.side, skipped.event, handlers));
+                Ok(())
+            }
         }
     }
 
-    async fn skip(&self, row: &ListedRow) -> Result<(), OperateError> {
-        self.call(|store, now| store.skip_at(row.id, BY, None, now)).await?;
-        self.stage.record(Entry::Skipped(self.side, event(row), Handler::ALL.to_vec()));
-        Ok(())
-    }
-
-    async fn resume(&self) -> Result<(), OperateError> {
-        for entry in self.call(OutboxOperator::signals_at).await?.pauses {
-            self.call(|store, _| store.resume(&entry.pause)).await?;
+    /// Ends all pauses, except those of these handlers. Returns the handlers that stay paused.
+    pub(crate) async fn resume_except(&self, handlers: &[Handler]) -> Result<Vec<Handler>, OperateError> {
+        let mut paused = Vec::new();
+        for entry in self.signals().await?.pauses {
+            match handlers.iter().find(|handler| pause(Paused::Handler(**handler)) == entry.pause) {
+                Some(handler) => paused.push(*handler),
+                None => drop(self.resume(&entry.pause).await?),
+            }
         }
-        Ok(())
+        Ok(paused)
     }
 
-    async fn publish_again(&self) -> Result<(), OperateError> {
-        let all = PublishAgain::new(Handler::Broker.id(), DateTime::UNIX_EPOCH);
-        let call = self.call(|store, now| async move {
-            store.publish_again(&PublishAgain { now, ..all }, BY, None).await
-        });
-        call.await?;
-        self.stage.record(Entry::Repeats(self.side, Handler::Broker));
-        Ok(())
+    /// A catch-up waits for busy keys, so the scenario goes on beside it.
+    fn start_repeat(&self, handler: Handler, command: Command) {
+        let tables = self.clone();
+        self.stage.spawn(async move { tables.report(command, tables.repeat(handler, command).await) });
+    }
+
+    async fn repeat(&self, handler: Handler, command: Command) -> Result<(), OperateError> {
+        let Self { stage, side, .. } = self;
+        let dispatched = self.rows(&[StateFilter::Status(Status::Dispatched)]).await;
+        // With a retention, a row can be purged before the command reads it.
+        let kept = dispatched.iter().filter(|_| stage.settings.retention.is_none()).map(event).collect();
+        let (began, since) = (stage.state().history.len(), DateTime::UNIX_EPOCH);
+        stage.record(Entry::RepeatBegins(*side, handler));
+        let is_complete = if command == Command::PublishAgain {
+            self.publish_again(&PublishAgain::new(handler.id(), since), BY, None).await.map(|_| true)
+        } else {
+            let report = self.catch_up(&CatchUp::new(handler.id(), since), BY, None).await;
+            report.map(|report| report.busy_keys.is_empty())
+        };
+        let events = if matches!(is_complete, Ok(true)) { kept } else { Vec::new() };
+        stage.record(Entry::RepeatEnds { side: *side, handler, began, events });
+        is_complete.map(drop)
     }
 
     /// Replays all dead letters.
     pub(crate) async fn replay_all(&self) {
-        for row in self.list(&[StateFilter::Replayable]).await {
-            let result = self.call(|store, _| store.replay(row.id, BY, None)).await;
-            self.stage
-                .note(|| format!("{:?}: an operator replays {}: {result:?}", self.side, describe(&row)));
+        for row in self.rows(&[StateFilter::Replayable]).await {
+            self.stage.note(|| format!("an operator selects {}", self.open_row(&row)));
+            self.report(Command::Replay(0), self.replay(row.id, BY, None).await.map(drop));
         }
     }
 
-    /// Describes the rows that are unfinished, or unresolved dead letters.
-    pub(crate) async fn open_rows(&self) -> Vec<String> {
-        self.list(&[StateFilter::Live, StateFilter::Unresolved]).await.iter().map(describe).collect()
+    /// The rows that are unfinished, or unresolved dead letters.
+    pub(crate) async fn open_rows(&self) -> Vec<OpenRow> {
+        let rows = self.rows(&[StateFilter::Live, StateFilter::Unresolved]).await;
+        rows.iter().map(|row| self.open_row(row)).collect()
     }
 
-    async fn list(&self, states: &[StateFilter]) -> Vec<ListedRow> {
+    fn open_row(&self, row: &ListedRow) -> OpenRow {
+        let handler = |id: &str| Handler::ALL.into_iter().find(|handler| handler.id() == id);
+        let handler = row.handler.as_deref().map(|id| handler(id).expect("the first id is the stored one"));
+        OpenRow { side: self.side, id: row.id.0, event: event(row), handler, status: row.status.clone() }
+    }
+
+    async fn rows(&self, states: &[StateFilter]) -> Vec<ListedRow> {
         let mut rows = Vec::new();
         for state in states {
             let mut filter = ListFilter::default();
             filter.state = *state;
             let request =
                 ListRequest { limit: ListRequest::MAX_LIMIT, contents: true, ..ListRequest::new(&filter) };
-            let page =
-                self.call(|store, now| async move { store.list(&ListRequest { now, ..request }).await });
-            rows.extend(page.await.expect("the store works").rows);
+            rows.extend(self.list(&request).await.expect("the operator's store has no faults").rows);
         }
         rows
     }
@@ -112,8 +153,4 @@ fn pause(paused: Paused) -> Pause {
 
 fn event(row: &ListedRow) -> usize {
     events::number(&row.contents.as_ref().expect("the list has contents").payload)
-}
-
-fn describe(row: &ListedRow) -> String {
-    format!("row {} (event {}, {})", row.id, event(row), row.status)
 }

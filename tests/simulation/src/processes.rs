@@ -1,12 +1,13 @@
 //! Launches, stops and kills relays and consumers, as a supervisor does.
 
 use crate::{
-    database::{Database, Tables},
+    database::Database,
     faulty_store::FaultyStore,
     handlers::{TOPIC, router},
     history::{Entry, Process},
     scenario::{Build, Program, Rollout, Settings, Side},
     stage::Stage,
+    tables::Tables,
 };
 use outbox_core::{
     CircuitPolicy, Relay, RelayConfig, RelayError, Retention, RetryPolicy,
@@ -178,8 +179,8 @@ async fn supervise<D: Database>(instance: &Arc<Instance>, tables: Tables<D>, lau
             () = stage.until(|state| state.killed.contains(&process)) => Entry::Crashed(process),
             result = &mut task => match result {
                 Ok(Ok(()) | Err(ConsumerError::Relay(RelayError::Store(_)))) => Entry::Stopped(process),
-                Ok(Err(error)) => Entry::Failed(process, error.to_string()),
-                Err(panic) => Entry::Failed(process, panic.to_string()),
+                Ok(Err(error)) => Entry::Failed(format!("{process}: {error}")),
+                Err(panic) => Entry::Failed(format!("{process}: {panic}")),
             },
         };
         task.abort();
@@ -198,7 +199,7 @@ async fn work<D: Database>(
 ) -> Result<(), ConsumerError> {
     let stage = tables.stage.clone();
     let (router, config) = (router(&stage, process, &instance.build), config(&stage.settings, process));
-    let (store, stop) = (FaultyStore::new(tables, process), instance.stop.opened());
+    let (store, stop) = (FaultyStore { tables, process }, instance.stop.opened());
     match process.program.side() {
         Side::Outbox => Ok(Relay::new(store, router).with_config(config).run(stop).await?),
         Side::Inbound => {
@@ -215,6 +216,7 @@ fn config(settings: &Settings, process: Process) -> RelayConfig {
     RelayConfig {
         name: process.to_string(),
         program: format!("{:?}", process.program),
+        wait_for_programs: settings.wait_for_programs,
         batch_size: settings.batch_size,
         concurrency: settings.concurrency,
         max_crashes: settings.max_crashes,

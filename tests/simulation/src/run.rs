@@ -1,13 +1,14 @@
 //! Plays a scenario: its steps, then a calm time with the relays that are left, then a complete build.
 
 use crate::{
-    checker::{Broken, Checker, Violation},
-    database::{Database, InMemory, Tables},
+    checker::{Broken, Calm, Checker, Violation},
+    database::{Database, InMemory},
     events,
-    history::Entry,
+    history::{Entry, OpenRow},
     processes::Processes,
-    scenario::{Build, Command, Program, Rollout, Scenario, Side, Step},
+    scenario::{Build, Handler, Outcome, Program, Rollout, Scenario, Side, Step},
     stage::{Detail, Stage},
+    tables::Tables,
 };
 use outbox_core::{Relay, Router, testing::MemoryStore, wake_relays};
 use std::{
@@ -15,10 +16,10 @@ use std::{
     sync::{Arc, Mutex, Once, PoisonError},
     time::Duration,
 };
-use tokio::{runtime::Runtime, time::sleep};
+use tokio::{runtime::Runtime, task::JoinHandle, time::sleep};
 
 /// How long the system gets to deliver after the faults have stopped.
-const PATIENCE: Duration = Duration::from_mins(15);
+const PATIENCE: Duration = Duration::from_mins(5);
 
 /// The result of a run. `Display` prints its history.
 #[derive(Debug, PartialEq)]
@@ -126,46 +127,71 @@ impl<D: Database> Run<D> {
         }
     }
 
-    /// Ends the faults. The relays that are left have to deliver what they can.
+    /// Ends the faults, except those of independent handlers. The relays that are left have to deliver what they can.
     async fn calm(&mut self) -> Result<(), Violation> {
         // The faults of the last steps get time to meet a call.
         sleep(Duration::from_secs(2)).await;
-        self.stage.note(|| "the faults stop".to_owned());
         let running = self.processes.running();
-        {
-            let mut state = self.stage.state();
-            state.outcomes.clear();
-            state.faults.clear();
-            state.outages.clear();
-        }
+        let is_independent = |(side, handler): &(Side, Handler)| {
+            let mut builds =
+                running.iter().filter(|(program, _)| program.side() == *side).map(|(_, build)| build);
+            builds.all(|build| build.independent.contains(handler) || !build.handlers.contains(handler))
+        };
+        let all = Side::ALL.into_iter().flat_map(|side| Handler::ALL.map(|handler| (side, handler)));
+        let down = self.end_faults(all.filter(is_independent).collect()).await;
+        self.stage.note(|| format!("the faults stop, except those of {down:?}"));
+        let calm =
+            Calm { running, down, waits_for_programs: self.stage.settings.wait_for_programs.is_none() };
+        self.settle(|run, open| run.checker.check_running(&calm, open)).await
+    }
+
+    /// Returns those of the spared handlers that are still failing or paused.
+    async fn end_faults(&self, spared: Vec<(Side, Handler)>) -> Vec<(Side, Handler)> {
+        let mut down = Vec::new();
         for tables in &self.tables {
-            tables.operate(Command::Resume).await;
+            let own = spared.iter().filter(|(side, _)| *side == tables.side).map(|(_, handler)| *handler);
+            let paused = tables
+                .resume_except(&own.collect::<Vec<_>>())
+                .await
+                .expect("the operator's store has no faults");
+            down.extend(paused.into_iter().map(|handler| (tables.side, handler)));
         }
-        self.settle(async |run| run.checker.check_running(&running)).await
+        let mut state = self.stage.state();
+        // A handler that kills its process takes the others with it.
+        let stays = |outcome| !matches!(outcome, Outcome::Ok | Outcome::Kill);
+        state.outcomes.retain(|handler, (outcome, times)| {
+            spared.contains(handler) && times.is_none() && stays(*outcome)
+        });
+        state.faults.clear();
+        state.outages.clear();
+        down.extend(state.outcomes.keys());
+        down
     }
 
     /// Replaces all relays by a complete build, which has to deliver everything.
     async fn finish(&mut self) -> Result<(), Violation> {
         self.stage.note(|| "all handlers return".to_owned());
+        self.end_faults(Vec::new()).await;
         self.processes.stop_all();
         self.processes.deploy(Program::Shop, Build::complete(), Rollout::Beside);
         if self.processes.has_deployed(Program::Consumer) {
             self.processes.deploy(Program::Consumer, Build::complete(), Rollout::Beside);
         }
-        self.settle(async |run| {
-            let mut open = run.tables[0].open_rows().await;
-            open.extend(run.tables[1].open_rows().await);
-            run.checker.check_end(&open)?;
-            let is_quiet = run.processes.is_steady() && run.stage.state().late_calls == 0;
-            is_quiet
-                .then_some(())
-                .ok_or_else(|| Violation::new(Broken::RelayFails, "a relay doesn't stop".to_owned()))
+        self.settle(|run, open| {
+            run.checker.check_end(open)?;
+            if run.processes.is_steady() && run.stage.state().background.iter().all(JoinHandle::is_finished) {
+                return Ok(());
+            }
+            Err(Violation::new(Broken::Fails, "a relay doesn't stop, or a command doesn't end".to_owned()))
         })
         .await
     }
 
     /// Replays dead letters until a check passes.
-    async fn settle(&mut self, check: impl AsyncFn(&Self) -> Result<(), Violation>) -> Result<(), Violation> {
+    async fn settle(
+        &mut self,
+        check: impl Fn(&Self, &[OpenRow]) -> Result<(), Violation>,
+    ) -> Result<(), Violation> {
         let (deadline, mut pause) = (self.stage.elapsed() + PATIENCE, Duration::from_millis(250));
         loop {
             for tables in &self.tables {
@@ -173,8 +199,9 @@ impl<D: Database> Run<D> {
             }
             sleep(pause).await;
             pause = (pause * 2).min(Duration::from_secs(4));
+            let open = [self.tables[0].open_rows().await, self.tables[1].open_rows().await].concat();
             self.checker.read(&self.stage.state().history)?;
-            let result = check(self).await;
+            let result = check(self, &open);
             if result.is_ok() || self.stage.elapsed() >= deadline {
                 return result;
             }

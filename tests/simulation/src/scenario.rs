@@ -27,6 +27,7 @@ pub(crate) struct Settings {
     /// The longest time that a healthy claim or mark takes.
     pub(crate) store_time: Duration,
     pub(crate) parallel_claims: bool,
+    pub(crate) wait_for_programs: Option<Duration>,
 }
 
 /// A set of tables.
@@ -125,6 +126,13 @@ pub(crate) struct Build {
     pub(crate) reads_v2: bool,
     /// Whether it ignores the events for which it has no handler.
     pub(crate) ignores_others: bool,
+    /// Whether it ignores v2, which it doesn't read.
+    pub(crate) ignores_v2: bool,
+    pub(crate) independent: BTreeSet<Handler>,
+    /// Handlers with a new id, and `formerly`.
+    pub(crate) renamed: BTreeSet<Handler>,
+    /// Handlers that it lacks for good.
+    pub(crate) retired: BTreeSet<Handler>,
 }
 
 impl Build {
@@ -135,7 +143,9 @@ impl Build {
 
     /// The build as this program runs it. A consumer publishes nothing.
     pub(crate) fn of(mut self, program: Program) -> Self {
-        self.handlers.retain(|handler| program != Program::Consumer || *handler != Handler::Broker);
+        for handlers in [&mut self.handlers, &mut self.independent, &mut self.renamed, &mut self.retired] {
+            handlers.retain(|handler| program != Program::Consumer || *handler != Handler::Broker);
+        }
         self
     }
 
@@ -205,6 +215,12 @@ pub(crate) enum Outcome {
     Kill,
 }
 
+impl Outcome {
+    pub(crate) fn takes_effect(self) -> bool {
+        matches!(self, Self::Ok | Self::Slow(_) | Self::Uncertain)
+    }
+}
+
 /// A group of the store's methods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum StoreCall {
@@ -213,6 +229,8 @@ pub(crate) enum StoreCall {
     Renew,
     Announce,
     Control,
+    Register,
+    QueueKeys,
     Receive,
     Other,
 }
@@ -245,6 +263,8 @@ pub(crate) enum Command {
     Pause(Paused),
     Resume,
     PublishAgain,
+    CatchUp(Handler),
+    Retire(Handler),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -264,7 +284,16 @@ impl fmt::Display for Event {
 impl fmt::Display for Build {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}", self.handlers)?;
-        let flags = [(self.reads_v2, "reads v2"), (self.ignores_others, "ignores other events")];
+        let sets =
+            [("independent", &self.independent), ("renamed", &self.renamed), ("retired", &self.retired)];
+        for (name, handlers) in sets.iter().filter(|(_, handlers)| !handlers.is_empty()) {
+            write!(f, ", {name} {handlers:?}")?;
+        }
+        let flags = [
+            (self.reads_v2, "reads v2"),
+            (self.ignores_v2, "ignores v2"),
+            (self.ignores_others, "ignores other events"),
+        ];
         flags.iter().filter(|(is_set, _)| *is_set).try_for_each(|(_, text)| write!(f, ", {text}"))
     }
 }

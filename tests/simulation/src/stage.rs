@@ -10,14 +10,18 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
-use tokio::{sync::Notify, time::Instant};
+use tokio::{
+    sync::Notify,
+    task::JoinHandle,
+    time::{Instant, sleep},
+};
 
 /// How much a history shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Detail {
     /// What the checker needs.
     Checked,
-    /// Also faults, commands, claims and marks.
+    /// Also commands, claims and marks.
     Full,
 }
 
@@ -39,8 +43,8 @@ pub(crate) struct State {
     pub(crate) faults: BTreeMap<(Side, StoreCall), (Fault, u32)>,
     /// When the outage of a store ends.
     pub(crate) outages: BTreeMap<Side, Duration>,
-    /// Calls that have failed, and will still take effect.
-    pub(crate) late_calls: usize,
+    /// Late calls and commands that run beside the scenario.
+    pub(crate) background: Vec<JoinHandle<()>>,
     /// Processes that a handler has killed.
     pub(crate) killed: Vec<Process>,
     pub(crate) started: Vec<Process>,
@@ -78,6 +82,16 @@ impl Stage {
         self.state().noise.as_mut().map_or(limit, |noise| limit.mul_f64(noise.f64()))
     }
 
+    /// Takes the time of the way to the database, or back.
+    pub(crate) async fn travel(&self) {
+        sleep(self.up_to(self.settings.store_time) + Duration::from_micros(1)).await;
+    }
+
+    /// Runs something beside the scenario. The run doesn't end before it.
+    pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        self.state().background.push(tokio::spawn(work));
+    }
+
     /// Waits until a condition holds that changes with [`changed`](Self::changed).
     pub(crate) async fn until(&self, holds: impl Fn(&State) -> bool) {
         loop {
@@ -108,14 +122,13 @@ impl Stage {
         applies: impl Fn(Fault) -> bool,
     ) -> Option<Fault> {
         let mut state = self.state();
+        if state.outages.get(&side).is_some_and(|end| self.elapsed() < *end) {
+            return Some(Fault::Fails).filter(|fault| applies(*fault));
+        }
         let (fault, times) = state.faults.get_mut(&(side, call))?;
         (*times > 0 && applies(*fault)).then(|| {
             *times -= 1;
             *fault
         })
-    }
-
-    pub(crate) fn is_down(&self, side: Side) -> bool {
-        self.state().outages.get(&side).is_some_and(|end| self.elapsed() < *end)
     }
 }

@@ -3,7 +3,6 @@
 use crate::{Detail, run, shrink};
 
 #[test]
-#[ignore = "deploys and hanging marks lose, stop and reorder events"]
 fn fixed_seeds_keep_the_promises() {
     for seed in 0..2_000 {
         if let Some(scenario) = shrink(seed) {

@@ -1,15 +1,24 @@
 //! Which events each handler of one set of tables is owed, and which it has got.
 
-use super::{Broken, Violation};
-use crate::scenario::{Build, Event, Handler, Side};
+use super::{
+    Broken, Violation,
+    subscriptions::{Scope, Subscriptions},
+};
+use crate::{
+    history::Process,
+    scenario::{Event, Handler, Side},
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) struct Ledger {
     pub(super) side: Side,
     /// In the order of their commits.
     pub(super) events: Vec<Account>,
-    /// The handlers that are owed new events.
-    subscribed: BTreeSet<Handler>,
+    pub(super) subscriptions: Subscriptions,
+    /// Processes that crashed or met a fault of their store, so their results can be lost.
+    pub(super) disturbed: BTreeSet<Process>,
+    /// The handlers of the catch-ups that are running.
+    repeating: Vec<Handler>,
     /// The place of the event that a handler got last of a key.
     last: BTreeMap<(Handler, u8), usize>,
 }
@@ -21,37 +30,50 @@ pub(super) struct Account {
     /// Handlers that still have to get it.
     pub(super) owed: BTreeSet<Handler>,
     called: BTreeSet<Handler>,
-    delivered: BTreeSet<Handler>,
+    /// The last effect of each handler.
+    effects: BTreeMap<Handler, Effect>,
     /// Handlers for which an operator or a rule has ended it.
     ended: BTreeSet<Handler>,
-    /// Handlers for which an operator has asked for it, so it may come after later events.
+    /// Handlers for which an operator has asked for it, so it may come again, and after later events.
     repeated: BTreeSet<Handler>,
+}
+
+/// A call that took effect.
+#[derive(Clone, Copy)]
+pub(super) struct Effect {
+    /// Its place in the history.
+    pub(super) entry: usize,
+    pub(super) process: Process,
+    /// Whether the handler reported success.
+    pub(super) is_certain: bool,
+}
+
+impl Account {
+    fn end(&mut self, handler: Handler) {
+        self.owed.remove(&handler);
+        self.ended.insert(handler);
+    }
 }
 
 impl Ledger {
     pub(super) fn new(side: Side) -> Self {
-        Self { side, events: Vec::new(), subscribed: BTreeSet::new(), last: BTreeMap::new() }
-    }
-
-    pub(super) fn subscribe(&mut self, build: &Build) {
-        self.subscribed.extend(&build.handlers);
+        let (events, subscriptions, disturbed, repeating, last) = Default::default();
+        Self { side, events, subscriptions, disturbed, repeating, last }
     }
 
     /// Adds a committed event, unless it is a copy.
     pub(super) fn add(&mut self, number: usize, event: Event) {
         if self.events.iter().all(|account| account.number != number) {
-            let owed =
-                self.subscribed.iter().copied().filter(|handler| handler.handles(event.kind)).collect();
-            let [called, delivered, ended, repeated] = Default::default();
-            self.events.push(Account { number, event, owed, called, delivered, ended, repeated });
+            let owed = Handler::ALL.into_iter().filter(|handler| self.subscriptions.is_owed(*handler, event));
+            let (called, effects, ended) = Default::default();
+            let (owed, repeated) = (owed.collect(), self.repeating.iter().copied().collect());
+            self.events.push(Account { number, event, owed, called, effects, ended, repeated });
         }
     }
 
     fn place(&self, number: usize) -> usize {
-        self.events
-            .iter()
-            .position(|account| account.number == number)
-            .expect("only committed events are handled")
+        let place = self.events.iter().position(|account| account.number == number);
+        place.expect("only committed events are handled")
     }
 
     fn violation(&self, broken: Broken, handler: Handler, text: &str) -> Violation {
@@ -69,23 +91,34 @@ impl Ledger {
         let place = self.place(number);
         self.events[place].called.insert(handler);
         let [mut earlier, _] = self.neighbours(place);
-        match earlier.find(|earlier| earlier.owed.contains(&handler)) {
-            Some(Account { number: earlier, .. }) => {
-                let text = format!("is called with event {number} before it got event {earlier}");
-                Err(self.violation(Broken::OutOfOrder, handler, &text))
-            }
-            None => Ok(()),
+        if let Some(Account { number: earlier, .. }) = earlier.find(|earlier| earlier.owed.contains(&handler))
+        {
+            let text = format!("is called with event {number} before it got event {earlier}");
+            return Err(self.violation(Broken::OutOfOrder, handler, &text));
         }
+        let Account { effects, repeated, .. } = &self.events[place];
+        let is_stored = |effect: &Effect| effect.is_certain && !self.disturbed.contains(&effect.process);
+        if effects.get(&handler).is_some_and(is_stored) && !repeated.contains(&handler) {
+            let text = format!("is called with event {number} again, although nothing disturbed its success");
+            return Err(self.violation(Broken::Repeated, handler, &text));
+        }
+        Ok(())
     }
 
-    pub(super) fn deliver(&mut self, handler: Handler, number: usize) -> Result<(), Violation> {
+    pub(super) fn deliver(
+        &mut self,
+        handler: Handler,
+        number: usize,
+        effect: Effect,
+    ) -> Result<(), Violation> {
         let place = self.place(number);
         let account = &mut self.events[place];
         account.owed.remove(&handler);
-        let is_first = account.delivered.insert(handler) && !account.repeated.contains(&handler);
+        let is_first =
+            account.effects.insert(handler, effect).is_none() && !account.repeated.contains(&handler);
         self.last.extend(account.event.key.map(|key| ((handler, key), place)));
         let [_, mut later] = self.neighbours(place);
-        match later.find(|later| is_first && later.delivered.contains(&handler)) {
+        match later.find(|later| is_first && later.effects.contains_key(&handler)) {
             Some(Account { number: later, .. }) => {
                 let text = format!("gets event {number} for the first time after event {later}");
                 Err(self.violation(Broken::OutOfOrder, handler, &text))
@@ -96,13 +129,38 @@ impl Ledger {
 
     pub(super) fn skip(&mut self, number: usize, handlers: &[Handler]) {
         let place = self.place(number);
-        self.events[place].owed.retain(|handler| !handlers.contains(handler));
-        self.events[place].ended.extend(handlers);
+        for handler in handlers {
+            self.events[place].end(*handler);
+        }
     }
 
-    pub(super) fn repeat(&mut self, handler: Handler) {
+    /// Applies a command or a rule that ends a subscription.
+    pub(super) fn end(&mut self, handler: Handler, scope: Scope) {
+        self.subscriptions.end(handler, scope);
+        for account in self.events.iter_mut().filter(|account| scope.includes(account.event)) {
+            account.end(handler);
+        }
+    }
+
+    pub(super) fn begin_repeat(&mut self, handler: Handler) {
+        self.repeating.push(handler);
         for account in &mut self.events {
             account.repeated.insert(handler);
+        }
+    }
+
+    /// The handler is owed these events again, unless it has got them since the command began.
+    pub(super) fn end_repeat(&mut self, handler: Handler, began: usize, events: &[usize]) {
+        if let Some(place) = self.repeating.iter().position(|other| *other == handler) {
+            self.repeating.remove(place);
+        }
+        for account in self.events.iter_mut().filter(|account| events.contains(&account.number)) {
+            if self.subscriptions.has_read(handler, account.event)
+                && !account.ended.contains(&handler)
+                && account.effects.get(&handler).is_none_or(|effect| effect.entry < began)
+            {
+                account.owed.insert(handler);
+            }
         }
     }
 
@@ -121,7 +179,7 @@ impl Ledger {
         for ((handler, _), place) in &self.last {
             let [_, mut later] = self.neighbours(*place);
             let is_due =
-                |later: &&Account| later.delivered.contains(handler) && !later.ended.contains(handler);
+                |later: &&Account| later.effects.contains_key(handler) && !later.ended.contains(handler);
             if let Some(Account { number: later, .. }) = later.find(is_due) {
                 let text = format!("ends on event {}, after event {later}", self.events[*place].number);
                 return Err(self.violation(Broken::EndsOnOldEvent, *handler, &text));

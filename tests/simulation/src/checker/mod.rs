@@ -2,13 +2,17 @@
 
 mod ledger;
 mod progress;
+mod subscriptions;
+
+pub(crate) use progress::Calm;
 
 use crate::{
-    history::{Entry, Process},
-    scenario::{Build, Event, Handler, Outcome, Program, Side},
+    history::{Entry, OpenRow, Process},
+    scenario::{Build, Event, Handler, Outcome, Side},
 };
-use ledger::Ledger;
+use ledger::{Effect, Ledger};
 use std::{collections::BTreeMap, fmt, time::Duration};
+use subscriptions::{Scope, rules};
 
 /// A broken promise.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,12 +33,14 @@ pub enum Broken {
     OutOfOrder,
     /// The last event that a handler got of a key isn't the newest.
     EndsOnOldEvent,
+    /// A handler runs again after a success, without a crash, a fault or a command.
+    Repeated,
     /// A healthy handler of a running relay doesn't get its events.
     HeldUp,
     /// A row is still open after all faults have stopped.
     LeftOpen,
-    /// A relay panics, doesn't start or doesn't stop.
-    RelayFails,
+    /// A relay panics, doesn't start or doesn't stop, or a command fails.
+    Fails,
 }
 
 impl Violation {
@@ -71,13 +77,19 @@ impl Default for Checker {
 impl Checker {
     /// Reads the new entries of the history.
     pub(crate) fn read(&mut self, history: &[(Duration, Entry)]) -> Result<(), Violation> {
-        let new = &history[self.read..];
-        self.read = history.len();
-        new.iter().try_for_each(|(_, entry)| self.apply(entry))
+        while let Some((_, entry)) = history.get(self.read) {
+            self.apply(entry)?;
+            self.read += 1;
+        }
+        Ok(())
     }
 
     fn ledger(&mut self, side: Side) -> &mut Ledger {
         &mut self.ledgers[side as usize]
+    }
+
+    fn ledger_of(&mut self, process: Process) -> &mut Ledger {
+        self.ledger(process.program.side())
     }
 
     fn apply(&mut self, entry: &Entry) -> Result<(), Violation> {
@@ -86,21 +98,24 @@ impl Checker {
                 self.events.insert(number, event);
                 self.ledger(Side::Outbox).add(number, event);
             }
-            Entry::Launched(process, ref build) => drop(self.builds.insert(process, build.clone())),
-            Entry::Started(process) => {
-                self.ledgers[process.program.side() as usize].subscribe(&self.builds[&process]);
+            Entry::Launched(process, ref build) => {
+                self.builds.insert(process, build.clone());
+                let ledger = self.ledger_of(process);
+                ledger.subscriptions.launch(process, build);
+                rules(build).for_each(|(handler, scope)| ledger.end(handler, scope));
             }
-            Entry::Failed(..) => return Err(Violation::new(Broken::RelayFails, entry.to_string())),
-            Entry::Called(process, handler, number) => {
-                self.ledger(process.program.side()).call(handler, number)?;
+            Entry::Started(process) => self.ledger_of(process).subscriptions.start(process),
+            Entry::Stopped(process) => self.ledger_of(process).subscriptions.exit(process),
+            Entry::Crashed(process) => {
+                self.ledger_of(process).subscriptions.exit(process);
+                self.ledger_of(process).disturbed.insert(process);
             }
-            Entry::Returned(
-                process,
-                handler,
-                number,
-                Outcome::Ok | Outcome::Slow(_) | Outcome::Uncertain,
-            ) => {
-                self.ledger(process.program.side()).deliver(handler, number)?;
+            Entry::Disturbed(process, ..) => drop(self.ledger_of(process).disturbed.insert(process)),
+            Entry::Failed(ref text) => return Err(Violation::new(Broken::Fails, text.clone())),
+            Entry::Called(process, handler, number) => self.ledger_of(process).call(handler, number)?,
+            Entry::Returned(process, handler, number, outcome) if outcome.takes_effect() => {
+                let effect = Effect { entry: self.read, process, is_certain: outcome != Outcome::Uncertain };
+                self.ledger_of(process).deliver(handler, number, effect)?;
                 // For a consumer, an event is committed when the broker first has it.
                 if handler == Handler::Broker {
                     let event = self.events[&number];
@@ -108,21 +123,25 @@ impl Checker {
                 }
             }
             Entry::Skipped(side, number, ref handlers) => self.ledger(side).skip(number, handlers),
-            Entry::Repeats(side, handler) => self.ledger(side).repeat(handler),
-            Entry::Returned(..) | Entry::Stopped(_) | Entry::Crashed(_) | Entry::Note(_) => {}
+            Entry::Retired(side, handler) => self.ledger(side).end(handler, Scope::All),
+            Entry::RepeatBegins(side, handler) => self.ledger(side).begin_repeat(handler),
+            Entry::RepeatEnds { side, handler, began, ref events } => {
+                self.ledger(side).end_repeat(handler, began, events);
+            }
+            Entry::Returned(..) | Entry::Note(_) => {}
         }
         Ok(())
     }
 
-    /// Checks that the handlers of these relays have all events that they can get without the other handlers.
-    pub(crate) fn check_running(&self, running: &[(Program, Build)]) -> Result<(), Violation> {
-        self.ledgers.iter().try_for_each(|ledger| progress::check(ledger, running, &self.builds))
+    /// Checks that the running handlers have all events that they can get without the others.
+    pub(crate) fn check_running(&self, calm: &Calm, open: &[OpenRow]) -> Result<(), Violation> {
+        self.ledgers.iter().try_for_each(|ledger| progress::check(ledger, calm, &self.builds, open))
     }
 
-    /// Checks that everything is delivered. `open` are the rows that an operator sees as unfinished or dead.
-    pub(crate) fn check_end(&self, open: &[String]) -> Result<(), Violation> {
-        if !open.is_empty() {
-            return Err(Violation::new(Broken::LeftOpen, open.join(", ")));
+    /// Checks that everything is delivered, and nothing is open.
+    pub(crate) fn check_end(&self, open: &[OpenRow]) -> Result<(), Violation> {
+        if let Some(row) = open.first() {
+            return Err(Violation::new(Broken::LeftOpen, row.to_string()));
         }
         self.ledgers.iter().try_for_each(Ledger::check_end)
     }

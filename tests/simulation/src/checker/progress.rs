@@ -1,42 +1,59 @@
-//! Which events the running relays have to deliver while other handlers are absent.
+//! Which events the running relays have to deliver while other handlers are absent or down.
 
 use super::{Broken, Violation, ledger::Ledger};
 use crate::{
-    history::Process,
-    scenario::{Build, Event, Handler, Program},
+    history::{OpenRow, Process},
+    scenario::{Build, Event, Handler, Program, Side},
 };
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The system after the faults have stopped.
+pub(crate) struct Calm {
+    pub(crate) running: Vec<(Program, Build)>,
+    /// Independent handlers that may still fail or be paused.
+    pub(crate) down: Vec<(Side, Handler)>,
+    /// Whether relays wait for a stopped program without a limit.
+    pub(crate) waits_for_programs: bool,
+}
 
 /// Fails if a handler lacks an event without a documented reason to wait.
 pub(super) fn check(
     ledger: &Ledger,
-    running: &[(Program, Build)],
+    calm: &Calm,
     launched: &BTreeMap<Process, Build>,
+    open: &[OpenRow],
 ) -> Result<(), Violation> {
-    let is_here = |program: Program| program.side() == ledger.side;
-    let is_away = |program: Program| is_here(program) && running.iter().all(|(other, _)| *other != program);
-    let away: Vec<_> =
-        launched.iter().filter(|(process, _)| is_away(process.program)).map(|(_, build)| build).collect();
-    let relays: Vec<_> =
-        running.iter().filter(|(program, _)| is_here(*program)).map(|(_, build)| build).collect();
+    let side = ledger.side;
+    let relays = || calm.running.iter().filter(|(program, _)| program.side() == side).map(|(_, build)| build);
+    let launched: Vec<_> = launched.iter().filter(|(process, _)| process.program.side() == side).collect();
+    let independent: BTreeSet<_> =
+        launched.iter().flat_map(|(_, build)| &build.independent).copied().collect();
+    let is_awaited =
+        |program| calm.waits_for_programs && calm.running.iter().all(|(other, _)| *other != program);
+    let awaited =
+        || launched.iter().filter(|(process, _)| is_awaited(process.program)).map(|(_, build)| *build);
     // Keys behind an event that no relay takes, and handlers behind an event that they can't read.
     let (mut stuck_keys, mut stuck_handlers) = (BTreeSet::new(), BTreeSet::new());
     for account in &ledger.events {
-        let event = account.event;
+        let (event, number) = (account.event, account.number);
+        let is_open =
+            |handler| open.iter().any(|row| (row.side, row.event, row.handler) == (side, number, handler));
         let takes =
-            |relay: &&Build| knows(relay, event) && !away.iter().any(|other| awaits(relay, other, event));
-        if !relays.iter().any(takes) || event.key.is_some_and(|key| stuck_keys.contains(&key)) {
+            |relay| knows(relay, event) && !awaited().any(|other| awaits(relay, other, event, &independent));
+        // Without a consumer, its events wait in the broker.
+        let is_stuck = relays().next().is_none() || (is_open(None) && !relays().any(takes));
+        if is_stuck || (is_open(None) && event.key.is_some_and(|key| stuck_keys.contains(&key))) {
             stuck_keys.extend(event.key);
+            stuck_handlers.extend(Handler::ALL.into_iter().filter_map(|handler| Some((handler, event.key?))));
             continue;
         }
-        for handler in Handler::ALL.into_iter().filter(|handler| handler.handles(event.kind)) {
+        for handler in Handler::ALL.into_iter().filter(|handler| !calm.down.contains(&(side, *handler))) {
             let queue = event.key.map(|key| (handler, key));
-            if !relays.iter().any(|relay| relay.handlers.contains(&handler) && reads(relay, event)) {
-                stuck_handlers.extend(queue);
+            if !relays().any(|relay| readers(relay, event).any(|own| own == handler)) {
+                stuck_handlers.extend(queue.filter(|_| is_open(Some(handler))));
             } else if account.owed.contains(&handler)
                 && queue.is_none_or(|queue| !stuck_handlers.contains(&queue))
             {
-                let (side, number) = (ledger.side, account.number);
                 let text = format!("{handler:?} of {side:?} runs, and doesn't get event {number}, {event}");
                 return Err(Violation::new(Broken::HeldUp, text));
             }
@@ -45,17 +62,20 @@ pub(super) fn check(
     Ok(())
 }
 
-fn reads(build: &Build, event: Event) -> bool {
-    build.reads_v2 || !event.is_v2
+/// The handlers of a build that read this version of the event.
+fn readers(build: &Build, event: Event) -> impl Iterator<Item = Handler> {
+    build.handlers_of(event.kind).filter(move |_| build.reads_v2 || !event.is_v2)
 }
 
 /// Whether a build handles or ignores the event.
 fn knows(build: &Build, event: Event) -> bool {
-    if build.handlers_of(event.kind).next().is_some() { reads(build, event) } else { build.ignores_others }
+    readers(build, event).next().is_some()
+        || (build.ignores_v2 && event.is_v2)
+        || (build.ignores_others && build.handlers_of(event.kind).next().is_none())
 }
 
-/// Whether a relay may wait for a stopped program, because that has all its handlers of the event and more.
-fn awaits(relay: &Build, stopped: &Build, event: Event) -> bool {
-    relay.handlers_of(event.kind).all(|handler| stopped.handlers.contains(&handler))
-        && stopped.handlers_of(event.kind).any(|handler| !relay.handlers.contains(&handler))
+/// Whether a relay may wait for a stopped program, because that has all its ordinary handlers of the event and more.
+fn awaits(relay: &Build, stopped: &Build, event: Event, independent: &BTreeSet<Handler>) -> bool {
+    let [ours, theirs] = [relay, stopped].map(|build| readers(build, event).collect::<BTreeSet<_>>());
+    ours.difference(&theirs).all(|handler| independent.contains(handler)) && !theirs.is_subset(&ours)
 }

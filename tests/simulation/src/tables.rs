@@ -1,0 +1,189 @@
+//! One set of tables, with virtual time instead of the database's clock.
+
+use crate::{database::Database, scenario::Side, stage::Stage};
+use chrono::{DateTime, Utc};
+use outbox_core::{
+    Envelope, EventName, MessageId, OutboxOperator, OutboxRow, OutboxStore, RowId, StoreError,
+    consume::{InboundStore, PositionChange, Positions},
+    operate::{
+        BlockedKey, CatchUpStep, ListPage, ListRequest, OperateError, Pause, PublishAgain, RowDetails,
+        Signals,
+    },
+    spi::{
+        Announcement, ClaimRequest, Claimed, Control, Mark, MarkReport, Purge, PurgeReport, Recovery,
+        RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
+    },
+};
+use std::{collections::BTreeSet, sync::Arc};
+
+pub(crate) type Answer<T> = Result<T, StoreError>;
+type Operated<T> = Result<T, OperateError>;
+type Now = Option<DateTime<Utc>>;
+
+pub(crate) struct Tables<D> {
+    pub(crate) database: Arc<D>,
+    pub(crate) stage: Arc<Stage>,
+    pub(crate) side: Side,
+}
+
+impl<D> Clone for Tables<D> {
+    fn clone(&self) -> Self {
+        Self { database: self.database.clone(), stage: self.stage.clone(), side: self.side }
+    }
+}
+
+impl<D: Database> Tables<D> {
+    fn now(&self) -> Now {
+        self.database.epoch().map(|epoch| epoch + self.stage.elapsed())
+    }
+}
+
+/// Calls a method of the database's store.
+macro_rules! forward {
+    ($tables:ident . $($call:tt)*) => {
+        $tables.database.complete($tables.database.store($tables.side).$($call)*).await
+    };
+}
+
+impl<D: Database> OutboxStore for Tables<D> {
+    async fn check(&self) -> Answer<()> {
+        forward!(self.check())
+    }
+
+    async fn claim(&self, request: &ClaimRequest<'_>) -> Answer<Claimed> {
+        forward!(self.claim(&ClaimRequest { now: self.now(), ..*request }))
+    }
+
+    async fn claim_ordered(&self, request: &ClaimRequest<'_>, recovery: Recovery) -> Answer<Claimed> {
+        forward!(self.claim_ordered(&ClaimRequest { now: self.now(), ..*request }, recovery))
+    }
+
+    async fn recover(&self, request: &ClaimRequest<'_>, recovery: Recovery) -> Answer<Claimed> {
+        forward!(self.recover(&ClaimRequest { now: self.now(), ..*request }, recovery))
+    }
+
+    async fn mark(&self, marks: &[Mark], _: Now) -> Answer<MarkReport> {
+        forward!(self.mark(marks, self.now()))
+    }
+
+    async fn renew(&self, renewal: &Renewal<'_>) -> Answer<RenewalReport> {
+        forward!(self.renew(&Renewal { now: self.now(), ..*renewal }))
+    }
+
+    async fn retry_failing(&self, request: &RetryFailing<'_>) -> Answer<RetryReport> {
+        forward!(self.retry_failing(&RetryFailing { now: self.now(), ..*request }))
+    }
+
+    async fn purge(&self, purge: &Purge) -> Answer<PurgeReport> {
+        forward!(self.purge(&Purge { now: self.now(), ..*purge }))
+    }
+
+    async fn announce(&self, announcement: &Announcement<'_>) -> Answer<()> {
+        forward!(self.announce(&Announcement { now: self.now(), ..*announcement }))
+    }
+
+    async fn withdraw(&self, relay: &str) -> Answer<()> {
+        forward!(self.withdraw(relay))
+    }
+
+    async fn control(&self, _: Now) -> Answer<Control> {
+        forward!(self.control(self.now()))
+    }
+
+    async fn update_registry(&self, update: &RegistryUpdate<'_>) -> Answer<u64> {
+        forward!(self.update_registry(&RegistryUpdate { now: self.now(), ..*update }))
+    }
+
+    async fn open_queue_keys(&self, keys: &BTreeSet<String>) -> Answer<BTreeSet<String>> {
+        forward!(self.open_queue_keys(keys))
+    }
+
+    async fn unfinished_events(&self) -> Answer<BTreeSet<EventName>> {
+        forward!(self.unfinished_events())
+    }
+
+    async fn find(&self, id: MessageId) -> Answer<Option<OutboxRow>> {
+        forward!(self.find(id))
+    }
+}
+
+impl<D: Database> InboundStore for Tables<D> {
+    async fn store_received(
+        &self,
+        name: &str,
+        events: &[Envelope],
+        change: &PositionChange,
+    ) -> Answer<Option<u64>> {
+        forward!(self.store_received(name, events, change))
+    }
+
+    async fn positions(&self, subscription: &str) -> Answer<Positions> {
+        forward!(self.positions(subscription))
+    }
+
+    async fn unfinished(&self, limit: u32) -> Answer<u32> {
+        forward!(self.unfinished(limit))
+    }
+}
+
+/// Commands with several steps aren't forwarded as a whole, so relays work between their steps.
+impl<D: Database> OutboxOperator for Tables<D> {
+    async fn replay(&self, id: RowId, by: &str, reason: Option<&str>) -> Operated<RowId> {
+        forward!(self.replay(id, by, reason))
+    }
+
+    async fn process_again(&self, id: RowId, by: &str, reason: Option<&str>) -> Operated<RowId> {
+        forward!(self.process_again(id, by, reason))
+    }
+
+    async fn publish_again(
+        &self,
+        request: &PublishAgain<'_>,
+        by: &str,
+        reason: Option<&str>,
+    ) -> Operated<u64> {
+        request.catch_up(self, by, reason).await
+    }
+
+    async fn catch_up_step(&self, step: &mut CatchUpStep<'_>) -> Answer<bool> {
+        self.stage.travel().await;
+        step.now = self.now();
+        forward!(self.catch_up_step(step))
+    }
+
+    async fn skip_at(&self, id: RowId, by: &str, reason: Option<&str>, _: Now) -> Operated<()> {
+        forward!(self.skip_at(id, by, reason, self.now()))
+    }
+
+    async fn retry_now_at(&self, id: RowId, _: Now) -> Operated<()> {
+        forward!(self.retry_now_at(id, self.now()))
+    }
+
+    async fn release_at(&self, id: RowId, _: Now) -> Operated<()> {
+        forward!(self.release_at(id, self.now()))
+    }
+
+    async fn blocked_keys_at(&self, limit: u32, _: Now) -> Answer<Vec<BlockedKey>> {
+        forward!(self.blocked_keys_at(limit, self.now()))
+    }
+
+    async fn signals_at(&self, _: Now) -> Answer<Signals> {
+        forward!(self.signals_at(self.now()))
+    }
+
+    async fn list(&self, request: &ListRequest<'_>) -> Answer<ListPage> {
+        forward!(self.list(&ListRequest { now: self.now(), ..*request }))
+    }
+
+    async fn show(&self, id: RowId, contents: bool) -> Operated<RowDetails> {
+        forward!(self.show(id, contents))
+    }
+
+    async fn pause(&self, pause: &Pause, by: &str, reason: Option<&str>) -> Operated<()> {
+        forward!(self.pause(pause, by, reason))
+    }
+
+    async fn resume(&self, pause: &Pause) -> Operated<bool> {
+        forward!(self.resume(pause))
+    }
+}
