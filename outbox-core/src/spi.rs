@@ -8,7 +8,7 @@ pub use crate::{
         MAX_ORDERING_KEY_BYTES, MAX_PAYLOAD_BYTES, MAX_PAYLOAD_DEPTH, PayloadReader, aggregate_key,
         decode_json, field_key, lane, named_key,
     },
-    handler::{ByStruct, Finish, HandledRow, HandlerFuture, HandlerOutput},
+    handler::{ByStruct, Finish, HandledRow, HandlerFuture, HandlerOutput, States},
     observe::{count_written, written_events},
     raise::{buffer::LastSave, transaction_outcome::*},
     router::HandlerDescriptor,

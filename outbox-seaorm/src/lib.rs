@@ -97,11 +97,13 @@ mod compat;
 mod connection;
 pub mod doctor;
 pub mod entity;
+mod handler_pool;
 mod handler_tx;
 mod inbox;
 pub mod migration;
 #[cfg(feature = "postgres")]
 pub mod notify;
+mod parts;
 mod save;
 mod setup;
 mod sql;
@@ -112,7 +114,8 @@ pub mod testing;
 #[doc(hidden)]
 #[allow(deprecated)]
 pub use compat::{InboxPurge, Transactions};
-pub use handler_tx::{HandlerPool, Tx};
+pub use handler_pool::HandlerPool;
+pub use handler_tx::Tx;
 pub use inbox::{Inbox, InboxError, Once};
 pub use migration::{
     MigrationState, migrate, migrate_for, migration_sql, migration_states, migrations, migrations_for,

@@ -3,7 +3,7 @@
 use super::{Finish, HandledRow, HandlerError, MessageContext, finish::StepSlot};
 use std::{
     any::{Any, TypeId, type_name},
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     fmt,
     sync::Arc,
 };
@@ -138,25 +138,39 @@ impl Requirement {
 
 /// The states of a router, at most one of each type.
 #[derive(Default)]
-pub(crate) struct States(HashMap<TypeId, Box<dyn Any + Send + Sync>>);
+pub struct States {
+    values: HashMap<TypeId, Box<dyn Any + Send + Sync>>,
+    required: HashSet<TypeId>,
+}
 
 impl States {
     /// Returns false if there was already a state of this type.
     pub(crate) fn insert<T: Send + Sync + 'static>(&mut self, state: T) -> bool {
-        self.0.insert(TypeId::of::<T>(), Box::new(state)).is_none()
+        self.values.insert(TypeId::of::<T>(), Box::new(state)).is_none()
     }
 
     fn get<T: Clone + 'static>(&self) -> Option<T> {
-        self.0.get(&TypeId::of::<T>())?.downcast_ref::<T>().cloned()
+        self.values.get(&TypeId::of::<T>())?.downcast_ref::<T>().cloned()
     }
 
     pub(crate) fn meets(&self, requirement: &Requirement) -> bool {
-        self.0.contains_key(&requirement.type_id)
+        self.values.contains_key(&requirement.type_id)
+    }
+
+    /// Notes which states the handlers need.
+    pub(crate) fn required_by<'a>(mut self, requirements: impl Iterator<Item = &'a Requirement>) -> Self {
+        self.required.extend(requirements.map(|requirement| requirement.type_id));
+        self
+    }
+
+    /// The state of this type, if a handler needs it.
+    pub fn required<T: Clone + 'static>(&self) -> Option<T> {
+        self.get().filter(|_| self.required.contains(&TypeId::of::<T>()))
     }
 }
 
 impl fmt::Debug for States {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "States({})", self.0.len())
+        write!(f, "States({})", self.values.len())
     }
 }

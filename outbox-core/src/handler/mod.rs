@@ -10,11 +10,10 @@ mod guard;
 pub use crate::compat::handler::*;
 pub use context::MessageContext;
 pub use error::{HandlerError, ResultExt};
-pub use extract::{Call, FromMessage, Requirement, State};
+pub use extract::{Call, FromMessage, Requirement, State, States};
 pub use finish::{Finish, HandledRow};
 
 pub(crate) use context::ActiveLease;
-pub(crate) use extract::States;
 pub(crate) use finish::call_and_finish;
 pub(crate) use guard::{ErasedHandler, run_handler};
 

@@ -324,6 +324,7 @@ impl<S: OutboxStore> Relay<S> {
         if !forgotten.is_empty() {
             return Err(RelayError::ForgottenHandlers(forgotten));
         }
+        with_time_limit(LOCK_TIMEOUT, Box::pin(self.store.check_states(self.router.states()))).await?;
         if self.router.routes().is_empty() {
             tracing::warn!(
                 "the router has no handlers, so this relay claims nothing; call .discover(), .on(...) or .publish(...)"

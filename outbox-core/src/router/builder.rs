@@ -285,6 +285,7 @@ impl RouterBuilder {
         errors
             .extend(ignored.iter().flat_map(|(route, location)| ignored_errors(&entries, route, *location)));
         errors.extend(retries.iter().filter_map(|retry| retry_error(&entries, retry)));
+        let states = states.required_by(entries.iter().flat_map(|(_, requirements)| requirements));
         let mut entries: Vec<_> = entries.into_iter().map(|(entry, _)| entry).collect();
         let retired = subscriptions.apply(&mut entries, &mut errors);
         if !errors.is_empty() {

@@ -196,6 +196,10 @@ impl Router {
         &self.proceed
     }
 
+    pub(crate) fn states(&self) -> &States {
+        &self.states
+    }
+
     /// The retry policy of an event, if it has its own.
     pub(crate) fn retry(&self, event_type: &str) -> Option<&RetryPolicy> {
         self.retries.get(event_type)

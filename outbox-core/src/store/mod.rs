@@ -50,6 +50,18 @@ pub trait OutboxStore: Send + Sync + 'static {
         std::future::ready(Ok(()))
     }
 
+    /// Checks that the states of a router fit this store. A relay calls it when it starts. Default: no check.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreErrorKind::Setup`] with what to do, or the database's error.
+    fn check_states(
+        &self,
+        _: &crate::handler::States,
+    ) -> impl Future<Output = Result<(), StoreError>> + Send {
+        std::future::ready(Ok(()))
+    }
+
     /// Claims due rows without an ordering key: counts the attempt and sets the lease.
     ///
     /// It begins with the event whose first row is the oldest, and skips rows that another relay is claiming. The rows

@@ -1,8 +1,8 @@
 //! The transaction of one handler call: begins at its first use, and stores the handler's progress before the commit.
 
-use super::HandlerPool;
 use crate::{
     connection::{GuardedTransaction, Limits},
+    handler_pool::HandlerPool,
     save::OutboxTransaction,
     sql::{
         Dialect, has_no_savepoint,

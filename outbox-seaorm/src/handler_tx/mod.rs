@@ -2,60 +2,11 @@
 
 mod call_transaction;
 
-use crate::{
-    connection::{WatchedPool, max_connections},
-    save::OutboxTransaction,
-    sql::names::TableNames,
-};
+use crate::{handler_pool::HandlerPool, save::OutboxTransaction};
 use call_transaction::CallTransaction;
 use outbox_core::{Call, FromMessage, HandlerError, Requirement};
-use sea_orm::{DatabaseConnection, DbBackend, DbErr};
+use sea_orm::DbErr;
 use std::{fmt, sync::Arc};
-use tokio::sync::Semaphore;
-
-/// The connection pool for handlers that take a [`Tx`]. Give it to the router: `.state(HandlerPool::new(db))`.
-///
-/// Use a pool on the same database as the relay's store. Each [`Tx`] holds a connection from [`Tx::begin`] until its handler
-/// returns. Two connections stay free for the relay and for other queries, so allow two more than the relay's `concurrency`.
-/// With fewer, handlers wait for one, within their time limit.
-#[derive(Clone)]
-pub struct HandlerPool {
-    db: WatchedPool,
-    tables: TableNames,
-    /// Has a permit for each transaction that may run at once.
-    room: Arc<Semaphore>,
-}
-
-impl HandlerPool {
-    /// Creates a pool for an outbox with the default table names.
-    pub fn new(db: DatabaseConnection) -> Self {
-        Self::with_tables(db, TableNames::new())
-    }
-
-    /// Creates a pool for an outbox with other table names; use those of the relay's store.
-    pub fn with_tables(db: DatabaseConnection, tables: TableNames) -> Self {
-        let room = Arc::new(Semaphore::new(room(&db)));
-        Self { db: WatchedPool::new(db), tables, room }
-    }
-}
-
-/// The number of transactions that may run at once. Two connections stay free, because handlers that need a second connection
-/// could otherwise wait for each other until they time out.
-///
-/// On SQLite it is one, because SQLite has one writer. Waiting here is fairer than SQLite's own lock, and doesn't time out.
-fn room(db: &DatabaseConnection) -> usize {
-    if db.get_database_backend() == DbBackend::Sqlite {
-        return 1;
-    }
-    max_connections(db)
-        .map_or(Semaphore::MAX_PERMITS, |connections| connections.saturating_sub(2).max(1) as usize)
-}
-
-impl fmt::Debug for HandlerPool {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("HandlerPool").field("tables", &self.tables).finish_non_exhaustive()
-    }
-}
 
 /// A database transaction for one call of a handler. Changes made in it happen exactly once, because the handler's progress
 /// is committed with them.

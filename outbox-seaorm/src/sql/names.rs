@@ -12,13 +12,10 @@ use sea_orm::DbBackend;
 /// pub const TABLES: TableNames = TableNames::new().schema("billing").prefix("app_");
 /// ```
 ///
-/// Pass the same names to everything that uses these tables:
-///
-/// * the aggregates: `#[aggregate(tables = TABLES)]`;
-/// * `with_tables` of [`SeaOrmStore`](crate::SeaOrmStore), [`HandlerPool`](crate::HandlerPool), [`Outbox`](crate::Outbox)
-///   and [`Inbox`](crate::Inbox);
-/// * the functions that end in `_for`: [`migrations_for`](crate::migrations_for), [`migrate_for`](crate::migrate_for),
-///   [`hooks::raise_for`](crate::hooks::raise_for), [`entity::find_for`](crate::entity::find_for), and those of `notify`.
+/// Create the parts from it: [`store`](Self::store), [`handler_pool`](Self::handler_pool), [`outbox`](Self::outbox),
+/// [`inbox`](Self::inbox) and [`migrations`](Self::migrations). Give it to each aggregate, with
+/// `#[aggregate(tables = TABLES)]`, and to the functions that end in `_for`: [`hooks::raise_for`](crate::hooks::raise_for),
+/// [`entity::find_for`](crate::entity::find_for), and those of `notify`.
 ///
 /// By default there is no prefix, and the tables are in the connection's schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

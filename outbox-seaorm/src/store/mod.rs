@@ -14,6 +14,7 @@ mod inbound;
 mod list;
 mod mark;
 mod operate;
+mod pool_check;
 mod publish_again;
 mod purge;
 mod recover;
@@ -285,6 +286,10 @@ impl OutboxStore for SeaOrmStore {
 
     async fn check_setup(&self) -> Result<(), StoreError> {
         check::check_setup(self).await
+    }
+
+    async fn check_states(&self, states: &outbox_core::spi::States) -> Result<(), StoreError> {
+        pool_check::check(self, states).await
     }
 
     async fn claim(&self, request: &ClaimRequest<'_>) -> Result<Claimed, StoreError> {

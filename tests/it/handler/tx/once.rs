@@ -1,6 +1,6 @@
 use super::*;
 use outbox_core::{Call, FromMessage, MessageContext, OutboxStore, State, Status};
-use outbox_seaorm::{TableNames, append, migrate_for};
+use outbox_seaorm::{TableNames, append};
 use outbox_tests::{
     database::{Backend, connect, count as count_rows},
     entities::Order,
@@ -24,6 +24,7 @@ for_each_database! {
     all_extractors_of_a_call_share_the_transaction,
     saves_and_events_in_a_handler_share_its_transaction,
     custom_table_names_are_used,
+    a_relay_does_not_start_with_a_handler_pool_on_another_database,
     more_handlers_than_connections_all_succeed,
     handlers_leave_connections_of_a_shared_pool_to_others,
 }
@@ -87,13 +88,13 @@ async fn an_unused_transaction_sends_no_statement(database: &TestDatabase) {
     let (mut effects, order) = Effects::of_one(database).await;
     let sent = Statements::listen(&mut effects.pool);
     let report = effects.pass(|_: OrderPlaced, _: Tx| async { Fine::Ok(()) }).await;
-    assert_eq!((report.dispatched, sent.take().len()), (1, 0));
+    assert_eq!((report.dispatched, sent.take().len()), (1, 1), "only the start uses the pool");
     assert!(effects.row(&order).await.progress.is_empty(), "only the mark stores the result");
     effects.subject.append(&[placed(2)]).await;
     assert_eq!(effects.pass(count).await.dispatched, 1);
     // MySQL gets it as text, which SeaORM doesn't record.
-    let expected = usize::from(database.backend != Backend::MySql);
-    assert_eq!(sent.take().len(), expected, "the only recorded statement is the progress");
+    let expected = 1 + usize::from(database.backend != Backend::MySql);
+    assert_eq!(sent.take().len(), expected, "the check at the start, and the progress");
 }
 
 /// A custom extractor that uses the transaction.
@@ -128,7 +129,7 @@ async fn all_extractors_of_a_call_share_the_transaction(database: &TestDatabase)
     let missing = Router::builder().on("tests.journal", |_: OrderPlaced, _: Journal| async { Fine::Ok(()) });
     let error = missing.build().unwrap_err().to_string();
     assert!(
-        error.contains("outbox_seaorm::handler_tx::HandlerPool") && error.contains("add `.state"),
+        error.contains("outbox_seaorm::handler_pool::HandlerPool") && error.contains("add `.state"),
         "{error}"
     );
 }
@@ -169,21 +170,37 @@ const SHOP: TableNames = TableNames::new().prefix("shop_");
 
 async fn custom_table_names_are_used(database: &TestDatabase) {
     let effects = Effects::new(database).await;
-    migrate_for(&database.db, SHOP).await.unwrap();
+    SHOP.migrate(&database.db).await.unwrap();
     let tx = OutboxTransaction::begin(&database.db).await.unwrap();
-    outbox_seaorm::Outbox::with_tables(SHOP).append_envelopes(&tx, &[placed(1)]).await.unwrap();
+    SHOP.outbox().append_envelopes(&tx, &[placed(1)]).await.unwrap();
     tx.commit().await.unwrap();
     let relay = |transactions| {
         let router = Router::builder().state(transactions).on("tests.effect", count).build().unwrap();
-        Relay::new(SeaOrmStore::with_tables(database.db.clone(), SHOP), router).with_config(impatient())
+        Relay::new(SHOP.store(database.db.clone()), router).with_config(impatient())
     };
-    let report = relay(HandlerPool::new(effects.pool.clone())).pass().await.unwrap();
-    assert_eq!((report.retried, effects.count().await), (1, 0), "the progress would go to other tables");
-    let explained =
-        "shop_outbox WHERE error_class = 'lease-expired' AND last_error LIKE '%table names of the relay%'";
-    assert_eq!(database.count(explained).await, 1);
-    let report = relay(HandlerPool::with_tables(effects.pool.clone(), SHOP)).pass().await.unwrap();
+    // The first tables exist too, and the second ones don't.
+    for (tables, name) in [(TableNames::new(), "`outbox`"), (TableNames::new().prefix("no_"), "`no_outbox`")]
+    {
+        let error = relay(tables.handler_pool(effects.pool.clone())).pass().await.unwrap_err().to_string();
+        assert!(
+            error.contains(&format!("uses the table {name}, but the relay uses `shop_outbox`")),
+            "{error}"
+        );
+    }
+    assert_eq!(database.count("shop_outbox WHERE claims = 0").await, 1);
+    let report = relay(SHOP.handler_pool(effects.pool.clone())).pass().await.unwrap();
     assert_eq!((report.dispatched, effects.count().await), (1, 1));
+}
+
+async fn a_relay_does_not_start_with_a_handler_pool_on_another_database(database: &TestDatabase) {
+    let (effects, _) = Effects::of_one(database).await;
+    let other = TestDatabase::ready(database.backend, "another_database").await;
+    let router = || Router::builder().state(HandlerPool::new(other.db.clone()));
+    let error = effects.relay_of(router().on("tests.effect", count)).pass().await.unwrap_err().to_string();
+    assert!(error.contains("uses another database or schema"), "{error}");
+    let without_tx = router().on("tests.effect", |_: OrderPlaced| async { Fine::Ok(()) });
+    assert_eq!(effects.relay_of(without_tx).pass().await.unwrap().dispatched, 1, "no handler uses the pool");
+    other.drop().await;
 }
 
 /// On SQLite, concurrent handlers would find the database locked if they didn't wait for each other.

@@ -1,0 +1,64 @@
+//! Checks that the transactions of handlers reach the relay's tables. Otherwise each call would be rolled back and repeated.
+//!
+//! Names prove nothing: two pools can have other databases or search paths, and two names can mean one table. So both pools
+//! read a row that differs between sets of tables.
+
+use super::{SeaOrmStore, convert::store_error};
+use crate::{
+    connection::WatchedPool,
+    handler_pool::HandlerPool,
+    sql::{
+        Fault, fault,
+        names::TableNames,
+        template::{Params, statement},
+    },
+};
+use chrono::{DateTime, Utc};
+use outbox_core::{StoreError, StoreErrorKind, spi::States};
+use sea_orm::{ConnectionTrait, DbErr};
+
+/// The migration writes this row, and each relay that starts changes it.
+const VERSION: &str =
+    "SELECT {text value} AS value, updated_at FROM {control} WHERE kind = 'version' AND name = 'relays'";
+
+pub(super) async fn check(store: &SeaOrmStore, states: &States) -> Result<(), StoreError> {
+    let Some(pool) = states.required::<HandlerPool>() else { return Ok(()) };
+    let tables = store.names.names();
+    let own = || async {
+        let own = version(&store.db, tables).await;
+        own.map_err(|error| store_error("compare the tables of the `HandlerPool`", error))
+    };
+    let before = own().await?;
+    let differs = match version(&pool.db, pool.tables).await {
+        // If another relay has started meanwhile, the difference means nothing.
+        Ok(theirs) => theirs != before && own().await? == before,
+        // The pool can have a login with fewer rights. Handlers report its other errors, and are retried.
+        Err(error) => fault(&error) == Fault::Schema,
+    };
+    if !differs {
+        return Ok(());
+    }
+    let (ours, theirs) = (tables.outbox_table(), pool.tables.outbox_table());
+    let place = if ours == theirs {
+        format!("another database or schema than the relay's table `{ours}`")
+    } else {
+        format!("the table `{theirs}`, but the relay uses `{ours}`")
+    };
+    Err(StoreError::new(
+        StoreErrorKind::Setup,
+        format!(
+            "the router's `HandlerPool` uses {place}, so no handler with `Tx` could commit; create both for the same database and names: `TABLES.store(db)` and `TABLES.handler_pool(db)`"
+        ),
+    ))
+}
+
+async fn version(
+    db: &WatchedPool,
+    tables: TableNames,
+) -> Result<Option<(Option<String>, DateTime<Utc>)>, DbErr> {
+    let backend = db.get_database_backend();
+    let row = db
+        .query_one_raw(statement(backend, &tables.for_backend(backend), VERSION, &Params::default()))
+        .await?;
+    row.map(|row| Ok((row.try_get("", "value")?, row.try_get("", "updated_at")?))).transpose()
+}
