@@ -5,7 +5,7 @@ use super::{
     offsets::SeenOffsets,
     receiver::{Reader, Receiver, Versions},
     store::InboundStore,
-    unreadable,
+    unreadable::Rereader,
 };
 use crate::{
     panics::catch_panic,
@@ -189,14 +189,14 @@ impl<C: Source, S: InboundStore> Consumer<C, S> {
                 "the consumer has no handlers, so it skips all events that no other relay handles; call .on(...)"
             );
         }
-        let relay = relay.map_router(|router| {
-            unreadable::with_handler(
-                jump::with_handlers(router),
-                subscription.clone(),
-                store.clone(),
-                reader.clone(),
-            )
-        });
+        let names = relay.router().routes().iter().map(|event| event.name.to_string());
+        let rereader = Rereader {
+            subscription: subscription.clone(),
+            store: store.clone(),
+            reader: reader.clone(),
+            handled: (!keeps_unhandled).then(|| names.collect()),
+        };
+        let relay = relay.map_router(|router| rereader.add_to(jump::with_handlers(router)));
         let mut handled = Versions::new();
         for event in relay.router().routes() {
             handled.entry(event.name.to_string()).or_default().insert(event.version);

@@ -1,6 +1,6 @@
 //! Publishing to the tables of a consumer in the same database.
 
-use super::{PositionChange, Received, store::InboundStore};
+use super::{PositionChange, Received, local_filter::Filter, store::InboundStore};
 use crate::{
     publish::{DestinationProblem, Outgoing, PublishError, Publisher},
     raise::Envelope,
@@ -16,6 +16,12 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 ///
 /// Within one table, a failing handler holds up the next events of its ordering key, also for publications. With their
 /// own tables, handlers and publications don't wait for each other.
+///
+/// A copy keeps what is left of its event's `give_up_after`.
+///
+/// **Events without a handler aren't copied,** because they would block their ordering keys. The handlers of all relays on
+/// the tables count, also of programs that aren't running. If another program gets a new handler, deploy it before the event
+/// is raised, or call [`keep_unhandled`](Self::keep_unhandled). Until a relay has run on the tables, all events are copied.
 ///
 /// ```
 /// # use outbox_core as outbox_seaorm;
@@ -34,6 +40,8 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 #[derive(Clone)]
 pub struct LocalPublisher<S> {
     store: S,
+    /// `None` copies all events.
+    filter: Option<Arc<Filter>>,
     /// Messages that wait for the next transaction.
     waiting: Arc<Mutex<Vec<Waiting>>>,
     /// Held while storing.
@@ -48,7 +56,14 @@ struct Waiting {
 impl<S: InboundStore> LocalPublisher<S> {
     /// Creates a publisher for these tables. They must not be those of the relay that publishes.
     pub fn new(store: S) -> Self {
-        Self { store, waiting: Arc::default(), storing: Arc::default() }
+        Self { store, filter: Some(Arc::default()), waiting: Arc::default(), storing: Arc::default() }
+    }
+
+    /// Copies events without a handler too. They wait until a build handles them, and later events of their key wait behind
+    /// them.
+    #[must_use]
+    pub fn keep_unhandled(self) -> Self {
+        Self { filter: None, ..self }
     }
 
     fn take_waiting(&self) -> Vec<Waiting> {
@@ -59,6 +74,12 @@ impl<S: InboundStore> LocalPublisher<S> {
 impl<S: InboundStore> Publisher for LocalPublisher<S> {
     async fn publish(&self, message: Outgoing) -> Result<(), PublishError> {
         let event = Received::from(&message).event().map_err(PublishError::rejected)?;
+        if let Some(filter) = &self.filter
+            && !filter.admits(&self.store, &event.event_type).await?
+        {
+            return Ok(());
+        }
+        let event = event.with_time_left(message.time_left);
         let (done, mut result) = oneshot::channel();
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner).push(Waiting { event, done });
         // The first of several calls stores the messages of all. It holds the lock until it has sent their results.

@@ -8,9 +8,11 @@
 
 mod consumer;
 mod format;
+mod handled;
 mod identity;
 mod jump;
 mod local;
+mod local_filter;
 mod offsets;
 mod received;
 mod receiver;

@@ -1,8 +1,8 @@
 //! Receives messages, stores them and acknowledges them.
 
 use super::{
-    FormatError, Jump, PositionChange, Positions, Received, Source, SourceError, jump, offsets::SeenOffsets,
-    store::InboundStore, unreadable,
+    FormatError, Jump, PositionChange, Positions, Received, Source, SourceError, handled::handled_names,
+    jump, offsets::SeenOffsets, store::InboundStore, unreadable,
 };
 use crate::{
     event::UNREADABLE_MESSAGE,
@@ -287,10 +287,11 @@ impl<C: Source, S: InboundStore> Receiver<C, S> {
     /// Stores messages, and tries again until it works. Returns the number of new rows.
     async fn store(&mut self, stop: &mut watch::Receiver<bool>, received: &[Received]) -> Result<u64, End> {
         let (started, limit) = (Instant::now(), self.max_row_bytes);
+        let subscription = self.source.name().to_owned();
         let (mut events, mut relays) = (Vec::with_capacity(received.len()), None);
         for message in received {
             // Those that can't be read have a row as well.
-            let unreadable = || unreadable::envelope(message, limit);
+            let unreadable = || unreadable::envelope(message, &subscription, limit);
             let Some(event) = (self.reader)(message).unwrap_or_else(|_| Some(unreadable())) else { continue };
             match self.handled.get(&*event.event_type) {
                 Some(versions) if versions.contains(&event.event_version) => {}
@@ -320,14 +321,15 @@ impl<C: Source, S: InboundStore> Receiver<C, S> {
             wake_relays();
         }
         self.room = self.room.saturating_sub(u32::try_from(stored).unwrap_or(u32::MAX));
-        let subscription = self.source.name();
+        let subscription = &*subscription;
         self.observers.notify(&Observed::Received { subscription, stored, skipped, took: started.elapsed() });
         Ok(stored)
     }
 
     /// Names the events that are handled, so that a misspelled one is noticed.
     fn skipped(&self) -> String {
-        let own = [UNREADABLE_MESSAGE.event_name(), Jump::MISSED, Jump::REWOUND];
+        let passed_on = unreadable::event_of(self.source.name());
+        let own = [UNREADABLE_MESSAGE.event_name(), passed_on, Jump::MISSED, Jump::REWOUND];
         let handled =
             self.handled.keys().map(String::as_str).filter(|name| own.iter().all(|own| own.name != *name));
         let handled = handled.take(10).collect::<Vec<_>>().join(", ");
@@ -348,14 +350,11 @@ impl<C: Source, S: InboundStore> Receiver<C, S> {
         self.reported.entry(event.event_type.to_string()).or_default().insert(event.event_version);
     }
 
-    /// The events that other relays on these tables handle, such as those of a newer version during a deploy. Also those
-    /// of programs that are away, because they may only restart.
+    /// The events that other relays on these tables handle.
     async fn names_of_relays(&mut self, stop: &mut watch::Receiver<bool>) -> Result<BTreeSet<String>, End> {
         let store = self.store.clone();
         let control = self.until_stored(stop, "read relays", || store.control(None)).await?;
-        let live = control.relays.iter().map(|relay| &relay.handlers);
-        let events = live.chain(control.programs.values()).flat_map(BTreeMap::keys);
-        Ok(events.map(|event| event.name.to_string()).collect())
+        Ok(handled_names(&control))
     }
 
     /// If the database rejects a batch, stores its events one by one. One that it rejects alone becomes a dead letter, so
@@ -382,9 +381,8 @@ impl<C: Source, S: InboundStore> Receiver<C, S> {
             let mut new = self.store_at(stop, std::slice::from_ref(event), behind.clone(), true).await?;
             if new.is_none() {
                 // Some temporary errors look like a rejection, so this message isn't given up.
-                new = self
-                    .store_at(stop, &[unreadable::envelope(received, self.max_row_bytes)], behind, false)
-                    .await?;
+                let row = unreadable::envelope(received, self.source.name(), self.max_row_bytes);
+                new = self.store_at(stop, &[row], behind, false).await?;
             }
             stored += new.unwrap_or_default();
         }

@@ -2,21 +2,32 @@
 //!
 //! They are stored as an event of their own, whose handler tries to read them again and fails. So they become dead
 //! letters with their bytes, and the partition goes on. After a corrected version is deployed, a replay reads them.
+//!
+//! Consumers that share tables all claim that event, but each has its own way to read messages. So a consumer passes the
+//! message of another one on, as an event that only the other one claims.
 
 use super::{
-    FormatError, Position, PositionChange, Received, format, receiver::Reader, store::InboundStore,
-    text::fitted,
+    FormatError, Position, PositionChange, Received, format, handled::handled_names, receiver::Reader,
+    store::InboundStore, text::fitted,
 };
 use crate::{
-    event::UNREADABLE_MESSAGE,
-    handler::{Call, ErasedHandler, HandlerError},
+    event::{EventInfo, EventName, UNREADABLE_MESSAGE},
+    handler::{Call, ErasedHandler, HandlerError, MessageContext},
     raise::Envelope,
     router::Router,
+    store::StoreError,
     wake::wake_relays,
 };
 use chrono::{SubsecRound, Utc};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The header that names the consumer of a row. Older versions didn't write it; any consumer reads their rows.
+const SUBSCRIPTION: &str = "subscription";
 
 /// How much of its headers and key a message keeps that is too large.
 const KEPT_HEADERS: usize = 32;
@@ -49,9 +60,9 @@ impl Oversized {
 }
 
 /// The row of an unreadable message. It has the whole message, unless that needs more than `limit` bytes.
-pub(super) fn envelope(message: &Received, limit: usize) -> Envelope {
+pub(super) fn envelope(message: &Received, subscription: &str, limit: usize) -> Envelope {
     // Another id than that of the event, which is stored when the message can be read.
-    let id = format::id_of(&["unreadable", &message.derived_id().to_string()]);
+    let id = format::id_of(&["unreadable", subscription, &message.derived_id().to_string()]);
     let whole = (message.size() <= limit).then(|| serde_json::to_string(message).ok()).flatten();
     let payload = whole
         .filter(|text| text.len() <= limit)
@@ -59,7 +70,21 @@ pub(super) fn envelope(message: &Received, limit: usize) -> Envelope {
     let event = UNREADABLE_MESSAGE.event_name();
     let mut envelope = Envelope::stored(id, event.name.into_owned(), event.version, payload);
     envelope.occurred_at = message.published_at.unwrap_or_else(Utc::now).trunc_subsecs(6);
-    envelope
+    envelope.with_header(SUBSCRIPTION, subscription)
+}
+
+/// The event of the messages that other consumers pass on to this one.
+pub(super) fn event_of(subscription: &str) -> EventName {
+    let hash = xxh3_64(subscription.as_bytes());
+    EventName::stored(format!("{}-of-{hash:016x}", UNREADABLE_MESSAGE.event_type), 1)
+}
+
+/// The same message as a row that only the consumer of this subscription claims.
+fn passed_on(cx: &MessageContext, subscription: &str) -> Envelope {
+    let (mut row, event) = (cx.row().envelope.clone(), event_of(subscription));
+    row.message_id = format::id_of(&["passed on", &cx.message_id().to_string()]);
+    (row.event_type, row.event_version) = (event.name, event.version);
+    row.with_causation_id(cx.message_id())
 }
 
 /// The message in a row.
@@ -81,22 +106,55 @@ fn stored_message(row: &str) -> Result<Received, FormatError> {
     Ok(message)
 }
 
-/// Adds the handler of unreadable messages.
-pub(super) fn with_handler<S: InboundStore>(
-    router: Router,
-    subscription: String,
-    store: S,
-    reader: Reader,
-) -> Router {
-    let run: Box<ErasedHandler> = Box::new(move |call: &Call| {
-        let message = stored_message(call.context().payload()).map_err(HandlerError::terminal)?;
-        let event = reader(&message).map_err(HandlerError::terminal)?;
-        let (store, subscription) = (store.clone(), subscription.clone());
-        Ok(Box::pin(async move {
-            store.store_received(&subscription, event.as_slice(), &PositionChange::default()).await?;
-            wake_relays();
-            Ok(())
-        }))
-    });
-    router.with_untyped("outbox.read-message", UNREADABLE_MESSAGE, run)
+/// The handler of unreadable messages.
+pub(super) struct Rereader<S> {
+    pub(super) subscription: String,
+    pub(super) store: S,
+    pub(super) reader: Reader,
+    /// The names of the events that the consumer handles. `None` if it stores all events.
+    pub(super) handled: Option<BTreeSet<String>>,
+}
+
+impl<S: InboundStore> Rereader<S> {
+    pub(super) fn add_to(self, router: Router) -> Router {
+        // A router needs names that never end. This leaks one for each start of a consumer.
+        let own = EventInfo::untyped(event_of(&self.subscription).name.into_owned().leak());
+        let shared = Arc::new(self);
+        let router = router.with_untyped("outbox.read-message", UNREADABLE_MESSAGE, shared.clone().handler());
+        router.with_untyped("outbox.read-own-message", own, shared.handler())
+    }
+
+    fn handler(self: Arc<Self>) -> Box<ErasedHandler> {
+        Box::new(move |call: &Call| {
+            let (this, cx) = (self.clone(), call.context());
+            if let Some(other) = cx.header(SUBSCRIPTION).filter(|name| *name != self.subscription) {
+                let row = passed_on(cx, other);
+                return Ok(Box::pin(async move { Ok(this.store(row).await?) }));
+            }
+            let message = stored_message(cx.payload()).map_err(HandlerError::terminal)?;
+            let event = (self.reader)(&message).map_err(HandlerError::terminal)?;
+            Ok(Box::pin(async move {
+                let Some(event) = event else { return Ok(()) };
+                if this.is_handled(&event.event_type).await? {
+                    return Ok(this.store(event).await?);
+                }
+                let (subscription, event) = (&this.subscription, event.event_name());
+                tracing::warn!(subscription, %event, "no relay handles the event of this message, so it is skipped");
+                Ok(())
+            }))
+        })
+    }
+
+    async fn is_handled(&self, name: &str) -> Result<bool, StoreError> {
+        if self.handled.as_ref().is_none_or(|own| own.contains(name)) {
+            return Ok(true);
+        }
+        Ok(handled_names(&self.store.control(None).await?).contains(name))
+    }
+
+    async fn store(&self, row: Envelope) -> Result<(), StoreError> {
+        self.store.store_received(&self.subscription, &[row], &PositionChange::default()).await?;
+        wake_relays();
+        Ok(())
+    }
 }

@@ -22,8 +22,19 @@ pub(super) fn message(
     } else {
         (cx.payload().into(), "application/json", attributes)
     };
-    let (message_id, headers) = (cx.message_id(), cx.headers().clone());
-    Outgoing { destination, key, message_id, event, attributes, headers, content_type, payload, send_id }
+    let (message_id, headers, time_left) = (cx.message_id(), cx.headers().clone(), cx.row().time_left);
+    Outgoing {
+        destination,
+        key,
+        message_id,
+        event,
+        attributes,
+        headers,
+        content_type,
+        payload,
+        send_id,
+        time_left,
+    }
 }
 
 fn attributes(

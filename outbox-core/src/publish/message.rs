@@ -1,7 +1,7 @@
 //! A message for a broker.
 
 use crate::event::{EventName, MessageId};
-use std::{borrow::Cow, collections::BTreeMap, fmt};
+use std::{borrow::Cow, collections::BTreeMap, fmt, time::Duration};
 
 /// The header with those headers of an event that a broker would change or misread, as a JSON object.
 pub const PACKED_HEADERS: &str = "outbox-headers";
@@ -45,6 +45,8 @@ pub struct Outgoing {
     pub payload: Vec<u8>,
     /// Differs between the intended sends of a message.
     pub(super) send_id: u64,
+    /// What was left of the event's `give_up_after` when its row was claimed.
+    pub(crate) time_left: Option<Duration>,
 }
 
 impl Outgoing {
@@ -60,6 +62,7 @@ impl Outgoing {
             content_type: "application/json",
             payload: payload.into(),
             send_id: 0,
+            time_left: None,
         }
     }
 

@@ -139,6 +139,12 @@ impl Envelope {
         self.give_up_after
     }
 
+    /// Gives the copy of a row what is left of that time.
+    pub(crate) fn with_time_left(mut self, time_left: Option<Duration>) -> Self {
+        self.give_up_after = time_left;
+        self
+    }
+
     /// Whether the event is ordered by its aggregate.
     #[doc(hidden)]
     pub fn is_ordered_by_aggregate(&self) -> bool {

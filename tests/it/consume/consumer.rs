@@ -325,7 +325,7 @@ async fn is_done<F: Future>(future: &mut Pin<Box<F>>) -> bool {
 /// One of several calls stores the messages of all.
 async fn a_message_is_not_lost_if_the_call_that_stores_it_is_cancelled(database: &TestDatabase) {
     migrate_for(&database.db, INBOUND).await.unwrap();
-    let local = LocalPublisher::new(SeaOrmStore::with_tables(database.db.clone(), INBOUND));
+    let local = LocalPublisher::new(SeaOrmStore::with_tables(database.db.clone(), INBOUND)).keep_unhandled();
     let publish = |key| Box::pin(local.publish(message("orders.order-placed.v1", key)));
     let [mut first, mut second, mut third] = ["a", "b", "c"].map(publish);
     for call in [&mut first, &mut second, &mut third] {

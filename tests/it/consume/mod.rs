@@ -4,3 +4,5 @@ mod consumer;
 mod format;
 mod kill;
 mod limits;
+mod local;
+mod shared_tables;

@@ -1,0 +1,75 @@
+//! Decides which events a `LocalPublisher` copies.
+
+use super::handled::handled_names;
+use crate::{publish::PublishError, store::OutboxStore};
+use std::{collections::BTreeSet, time::Duration};
+use tokio::{
+    sync::Mutex,
+    time::{Instant, sleep},
+};
+
+/// How long after the first event a relay with new handlers may still be starting.
+const DEPLOY_TIME: Duration = Duration::from_secs(30);
+/// How long the first events wait on tables that know no relay. It is short, because tests run the two relays in turns.
+const FIRST_START_TIME: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long an event counts as handled before that is read again.
+const TRUSTED: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Default)]
+pub(super) struct Filter(Mutex<Known>);
+
+#[derive(Debug, Default)]
+struct Known {
+    /// When the first event arrived.
+    began: Option<Instant>,
+    /// When the request for `handled` was sent.
+    asked: Option<Instant>,
+    handled: BTreeSet<String>,
+    /// The events that were logged as skipped.
+    reported: BTreeSet<String>,
+}
+
+impl Filter {
+    /// Returns whether to copy an event, or an error while that is still open.
+    pub(super) async fn admits(&self, store: &impl OutboxStore, name: &str) -> Result<bool, PublishError> {
+        let arrived = Instant::now();
+        let mut known = self.0.lock().await;
+        let began = *known.began.get_or_insert(arrived);
+        if known.handled.contains(name) && known.asked.is_some_and(|asked| asked.elapsed() < TRUSTED) {
+            return Ok(true);
+        }
+        // Calls that have waited for the lock share a request, but none relies on one from before its event.
+        if known.asked.is_none_or(|asked| asked <= arrived) {
+            known.read(store).await?;
+        }
+        while known.handled.is_empty() && began.elapsed() < FIRST_START_TIME {
+            sleep(POLL_INTERVAL).await;
+            known.read(store).await?;
+        }
+        if known.handled.is_empty() || known.handled.contains(name) {
+            return Ok(true);
+        }
+        if began.elapsed() < DEPLOY_TIME {
+            return Err(PublishError::no_destination(format!(
+                "no relay on the tables of the `LocalPublisher` handles {name}; it is skipped unless one starts within {DEPLOY_TIME:?}"
+            )));
+        }
+        if known.reported.insert(name.to_owned()) {
+            tracing::warn!(
+                event = name,
+                "no relay on the tables of the `LocalPublisher` handles this event; it isn't copied"
+            );
+        }
+        Ok(false)
+    }
+}
+
+impl Known {
+    async fn read(&mut self, store: &impl OutboxStore) -> Result<(), PublishError> {
+        let asked = Instant::now();
+        let control = store.control(None).await.map_err(PublishError::unavailable)?;
+        (self.asked, self.handled) = (Some(asked), handled_names(&control));
+        Ok(())
+    }
+}
