@@ -4,9 +4,9 @@ use crate::store::Control;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The names of the events that any relay on these tables handles or ignores, such as one of a newer version during a deploy.
-/// Programs that are away count too, because they may only restart. Empty if no relay has left a trace.
+/// Registered handlers and programs that are away count too, because they may come back. Empty if no relay has left a trace.
 pub(super) fn handled_names(control: &Control) -> BTreeSet<String> {
     let live = control.relays.iter().map(|relay| &relay.handlers);
     let events = live.chain(control.programs.values()).flat_map(BTreeMap::keys);
-    events.map(|event| event.name.to_string()).collect()
+    events.map(|event| &*event.name).chain(control.subscribed()).map(str::to_owned).collect()
 }

@@ -8,7 +8,7 @@ use super::{
     config::is_of_this_process,
     context::RelayContext,
     plan::{HEARTBEAT_EXPIRY, HEARTBEAT_INTERVAL, Plan, Planner},
-    registration::{register, rename_problems},
+    registration::register,
 };
 use crate::{
     event::UNREADABLE_MESSAGE,
@@ -64,9 +64,21 @@ impl<S: OutboxStore> RelayContext<S> {
         Err(RelayError::SharedTables)
     }
 
-    pub(crate) async fn check_renames(&self) -> Result<(), RelayError> {
-        let problems = rename_problems(&self.control().await?, &self.router);
-        if problems.is_empty() { Ok(()) } else { Err(RelayError::Renamed(problems)) }
+    /// Prepares a single pass. It writes only if the registry lacks something, or hasn't seen the handlers lately.
+    pub(super) async fn register_for_pass(&self, control: Control) -> Result<(), StoreError> {
+        let mut wanted = control.clone();
+        self.add_to(&mut wanted, true);
+        let is_fresh = |id: &str| {
+            let handler = control.registry.handlers.get(id);
+            let seen_at = handler.and_then(|handler| handler.seen_at().or(handler.needed_at));
+            seen_at.map_or(self.config.program.is_empty(), |at| control.age(at) < HEARTBEAT_INTERVAL)
+        };
+        let is_known = wanted.registry.has_rules_of(&control.registry) && wanted.queues == control.queues;
+        if is_known && self.router.subscribers().all(|own| is_fresh(own.id)) {
+            return self.apply(control).await.map(drop);
+        }
+        self.register(true).await?;
+        self.read_control().await.map(drop)
     }
 
     pub(super) async fn control(&self) -> Result<Control, StoreError> {
@@ -77,13 +89,15 @@ impl<S: OutboxStore> RelayContext<S> {
         Planner { control, router: &self.router, config: &self.config, is_alone: self.now.is_some() }.plan()
     }
 
+    fn add_to(&self, control: &mut Control, is_start: bool) {
+        register(control, &self.router, &self.config, is_start);
+        self.plan_for(control).needed.iter().for_each(|handler| control.need_queue(handler));
+    }
+
     /// Registers the handlers of this relay, and opens the queues that it needs. Returns whether deliveries of retired handlers
     /// may be left to delete.
     pub(crate) async fn register(&self, is_start: bool) -> Result<bool, StoreError> {
-        let change = |control: &mut Control| {
-            register(control, &self.router, &self.config, is_start);
-            self.plan_for(control).needed.iter().for_each(|handler| control.need_queue(handler));
-        };
+        let change = |control: &mut Control| self.add_to(control, is_start);
         let update = RegistryUpdate { change: &change, now: self.now };
         let deleted = with_time_limit(STORE_TIMEOUT, self.store.update_registry(&update)).await?;
         if deleted > 0 {
@@ -94,7 +108,10 @@ impl<S: OutboxStore> RelayContext<S> {
 
     /// Reads and applies the pauses and the registry.
     pub(crate) async fn read_control(&self) -> Result<Arc<Plan>, StoreError> {
-        let mut control = self.control().await?;
+        self.apply(self.control().await?).await
+    }
+
+    async fn apply(&self, mut control: Control) -> Result<Arc<Plan>, StoreError> {
         let mut plan = self.plan_for(&control);
         let lacks_queue = control.allows_queues() && !plan.needed.is_subset(&control.queues);
         if lacks_queue || control.fence != control.next_fence() {

@@ -39,7 +39,9 @@ use crate::{
     observe::{AttemptResult, Observed, Observers},
     router::{HandlerGates, Router},
     row::DeadLetter,
-    store::{LOCK_TIMEOUT, OutboxStore, StoreError, StoreErrorKind, delivery::Table, with_time_limit},
+    store::{
+        Control, LOCK_TIMEOUT, OutboxStore, StoreError, StoreErrorKind, delivery::Table, with_time_limit,
+    },
     wake::Commits,
 };
 use chrono::{DateTime, Utc};
@@ -220,7 +222,7 @@ impl<S: OutboxStore> Relay<S> {
         let signal = pin!(shutdown);
         let mut shutdown = Shutdown::new(signal, self.config.shutdown_timeout);
         let starting = async {
-            let maintenance = self.start(None).await?;
+            let (maintenance, _) = self.start(None).await?;
             destinations::check(&self.router).await?;
             maintenance.context.check_tables().await?;
             // The announcement replaces what is remembered of the program, so that is registered first.
@@ -303,9 +305,8 @@ impl<S: OutboxStore> Relay<S> {
     /// As [`pass`](Self::pass).
     #[doc(hidden)]
     pub async fn pass_at(&self, now: Option<DateTime<Utc>>) -> Result<PassReport, RelayError> {
-        let maintenance = self.start(now).await?;
-        maintenance.context.register(true).await?;
-        maintenance.context.read_control().await?;
+        let (maintenance, control) = self.start(now).await?;
+        maintenance.context.register_for_pass(control).await?;
         let mut engine = Engine::new(&maintenance.context, RecoverySchedule::new(self.config.lease));
         let (_stop, stopped) = watch::channel(false);
         tokio::select! {
@@ -317,7 +318,7 @@ impl<S: OutboxStore> Relay<S> {
     }
 
     /// Checks the configuration, the router and the store.
-    async fn start(&self, now: Option<DateTime<Utc>>) -> Result<Maintenance<S>, RelayError> {
+    async fn start(&self, now: Option<DateTime<Utc>>) -> Result<(Maintenance<S>, Control), RelayError> {
         self.config.validate()?;
         with_time_limit(LOCK_TIMEOUT, self.store.check()).await?;
         let forgotten = self.router.forgotten_handlers();
@@ -348,8 +349,9 @@ impl<S: OutboxStore> Relay<S> {
             Err(error) if error.kind() == StoreErrorKind::Setup => return Err(error.into()),
             checked => drop(maintenance.context.record(CHECK_SETUP, checked)),
         }
-        maintenance.context.check_renames().await?;
-        Ok(maintenance)
+        let control = maintenance.context.control().await?;
+        let problems = registration::rename_problems(&control, &self.router);
+        if problems.is_empty() { Ok((maintenance, control)) } else { Err(RelayError::Renamed(problems)) }
     }
 }
 
