@@ -14,7 +14,7 @@ release=${1:?$usage} url=${2:?$usage} rounds=${3:-9} works=("${@:4}")
 mkdir -p "${CARGO_TARGET_DIR:-target}"
 target=$(cd "${CARGO_TARGET_DIR:-target}" && pwd)
 
-build() { # NAME SOURCE
+build() { # NAME SOURCE FEATURES
   local project=$target/rates/$1
   mkdir -p "$project/src"
   cp -p benches/src/bin/rates.rs "$project/src/main.rs"
@@ -26,6 +26,9 @@ edition = "2024"
 
 [workspace]
 
+[features]
+deliveries = []
+
 [dependencies]
 outbox-seaorm = { path = "$2/outbox-seaorm", features = ["mysql", "postgres", "sqlite"] }
 schemars = "1"
@@ -33,13 +36,13 @@ sea-orm = { version = "2", default-features = false, features = ["runtime-tokio"
 serde = "1"
 tokio = { version = "1", features = ["full"] }
 TOML
-  cargo build --release --quiet --manifest-path "$project/Cargo.toml" --target-dir "$target"
+  cargo build --release --quiet --manifest-path "$project/Cargo.toml" --target-dir "$target" --features "$3"
 }
 
 source=$target/rates/source-$release
 [ -d "$source" ] || scripts/releases/source.sh "$release" "$source"
-build "$release" "$source"
-build current "$PWD"
+build "$release" "$source" ''
+build current "$PWD" deliveries
 
 spread() { # the median, lowest and highest of the numbers on standard input
   sort -g | awk '{ n[NR] = $1 } END { printf "%s (%s to %s)", n[int((NR + 1) / 2)], n[1], n[NR] }'

@@ -1,7 +1,8 @@
 -- The rights of the roles in roles.sql, for one database on PostgreSQL, MariaDB or MySQL. You can run this script again.
 -- docs/databases.md says how.
 --
--- Rights on single columns protect the events: whoever delivers or repairs them can't change what they say.
+-- Rights on single columns protect the events: whoever delivers or repairs them can't change what they say. Deliveries are
+-- copies that these roles make, so they have no such protection.
 
 -- Saves aggregates and appends events. It can't read them.
 GRANT INSERT (message_id, event_type, event_version, aggregate_type, aggregate_id, aggregate_version, ordering_key, ordered,
@@ -28,10 +29,7 @@ GRANT UPDATE (status, attempts, claims, available_at, turn_at, claimed_by, lease
     DELETE ON outbox TO outbox_relay;
 GRANT INSERT, UPDATE, DELETE ON outbox_attempts TO outbox_relay;
 GRANT INSERT, UPDATE, DELETE ON outbox_control TO outbox_relay;
-GRANT INSERT, DELETE,
-    UPDATE (status, attempts, claims, available_at, turn_at, claimed_by, lease_token, lease_expires_at, crashes, finished_at,
-        handler_progress, last_error, error_class, failing_since, operated_by, operator_reason, resolved_at)
-    ON outbox_deliveries TO outbox_relay;
+GRANT INSERT, UPDATE, DELETE ON outbox_deliveries TO outbox_relay;
 GRANT INSERT, UPDATE, DELETE ON outbox_delivery_attempts TO outbox_relay;
 GRANT INSERT, UPDATE, DELETE ON outbox_inbox TO outbox_relay;
 GRANT DELETE ON outbox_keys TO outbox_relay;
@@ -47,10 +45,7 @@ GRANT INSERT (message_id, replay, event_type, event_version, aggregate_type, agg
     DELETE ON outbox TO outbox_operator;
 GRANT INSERT, UPDATE, DELETE ON outbox_attempts TO outbox_operator;
 GRANT INSERT, UPDATE, DELETE ON outbox_control TO outbox_operator;
-GRANT INSERT, DELETE,
-    UPDATE (status, attempts, claims, available_at, turn_at, claimed_by, lease_token, lease_expires_at, crashes, finished_at,
-        handler_progress, last_error, error_class, failing_since, operated_by, operator_reason, resolved_at)
-    ON outbox_deliveries TO outbox_operator;
+GRANT INSERT, UPDATE, DELETE ON outbox_deliveries TO outbox_operator;
 GRANT INSERT, UPDATE, DELETE ON outbox_delivery_attempts TO outbox_operator;
 GRANT INSERT, UPDATE ON outbox_keys TO outbox_operator;
 GRANT UPDATE ON outbox_lanes TO outbox_operator;

@@ -5,7 +5,7 @@ use outbox_core::{
     EventName, MessageId, OutboxRow, OutboxStore, StoreError,
     spi::{
         Announcement, ClaimRequest, Claimed, Control, Mark, MarkReport, Purge, PurgeReport, Recovery,
-        Renewal, RenewalReport, RetryFailing, RetryReport, StoreErrorKind,
+        RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport, StoreErrorKind,
     },
 };
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
@@ -160,6 +160,14 @@ impl<S: OutboxStore> OutboxStore for Interposed<S> {
 
     async fn control(&self, now: Option<Time>) -> Result<Control, StoreError> {
         self.ask(Asked::Control).await?.control(now).await
+    }
+
+    async fn update_registry(&self, update: &RegistryUpdate<'_>) -> Result<u64, StoreError> {
+        self.store.update_registry(update).await
+    }
+
+    async fn open_queue_keys(&self, keys: &BTreeSet<String>) -> Result<BTreeSet<String>, StoreError> {
+        self.store.open_queue_keys(keys).await
     }
 
     async fn unfinished_events(&self) -> Result<BTreeSet<EventName>, StoreError> {

@@ -1,6 +1,7 @@
 //! Measures one kind of work on an empty database, and prints a figure: `rates URL WORK EVENTS`.
 //!
-//! `benches/release.sh` builds this file with a release too, so it uses only the API of `1ce79b0`.
+//! `benches/release.sh` builds this file with a release too, so it uses only the API of `1ce79b0`, except with the feature
+//! `deliveries`. Without it, the last three kinds of work have no second handler.
 //!
 //! | WORK | figure |
 //! | --- | --- |
@@ -9,6 +10,9 @@
 //! | `unordered`, `ordered` | events a second that a relay with an empty handler drains |
 //! | `tx` | the same for ordered events and a handler that inserts a row with `Tx` |
 //! | `latency` | median microseconds from a commit to the handler of its unordered event |
+//! | `beside` | as `ordered`, while a million deliveries of other events wait for an independent handler that is down |
+//! | `handing` | the same, and that handler is also owed each of the drained events |
+//! | `memory` | the most megabytes that the process needs for `beside` |
 
 // This program prints its results.
 #![allow(clippy::print_stdout)]
@@ -20,7 +24,7 @@ use outbox_seaorm::{
 use schemars::JsonSchema;
 use sea_orm::{
     ActiveModelTrait, ConnectOptions, ConnectionTrait, Database, DatabaseConnection, DbBackend, Schema, Set,
-    TransactionTrait,
+    Statement, TransactionTrait,
 };
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
@@ -59,6 +63,10 @@ struct Placed {
     text: String,
 }
 
+#[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
+#[outbox(name = "bench.waiting", version = 1, ordering = none)]
+struct Waiting {}
+
 const PRODUCERS: u32 = 4;
 const KEYS: u32 = 1_000;
 
@@ -85,7 +93,11 @@ async fn main() {
         "{:.0}",
         match &**work {
             "save" | "append" => produce(&db, events, work == "append").await,
-            "unordered" | "ordered" | "tx" => drain(&db, events, work).await,
+            "unordered" | "ordered" | "tx" | "beside" | "handing" => drain(&db, events, work).await,
+            "memory" => {
+                drain(&db, events, "beside").await;
+                peak_megabytes()
+            }
             "latency" => latency(&db, events).await,
             _ => panic!("unknown work {work}"),
         }
@@ -143,9 +155,9 @@ fn start_relay(db: &DatabaseConnection, router: RouterBuilder) {
 }
 
 /// Starts a relay that reports the time of each call.
-fn report_calls(db: &DatabaseConnection, has_tx: bool) -> mpsc::UnboundedReceiver<Instant> {
+fn report_calls(db: &DatabaseConnection, work: &str) -> mpsc::UnboundedReceiver<Instant> {
     let (calls, called) = mpsc::unbounded_channel();
-    let router = if has_tx {
+    let router = if work == "tx" {
         Router::builder().on("bench.insert", move |_: Placed, tx: Tx| {
             let calls = calls.clone();
             async move {
@@ -158,8 +170,54 @@ fn report_calls(db: &DatabaseConnection, has_tx: bool) -> mpsc::UnboundedReceive
             std::future::ready(calls.send(Instant::now()).map_err(HandlerError::transient))
         })
     };
-    start_relay(db, router);
+    start_relay(db, with_failing_handler(router, work));
     called
+}
+
+#[cfg(feature = "deliveries")]
+fn with_failing_handler(router: RouterBuilder, work: &str) -> RouterBuilder {
+    let down = async |_| Err::<(), _>(HandlerError::unavailable("it is down"));
+    match work {
+        "beside" => router.on_events("bench.down", "bench.waiting", down).independent("bench.down"),
+        "handing" => router.on_events("bench.down", "bench.*", down).independent("bench.down"),
+        _ => router,
+    }
+}
+
+#[cfg(not(feature = "deliveries"))]
+fn with_failing_handler(router: RouterBuilder, _: &str) -> RouterBuilder {
+    router
+}
+
+/// Stores 2^20 deliveries with 1,000 keys, or keeps those of an earlier run.
+async fn fill_deliveries(db: &DatabaseConnection) {
+    let run = async |sql: &str| db.execute_unprepared(sql).await.expect("deliveries");
+    run(
+        "DELETE FROM outbox_deliveries WHERE finished_at IS NULL AND event_type = '@bench.down:bench.placed'",
+    )
+    .await;
+    let any = Statement::from_string(db.get_database_backend(), "SELECT id FROM outbox_deliveries LIMIT 1");
+    if db.query_one_raw(any).await.expect("deliveries").is_some() {
+        return;
+    }
+    let (message_id, key) = match db.get_database_backend() {
+        DbBackend::Postgres => ("gen_random_uuid()", "'@0:' || id % 1000"),
+        DbBackend::MySql => ("UNHEX(REPLACE(UUID(), '-', ''))", "CONCAT('@0:', id % 1000)"),
+        _ => ("randomblob(16)", "'@0:' || (id % 1000)"),
+    };
+    for source in std::iter::once("outbox ORDER BY id LIMIT 1").chain(["outbox_deliveries"; 20]) {
+        run(&format!(
+            "INSERT INTO outbox_deliveries (message_id, event_type, event_version, ordering_key, ordered, occurred_at, headers, payload)
+             SELECT {message_id}, '@bench.down:bench.waiting', 1, {key}, 1, occurred_at, headers, payload FROM {source}"
+        ))
+        .await;
+    }
+}
+
+fn peak_megabytes() -> f64 {
+    let status = std::fs::read_to_string("/proc/self/status").expect("Linux");
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("the peak");
+    peak.trim_end_matches("kB").trim().parse::<f64>().expect("a number") / 1024.0
 }
 
 async fn drain(db: &DatabaseConnection, events: u32, work: &str) -> f64 {
@@ -167,7 +225,10 @@ async fn drain(db: &DatabaseConnection, events: u32, work: &str) -> f64 {
     for part in envelopes.chunks(512) {
         append(db, part).await;
     }
-    let mut called = report_calls(db, work == "tx");
+    if cfg!(feature = "deliveries") && matches!(work, "beside" | "handing") {
+        fill_deliveries(db).await;
+    }
+    let mut called = report_calls(db, work);
     let started = called.recv().await.expect("a relay");
     for _ in 1..events {
         called.recv().await.expect("a relay");
@@ -176,7 +237,7 @@ async fn drain(db: &DatabaseConnection, events: u32, work: &str) -> f64 {
 }
 
 async fn latency(db: &DatabaseConnection, events: u32) -> f64 {
-    let mut called = report_calls(db, false);
+    let mut called = report_calls(db, "latency");
     let mut waits = Vec::new();
     for _ in 0..events {
         tokio::time::sleep(Duration::from_millis(5)).await;

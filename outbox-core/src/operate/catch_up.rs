@@ -8,14 +8,16 @@ use super::{OperateError, OutboxOperator};
 use crate::{
     event::EventName,
     row::{ErrorClass, HandlerState, Progress, RowId},
-    store::{Control, LINGER, RegistryUpdate, suggestion},
+    store::{Control, LINGER, Registered, RegistryUpdate, suggestion},
 };
 use chrono::{DateTime, Utc};
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashSet},
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 use tokio::time::{Instant, sleep};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// How long busy keys are tried again, and the pause between two rounds.
 const PATIENCE: Duration = Duration::from_mins(1);
@@ -27,7 +29,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub struct CatchUp<'a> {
     /// The id of the handler or publication.
     pub handler: &'a str,
-    /// The name of the only event, without the version; `None`: all that the handler reads.
+    /// The name of the only event, without the version; `None`: all that the handler is owed.
     pub event: Option<&'a str>,
     /// Events that were dispatched at this time or later.
     pub since: DateTime<Utc>,
@@ -117,10 +119,13 @@ pub struct CatchUpStep<'a> {
     pub now: Option<DateTime<Utc>>,
     /// The last row that was read. `None`: the store chooses one before all that the request selects.
     pub after: Option<RowId>,
-    events: BTreeSet<EventName>,
+    /// The handler's events, each with the versions that it declines.
+    events: BTreeMap<String, BTreeSet<u16>>,
     /// In later rounds, the keys that were put off, each with its first missing row.
     only: Option<BTreeMap<String, RowId>>,
     put_off: BTreeMap<String, RowId>,
+    /// The hashes of the keys that have got a delivery. Clones share them, because they can be millions.
+    begun: Arc<Mutex<HashSet<u64>>>,
     report: CatchUpReport,
 }
 
@@ -144,7 +149,10 @@ impl CatchUpStep<'_> {
         let first = |keys: &BTreeMap<String, RowId>| row.key.as_ref().and_then(|key| keys.get(key)).copied();
         (is_done || (row.is_leased && row.key.is_some() && !dry_run))
             && is_in_time
-            && self.events.contains(&row.event)
+            && self
+                .events
+                .get(&*row.event.name)
+                .is_some_and(|declined| !declined.contains(&row.event.version))
             && first(&self.put_off).is_none()
             && self.only.as_ref().is_none_or(|only| first(only).is_some_and(|first| row.id >= first))
     }
@@ -157,20 +165,30 @@ impl CatchUpStep<'_> {
         busy: &BTreeSet<String>,
         delivery: impl Fn(RowId) -> Option<PastDelivery>,
     ) -> Vec<RowId> {
+        // Replacing only some deliveries of a key would move them behind later ones.
+        let is_part = self.request.event.is_some() || self.request.until.is_some();
         let mut chosen = Vec::new();
+        let mut begun = self.begun.lock().unwrap_or_else(PoisonError::into_inner);
         for row in rows {
             if !self.wants(row) {
                 continue;
             }
-            let delivery = delivery(row.id);
+            let (delivery, hash) = (delivery(row.id), row.key.as_ref().map(|key| xxh3_64(key.as_bytes())));
+            // A resolved dead letter is kept longer than the later events of its key, so it may not be the first one to repeat.
+            let is_resolved = row.finished_at.is_some() && !row.is_dispatched;
+            if is_resolved && hash.is_some_and(|hash| !begun.contains(&hash)) {
+                continue;
+            }
             let is_leased = row.is_leased || delivery == Some(PastDelivery::Leased);
             match &row.key {
                 Some(key) if !self.request.dry_run && (is_leased || busy.contains(key)) => {
                     self.put_off.insert(key.clone(), row.id);
                 }
-                _ if matches!(delivery, Some(PastDelivery::Leased | PastDelivery::Skipped)) => {}
+                _ if delivery == Some(PastDelivery::Skipped) || (delivery.is_some() && is_part) => {}
+                None if is_leased => {}
                 _ => {
                     chosen.push(row.id);
+                    begun.extend(hash);
                     self.report.oldest = self.report.oldest.into_iter().chain(row.finished_at).min();
                 }
             }
@@ -190,9 +208,19 @@ pub(super) async fn catch_up<S: OutboxOperator + ?Sized>(
     let control = store.control(request.now).await?;
     let request = CatchUp { handler: control.handler(request.handler)?, ..*request };
     let events = events_of(&control, &request)?;
-    let (only, put_off, report) = <_>::default();
-    let mut step =
-        CatchUpStep { request, by, reason, now: request.now, after: None, events, only, put_off, report };
+    let (only, put_off, begun, report) = <_>::default();
+    let mut step = CatchUpStep {
+        request,
+        by,
+        reason,
+        now: request.now,
+        after: None,
+        events,
+        only,
+        put_off,
+        begun,
+        report,
+    };
     let (mut opened, mut first_round_ended) = (None::<Instant>, None);
     loop {
         if !request.dry_run && opened.is_none_or(|at| at.elapsed() >= LINGER / 2) {
@@ -212,17 +240,19 @@ pub(super) async fn catch_up<S: OutboxOperator + ?Sized>(
     }
 }
 
-/// The events that some build of the handler reads.
-fn events_of(control: &Control, request: &CatchUp<'_>) -> Result<BTreeSet<EventName>, OperateError> {
+/// The events that the handler is owed, each with the versions that it declines.
+fn events_of(
+    control: &Control,
+    request: &CatchUp<'_>,
+) -> Result<BTreeMap<String, BTreeSet<u16>>, OperateError> {
     let CatchUp { handler: id, event, .. } = *request;
-    let announced =
-        control.relays.iter().flat_map(|relay| &relay.handlers).filter(|(_, ids)| ids.contains(id));
-    let registered = control.registry.handlers.get(id).into_iter().flat_map(|handler| handler.reads());
-    let all: BTreeSet<_> = announced.map(|(event, _)| event.clone()).chain(registered).collect();
-    let events: BTreeSet<_> =
-        all.iter().filter(|read| event.is_none_or(|name| read.name == name)).cloned().collect();
+    let subscriptions = || control.registered(id).into_iter().flat_map(Registered::subscriptions);
+    let wanted = subscriptions().filter(|(name, _)| event.is_none_or(|event| *name == event));
+    let events: BTreeMap<_, _> =
+        wanted.map(|(name, subscription)| (name.clone(), subscription.declined().collect())).collect();
     if events.is_empty() {
-        let nearest = event.and_then(|event| suggestion(event, all.iter().map(|read| &*read.name)));
+        let nearest =
+            event.and_then(|event| suggestion(event, subscriptions().map(|(name, _)| name.as_str())));
         let (event, nearest) = (event.map(str::to_owned), nearest.map(str::to_owned));
         return Err(OperateError::NotOwed { id: id.to_owned(), event, nearest });
     }

@@ -71,7 +71,7 @@ impl<'a> PublishAgain<'a> {
         let request = CatchUp { handler, event, since, until, dry_run: true, now };
         let counted = store.catch_up(&request, by, reason).await?.events;
         self.check(usize::try_from(counted).unwrap_or(usize::MAX))?;
-        if self.dry_run || counted == 0 {
+        if self.dry_run {
             return Ok(counted);
         }
         let report = store.catch_up(&CatchUp { dry_run: false, ..request }, by, reason).await?;

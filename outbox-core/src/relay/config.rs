@@ -169,13 +169,8 @@ impl RelayConfig {
         format!("{}:{process}:{number}:{:08x}", self.name, *PROCESS)
     }
 
-    /// Checks all fields.
-    ///
-    /// # Errors
-    ///
-    /// All problems at once.
-    pub fn validate(&self) -> Result<(), ConfigError> {
-        let rules = [
+    fn name_rules(&self) -> [(bool, String); 3] {
+        [
             (
                 (1..=150).contains(&self.name.len()) && !self.name.contains('\0'),
                 format!("name must have 1 to 150 bytes and no NUL, it has {}", self.name.len()),
@@ -185,6 +180,16 @@ impl RelayConfig {
                 format!("program must have at most 150 bytes and no NUL, it has {}", self.program.len()),
             ),
             (self.program != FENCE, format!("program can't be {FENCE:?}, which this library uses")),
+        ]
+    }
+
+    /// Checks all fields.
+    ///
+    /// # Errors
+    ///
+    /// All problems at once.
+    pub fn validate(&self) -> Result<(), ConfigError> {
+        let rules = [
             (
                 (1..=1_000).contains(&self.batch_size),
                 format!("batch_size must be 1 to 1000, it is {}", self.batch_size),
@@ -240,7 +245,12 @@ impl RelayConfig {
                 "retention must be at most 100 years; use None to keep rows forever".to_owned(),
             ),
         ];
-        let broken = rules.into_iter().filter(|(holds, _)| !holds).map(|(_, problem)| problem);
+        let broken = self
+            .name_rules()
+            .into_iter()
+            .chain(rules)
+            .filter(|(holds, _)| !holds)
+            .map(|(_, problem)| problem);
         let retry = self.retry.problems().into_iter().map(|problem| format!("retry.{problem}"));
         let problems: Vec<_> = broken.chain(retry).collect();
         if problems.is_empty() { Ok(()) } else { Err(ConfigError(problems)) }

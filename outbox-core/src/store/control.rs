@@ -184,6 +184,11 @@ impl Control {
         self.registry.owed(names, version).chain(self.strays.owed(names, version)).collect()
     }
 
+    /// The subscriptions of a handler. A running one without a program has those that it announces.
+    pub(crate) fn registered(&self, id: &str) -> Option<&Registered> {
+        self.strays.handlers.get(id).or_else(|| self.registry.handlers.get(id))
+    }
+
     /// Whether a live relay has the handler for an event that fits.
     pub(crate) fn runs(&self, handler: &str, fits: impl Fn(&EventName) -> bool) -> bool {
         let mut sets = self.relays.iter().flat_map(|relay| &relay.handlers);

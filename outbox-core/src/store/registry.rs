@@ -73,7 +73,11 @@ impl Ended {
 
 impl Subscription {
     fn is_owed(&self, version: u16) -> bool {
-        !self.retired && (self.reads.contains_key(&version) || !self.declines.contains(&version))
+        !self.retired && self.declined().all(|declined| declined != version)
+    }
+
+    pub(crate) fn declined(&self) -> impl Iterator<Item = u16> {
+        self.declines.iter().copied().filter(|version| !self.reads.contains_key(version))
     }
 }
 
@@ -123,9 +127,7 @@ impl Registered {
             if subscription.retired {
                 ended.push(of([0, u16::MAX]));
             } else {
-                let declined =
-                    subscription.declines.iter().filter(|version| !subscription.is_owed(**version));
-                ended.extend(declined.map(|version| of([*version; 2])));
+                ended.extend(subscription.declined().map(|version| of([version; 2])));
             }
         }
         ended

@@ -144,7 +144,9 @@ async fn a_relay_is_not_working_while_all_of_its_events_wait(database: &TestData
     store.pause(&Pause::All, "tests", None).await.unwrap();
     is_blocked("an operator paused it").await;
     store.resume(&Pause::All).await.unwrap();
-    run_program(&store, "worker", "search.index").await;
+    let worker = Router::builder().on("mail.send", down).on("search.index", down).build().unwrap();
+    let config = RelayConfig { program: "worker".to_owned(), ..RelayConfig::default() };
+    Relay::new(store.clone(), worker).with_config(config).run(async {}).await.unwrap();
     is_blocked("worker also handles it").await;
     store.forget_program("worker").await.unwrap();
     until("it works", async || health.is_healthy()).await;

@@ -1,26 +1,31 @@
+use super::builds::{Behaviour, Log, run, steps, steps_v2};
 use outbox_core::{
     HandlerError, OutboxOperator, OutboxStore, Relay, RelayConfig, Router, RouterBuilder, State, Status,
-    operate::EventSignals, testing::MemoryStore,
+    testing::MemoryStore,
 };
 use outbox_tests::{
     database::TestDatabase,
     events::{OrderPlaced, placed_many},
     for_each_database,
+    interposed::{Asked, Interposed},
     running::{Running, fast},
     subject::{Sql, Subject},
     wait::until,
 };
 use std::{
+    future::pending,
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering::SeqCst},
+        atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
     },
     time::Duration,
 };
+use tokio::time::{sleep, timeout};
 
 for_each_database! {
     a_handler_that_a_deploy_adds_misses_no_event,
-    an_event_waits_while_no_relay_handles_it_completely,
+    relays_with_different_handlers_hand_events_over_to_each_other,
+    a_handler_gets_a_new_version_once_it_reads_it,
 }
 
 /// Calls of the handlers "mail.confirm" and "search.index".
@@ -75,54 +80,113 @@ async fn a_handler_that_a_deploy_adds_misses_no_event(database: &TestDatabase) {
     assert_eq!(calls.counts(), [200, 200]);
 }
 
-async fn an_event_waits_while_no_relay_handles_it_completely(database: &TestDatabase) {
-    let subject = Sql::new(database);
-    let calls = Calls::default();
-    let router = || Router::builder().state(calls.clone());
-    let mail = start(subject.store(), router().on("mail.confirm", mail));
-    // The newer relay forgets the handlers of the older one as soon as that has stopped.
-    until("the first one runs", async || is_announced(database, 1).await).await;
-    let search = start(subject.store(), router().on("search.index", index));
-    until("both run", async || is_announced(database, 2).await).await;
-    subject.append(&placed_many(5)).await;
-    until("the signals show that they wait for a complete relay", async || {
-        let signals = subject.store().signals().await.unwrap();
-        signals.total(EventSignals::unroutable) == 5
-    })
-    .await;
-    mail.stop().await;
-    until("the other relay takes them", async || {
-        database.count("outbox WHERE status = 'dispatched'").await == 5
-    })
-    .await;
-    search.stop().await;
-    assert_eq!(calls.counts(), [0, 5]);
+async fn relays_with_different_handlers_hand_events_over_to_each_other(database: &TestDatabase) {
+    let (subject, log) = (Sql::new(database), Log::default());
+    let old = run(subject.store(), "shop", log.router(&["mail.send"])).await;
+    let new = run(subject.store(), "shop", log.router(&["sms.send"])).await;
+    subject.append(&steps(0..30, 3)).await;
+    until("both have all events", async || log.count("mail.send") + log.count("sms.send") == 60).await;
+    old.stop().await;
+    new.stop().await;
+    log.assert_in_order("mail.send", 0..30, 3);
+    log.assert_in_order("sms.send", 0..30, 3);
+}
+
+async fn a_handler_gets_a_new_version_once_it_reads_it(database: &TestDatabase) {
+    let (subject, log) = (Sql::new(database), Log::default());
+    let service = run(subject.store(), "web", log.add_v2(Router::builder(), "mail.send")).await;
+    let worker = run(subject.store(), "worker", log.router(&["mail.send", "search.index"])).await;
+    // The worker could read the second half, but that has to wait behind the first.
+    subject.append(&[steps_v2(0..10, 2), steps(10..20, 2)].concat()).await;
+    until("the mails are sent", async || log.count("mail.send") == 20).await;
+    worker.stop().await;
+    assert_eq!(log.count("search.index"), 0);
+    let worker = log.add_v2(log.add_v2(Router::builder(), "mail.send"), "search.index");
+    let worker = run(subject.store(), "worker", worker).await;
+    until("the index has them", async || log.count("search.index") == 20).await;
+    worker.stop().await;
+    service.stop().await;
+    log.assert_in_order("search.index", 0..20, 2);
+    assert_eq!((log.count("mail.send"), database.count("outbox_deliveries").await), (20, 0));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_version_that_restarts_misses_no_event() {
-    let store = MemoryStore::default();
-    let calls = Calls::default();
-    let router = || Router::builder().state(calls.clone()).on("mail.confirm", mail);
-    let old = start(&store, router());
-    tokio::time::sleep(Duration::from_secs(5)).await;
-    let new = || start(&store, router().on("search.index", index));
-    let first = new();
-    tokio::time::sleep(Duration::from_secs(5)).await;
+async fn a_handler_that_is_rolled_back_gets_its_events_when_it_returns() {
+    let (store, log) = (MemoryStore::default(), Log::default());
+    let new = || run(&store, "shop", log.router(&["mail.send", "search.index"]));
+    log.set("search.index", Behaviour::Fail);
+    let first = new().await;
+    store.append_envelopes(&steps(0..4, 2)).unwrap();
+    until("it has failed", async || store.history().len() == 2).await;
     first.stop().await;
-    store.append_envelopes(&placed_many(10)).unwrap();
-    tokio::time::sleep(Duration::from_mins(5)).await;
-    let second = new();
-    let are_dispatched = || async { store.rows().iter().all(|row| row.status == Status::Dispatched) };
-    until("all are dispatched", are_dispatched).await;
-    second.stop().await;
-    assert_eq!(calls.counts(), [10, 10]);
-    // It was rolled back.
-    store.append_envelopes(&placed_many(5)).unwrap();
-    tokio::time::sleep(Duration::from_mins(15)).await;
-    assert!(are_dispatched().await);
-    assert_eq!(calls.counts(), [15, 10]);
+    let old = run(&store, "shop", log.router(&["mail.send"])).await;
+    store.append_envelopes(&steps(4..8, 2)).unwrap();
+    sleep(Duration::from_secs(15)).await;
+    assert_eq!(store.deliveries().len(), 0, "it may only restart");
+    sleep(Duration::from_secs(30)).await;
+    assert_eq!((log.count("mail.send"), store.deliveries().len()), (8, 8));
+    sleep(Duration::from_mins(15)).await;
     old.stop().await;
+    store.append_envelopes(&steps(8..12, 2)).unwrap();
+    log.set("search.index", Behaviour::Succeed);
+    let second = new().await;
+    until("it has all events", async || log.count("search.index") == 12).await;
+    log.assert_in_order("search.index", 0..12, 2);
+    log.assert_in_order("mail.send", 0..12, 2);
+    sleep(Duration::from_mins(11)).await;
+    assert!(!store.signals().await.unwrap().has_queues, "the relay stops asking for deliveries");
+    second.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_setting_shortens_the_wait_for_another_program() {
+    let (store, log) = (MemoryStore::default(), Log::default());
+    run(&store, "worker", log.router(&["mail.send", "search.index"])).await.stop().await;
+    let config = RelayConfig {
+        program: "web".into(),
+        wait_for_programs: Some(Duration::from_mins(5)),
+        ..RelayConfig::default()
+    };
+    let web = Running::start(
+        Relay::new(store.clone(), log.router(&["mail.send"]).build().unwrap()).with_config(config),
+    );
+    store.append_envelopes(&steps(0..4, 2)).unwrap();
+    sleep(Duration::from_mins(4)).await;
+    assert_eq!(log.count("mail.send"), 0);
+    sleep(Duration::from_mins(2)).await;
+    assert_eq!((log.count("mail.send"), store.deliveries().len()), (4, 4));
+    web.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handler_ends_on_the_newest_event_although_the_first_mark_hangs() {
+    let (store, log, has_hung) = (MemoryStore::default(), Log::default(), AtomicBool::new(false));
+    log.set("mail.send", Behaviour::Take(Duration::from_secs(1)));
+    let hangs = move |asked: Asked<'_>| matches!(asked, Asked::Mark(_)) && !has_hung.swap(true, SeqCst);
+    store.append_envelopes(&steps(0..3, 1)).unwrap();
+    let relay =
+        run(&Interposed::without_answers(store.clone(), hangs), "shop", log.router(&["mail.send"])).await;
+    sleep(Duration::from_mins(5)).await;
+    relay.stop().await;
+    assert_eq!(log.calls("mail.send"), [0, 1, 2, 0, 1, 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_process_that_dies_soon_after_each_start_blames_no_event() {
+    let (store, log) = (MemoryStore::default(), Log::default());
+    log.set("mail.send", Behaviour::Take(Duration::from_secs(3)));
+    store.append_envelopes(&steps(0..5, 1)).unwrap();
+    let config =
+        RelayConfig { program: "shop".into(), lease: Duration::from_secs(1), ..RelayConfig::default() };
+    let relay = Relay::new(store.clone(), log.router(&["mail.send"]).build().unwrap()).with_config(config);
+    for _ in 0..50 {
+        timeout(Duration::from_secs(2), relay.run(pending())).await.unwrap_err();
+        sleep(Duration::from_secs(2)).await;
+    }
+    assert!(store.rows()[0].crashes > 0);
+    let relay = Running::start(relay);
+    until("all are delivered", async || log.count("mail.send") == 5).await;
+    relay.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -131,18 +195,18 @@ async fn events_wait_for_the_handlers_of_another_program() {
     let calls = Calls::default();
     let router = || Router::builder().state(calls.clone()).on("mail.confirm", mail);
     let start = |program: &str, router: RouterBuilder| {
-        let config = RelayConfig { program: program.to_owned(), ..fast() };
+        let config = RelayConfig { program: program.to_owned(), ..RelayConfig::default() };
         Running::start(Relay::new(store.clone(), router.build().unwrap()).with_config(config))
     };
     let worker = || start("worker", router().on("search.index", index));
     let first = worker();
-    tokio::time::sleep(Duration::from_secs(5)).await;
+    sleep(Duration::from_secs(5)).await;
     start("web", router()).stop().await;
     first.stop().await;
     // It has started after the worker, and has never seen it.
     let web = start("web", router());
     store.append_envelopes(&placed_many(5)).unwrap();
-    tokio::time::sleep(Duration::from_mins(15)).await;
+    sleep(Duration::from_mins(15)).await;
     assert_eq!(calls.counts(), [0, 0]);
     let second = worker();
     until("all are dispatched", async || store.rows().iter().all(|row| row.status == Status::Dispatched))

@@ -15,6 +15,15 @@ mod circuits;
 /// Relays with different handlers, as during a deploy.
 mod deploy;
 
+/// Independent handlers, and catching up.
+mod independent;
+
+/// Handlers that record their calls, for the tests of deploys.
+mod builds;
+
+/// Renamed, retired and deleted handlers.
+mod renames;
+
 /// Databases that are down or read-only for a while.
 mod outage;
 

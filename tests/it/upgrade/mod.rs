@@ -5,6 +5,7 @@ mod interrupted;
 mod locks;
 mod owed;
 mod refusals;
+mod rolling;
 mod service;
 mod tables;
 mod takeover;

@@ -4,6 +4,7 @@
 pub mod claim;
 pub mod consume;
 pub mod control;
+pub mod deliveries;
 pub mod foreign;
 pub mod inbound;
 pub mod list;
@@ -14,6 +15,7 @@ pub mod publish;
 pub mod publish_again;
 pub mod purge;
 pub mod recover;
+pub mod registry;
 pub mod renew;
 pub mod retry;
 pub mod signals;

@@ -1,7 +1,11 @@
 //! Publishing delivered events again.
 #![allow(missing_docs)] // The names describe the tests.
 
-use super::{BESIDE, at, claim, ids, mark, request};
+use super::{
+    BESIDE, at, claim,
+    deliveries::{claim_queue, orders},
+    mark, request,
+};
 use crate::{
     events::{OrderPlaced, placed, route},
     subject::Subject,
@@ -9,10 +13,8 @@ use crate::{
 use outbox_core::{
     Envelope, ErrorClass, OutboxOperator, OutboxStore, Status,
     operate::{OperateError, PublishAgain},
-    spi::{
-        Announcement, AttemptOutcome, ClaimedRow, FailedAttempt, HandlerSets, HandlerState, OperatorAction,
-        Progress, Transition,
-    },
+    spi::{Announcement, AttemptOutcome, ClaimedRow, FailedAttempt, HandlerSets, Progress, Transition},
+    testing::Inspect,
 };
 use std::time::Duration;
 
@@ -57,17 +59,21 @@ pub async fn delivered_events_are_published_again_in_the_order_of_their_key(subj
     for second in [3, 4] {
         finish_first(subject, &Transition::Dispatched, second).await;
     }
-    let new = subject.append(&[of_key(4)]).await[0];
+    subject.append(&[of_key(4)]).await;
     let before = subject.row_by_id(rows[1]).await;
     assert_eq!(subject.store().publish_again(&again(5), "ann", Some("topic lost")).await.unwrap(), 3);
-    let claimed = subject.store().claim_ordered(&request(9, at(5)), BESIDE).await.unwrap().rows;
-    assert_eq!(ids(&claimed), [&rows[..], &[new]].concat(), "also the event that a replay has delivered");
-    let only_publication = Progress::from([("broker.orders".to_owned(), HandlerState::Again)]);
-    assert!(claimed[..3].iter().all(|row| row.progress == only_publication && row.attempts == 1));
-    assert_eq!(claimed[3].progress, Progress::new());
-    assert_eq!((&claimed[1].envelope, claimed[1].claims), (&before.envelope, before.claims + 1));
-    let by = OperatorAction { by: "ann".into(), reason: Some("topic lost".into()) };
-    assert_eq!(subject.row_by_id(rows[1]).await.operated, Some(by));
+    let (_, claimed) = claim_queue(subject, "broker.orders", 5).await;
+    assert_eq!(orders(&claimed), [1, 2, 3], "also the event that a replay has delivered");
+    assert_eq!(
+        (claimed[1].envelope.message_id, claimed[1].claims),
+        (before.envelope.message_id, before.claims + 1)
+    );
+    let shown = subject.store().show(claimed[1].id, false).await.unwrap().row;
+    assert_eq!(
+        (shown.operated_by.as_deref(), shown.operator_reason.as_deref()),
+        (Some("ann"), Some("topic lost"))
+    );
+    assert_eq!(subject.row_by_id(rows[1]).await, before);
 }
 
 pub async fn delivered_events_can_be_published_again_in_parts(subject: &impl Subject) {
@@ -83,8 +89,6 @@ pub async fn delivered_events_can_be_published_again_in_parts(subject: &impl Sub
     for second in [1, 2] {
         let part = PublishAgain { since: at(second).unwrap(), until: at(second), ..again(10 + second) };
         assert_eq!(subject.store().publish_again(&part, "ann", None).await.unwrap(), 1, "{part:?}");
-        // The next part leaves it out, though it was delivered again.
-        deliver_one(20 + second).await;
     }
 }
 
@@ -114,6 +118,12 @@ pub async fn only_delivered_events_of_a_publication_are_published_again(subject:
         assert_eq!(publish(request).await.unwrap(), count, "{request:?}");
         assert_eq!(subject.row_by_id(rows[0]).await.status, Status::Dispatched);
     }
-    assert_eq!(publish(again(20)).await.unwrap(), 2);
-    assert_eq!(publish(again(20)).await.unwrap(), 0, "they wait already");
+    for _ in 0..2 {
+        assert_eq!(publish(again(20)).await.unwrap(), 2);
+        assert_eq!(
+            subject.store().all_deliveries().await.unwrap().len(),
+            2,
+            "those that wait aren't doubled"
+        );
+    }
 }
