@@ -1,7 +1,7 @@
 //! Decides which events a `LocalPublisher` copies.
 
 use super::handled::handled_names;
-use crate::{publish::PublishError, store::OutboxStore};
+use crate::{publish::PublishError, relay::is_of_this_process, store::OutboxStore};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::{
     sync::Mutex,
@@ -26,6 +26,8 @@ struct Known {
     /// When the request for `handled` was sent.
     asked: Option<Instant>,
     handled: BTreeSet<String>,
+    /// Whether a relay of this process runs on the tables. It has the handlers of this build.
+    has_own_relay: bool,
     /// The events that were logged as skipped.
     reported: BTreeSet<String>,
 }
@@ -50,7 +52,7 @@ impl Filter {
         if known.handled.is_empty() || known.handled.contains(name) {
             return Ok(true);
         }
-        if began.elapsed() < DEPLOY_TIME {
+        if !known.has_own_relay && began.elapsed() < DEPLOY_TIME {
             return Err(PublishError::no_destination(format!(
                 "no relay on the tables of the `LocalPublisher` handles {name}; it is skipped unless one starts within {DEPLOY_TIME:?}"
             )));
@@ -70,6 +72,7 @@ impl Known {
         let asked = Instant::now();
         let control = store.control(None).await.map_err(PublishError::unavailable)?;
         (self.asked, self.handled) = (Some(asked), handled_names(&control));
+        self.has_own_relay = control.relays.iter().any(|relay| is_of_this_process(&relay.name));
         Ok(())
     }
 }

@@ -30,6 +30,7 @@ mod shutdown;
 mod take;
 mod unhandled;
 
+pub(crate) use config::is_of_this_process;
 pub use config::{ConfigError, RelayConfig, Retention};
 pub use destinations::DestinationErrors;
 pub use health::{HealthStatus, RelayHealth};

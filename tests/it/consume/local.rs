@@ -16,7 +16,7 @@ use outbox_tests::{
     wait::until,
 };
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 for_each_database! {
     a_copy_is_given_up_when_its_event_would_be,
@@ -69,8 +69,13 @@ async fn an_event_without_a_handler_is_not_copied_and_blocks_no_key() {
     let (outbox, publishing) = publishing(LocalPublisher::new(copies.clone()));
     sleep(Duration::from_millis(500)).await;
     let handling = handling_orders(&copies);
+    let started = Instant::now();
     until_dispatched(&outbox).await;
     until_dispatched(&copies).await;
+    assert!(
+        started.elapsed() < Duration::from_secs(5),
+        "a relay of this process has all handlers of the build"
+    );
     assert_eq!(names(&copies), ["orders.order-placed"]);
     tokio::join!(publishing.stop(), handling.stop());
 }
@@ -123,6 +128,13 @@ async fn a_copy_is_given_up_when_its_event_would_be(database: &TestDatabase) {
     COPIES.migrate(&database.db).await.unwrap();
     Sql::new(database).append(&[Envelope::new(&CodeRequested { account_id: 1 }).unwrap()]).await;
     given_up_copy(SeaOrmStore::new(database.db.clone()), COPIES.store(database.db.clone())).await;
+}
+
+#[tokio::test]
+async fn a_copy_in_memory_is_given_up_when_its_event_would_be() {
+    let outbox = MemoryStore::default();
+    outbox.append(CodeRequested { account_id: 1 });
+    given_up_copy(outbox, MemoryStore::default()).await;
 }
 
 /// The event has 15 minutes. It is copied after ten, and the handler's relay comes six minutes later.

@@ -1,6 +1,6 @@
 //! Received messages in memory.
 
-use super::MemoryStore;
+use super::{MemoryStore, delta};
 use crate::{
     consume::{InboundStore, KnownEvents, PositionChange, Positions},
     raise::Envelope,
@@ -30,7 +30,8 @@ impl InboundStore for MemoryStore {
             known.add(row.envelope.message_id, &row.envelope.headers);
         }
         for event in known.without_copies(events) {
-            tables.insert(|id| OutboxRow::pending(id, event, now));
+            let give_up_at = event.give_up_after().map(|limit| now + delta(limit));
+            tables.insert(|id| OutboxRow { give_up_at, ..OutboxRow::pending(id, event, now) });
             stored += 1;
         }
         Ok(Some(stored))
