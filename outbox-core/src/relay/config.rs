@@ -71,8 +71,8 @@ pub struct RelayConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retention {
     /// Dispatched rows, and events that were given up as too late; default 7 days. `None`: forever.
-    /// `Some(Duration::ZERO)` deletes a row instead of marking it as dispatched, which is cheaper on PostgreSQL. Saves
-    /// then can't find out whether an earlier one was committed; `docs/capacity.md` says what follows.
+    /// `Some(Duration::ZERO)` deletes a row instead of marking it as dispatched, which is cheaper on PostgreSQL. A save
+    /// that has to find out whether an earlier one was committed can then return `SaveError::LastSaveUnknown`.
     pub dispatched: Option<Duration>,
     /// Dead letters that were skipped, or whose replay was dispatched and is deleted; default `None`: forever.
     pub resolved: Option<Duration>,

@@ -41,6 +41,15 @@ pub enum SaveError {
         /// Type of the aggregate.
         aggregate_type: &'static str,
     },
+    /// It is unknown whether the aggregate's last save was committed: its events aren't stored, but they may have been
+    /// delivered and deleted. Reload the aggregate, and look whether it has that change.
+    #[error(
+        "it is unknown whether the last save of {aggregate_type} was committed, because delivered events are deleted (`Retention::dispatched`). Nothing was saved now; reload the aggregate, and look whether it has that change"
+    )]
+    LastSaveUnknown {
+        /// Type of the aggregate.
+        aggregate_type: &'static str,
+    },
     /// The aggregate was saved elsewhere since it was loaded. Reload it and decide again.
     #[error(
         "{aggregate_type} was changed since it was loaded: version {stored} is stored, version {loaded} was loaded. Nothing was saved; reload it and decide again"
@@ -104,7 +113,8 @@ impl SaveError {
     /// Whether the connection was lost during the COMMIT, so that either everything or nothing is stored.
     ///
     /// Running the request again could store it twice. Saving the same aggregate again is safe if it has events: that returns
-    /// [`AlreadyStored`](Self::AlreadyStored) if they are stored.
+    /// [`AlreadyStored`](Self::AlreadyStored) if they are stored, or
+    /// [`LastSaveUnknown`](Self::LastSaveUnknown) if delivered events are deleted at once.
     pub fn is_unknown(&self) -> bool {
         matches!(self, Self::Database(error) if is_unconfirmed(error))
     }

@@ -2,15 +2,13 @@
 
 use super::{
     Aggregate, EventBatch, Members, Operation, SaveError, SaveState,
-    insert::{KeyLocks, stored_ids},
+    insert::KeyLocks,
     key::key_text,
+    last_save,
     root::{is_loaded, require_root},
     version::advance_version,
 };
-use outbox_core::{
-    EventBuffer, MessageId,
-    spi::{LastSave, OutcomeReader, TransactionOutcome},
-};
+use outbox_core::MessageId;
 use sea_orm::{ConnectionTrait, DbErr, IntoActiveModel, TransactionTrait};
 
 /// An aggregate and the operation on its root.
@@ -40,7 +38,7 @@ impl<A: Aggregate, T: ConnectionTrait + TransactionTrait> Members<T> for Member<
             operation => operation,
         };
         events.check()?;
-        check_last_save::<A>(tx, events).await?;
+        last_save::check::<A>(tx, events.last_save()).await?;
         // A copy, so that the root survives a failure.
         let mut root = root.clone();
         let mut locks = KeyLocks::ExceptAggregates;
@@ -90,30 +88,4 @@ impl<A: Aggregate, T: ConnectionTrait + TransactionTrait> Members<T> for Member<
     fn owner(&self, message_id: MessageId) -> Option<&'static str> {
         A::parts(self.aggregate).1.holds(message_id).then_some(A::AGGREGATE_TYPE)
     }
-}
-
-/// Rejects an aggregate whose state in memory isn't what is stored, as far as its last save left that open.
-async fn check_last_save<A: Aggregate>(
-    tx: &impl ConnectionTrait,
-    events: &EventBuffer<A::Model>,
-) -> Result<(), SaveError> {
-    let aggregate_type = A::AGGREGATE_TYPE;
-    let already_stored = match events.last_save() {
-        LastSave::Settled => None,
-        LastSave::AlreadyStored { message_id } => Some(*message_id),
-        LastSave::CommitUnknown(ids) => stored_ids(tx, A::TABLES, ids).await?.first().copied(),
-        LastSave::Joined { ids, outcome } => {
-            let is_rolled_back = match outcome.as_ref().map(OutcomeReader::outcome) {
-                Some(TransactionOutcome::Committed) => false,
-                Some(TransactionOutcome::RolledBack) => true,
-                // Still open or unknown, so look for the messages.
-                _ => stored_ids(tx, A::TABLES, ids).await?.len() < ids.len(),
-            };
-            if is_rolled_back {
-                return Err(SaveError::RolledBack { aggregate_type });
-            }
-            None
-        }
-    };
-    already_stored.map_or(Ok(()), |message_id| Err(SaveError::AlreadyStored { aggregate_type, message_id }))
 }

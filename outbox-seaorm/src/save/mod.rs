@@ -14,6 +14,7 @@ mod error;
 pub mod hooks;
 pub(crate) mod insert;
 mod key;
+mod last_save;
 mod member;
 mod root;
 pub(crate) mod transaction;

@@ -8,6 +8,7 @@ mod claim_unordered;
 pub(crate) mod conflict;
 mod control;
 pub(crate) mod convert;
+mod deletions;
 mod deliveries;
 mod history;
 mod inbound;
@@ -40,7 +41,7 @@ use outbox_core::{
     EventName, MessageId, OutboxRow, OutboxStore, StoreError,
     spi::{
         Announcement, ClaimRequest, Claimed, Control, Mark, MarkReport, Purge, PurgeReport, Recovery,
-        RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport, delivery::Table,
+        RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport, Transition, delivery::Table,
     },
 };
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, QueryResult, Statement, Value};
@@ -69,6 +70,8 @@ pub struct SeaOrmStore {
     setup: Arc<check::SetupState>,
     /// For the outbox and for the deliveries.
     claims: Arc<[ClaimState; 2]>,
+    /// When it last recorded that its marks delete rows.
+    deletions_recorded: Arc<Mutex<Option<tokio::time::Instant>>>,
 }
 
 /// What the last claims from a table have found.
@@ -112,6 +115,7 @@ impl SeaOrmStore {
                     is_read_committed,
                     setup: Arc::default(),
                     claims: Arc::default(),
+                    deletions_recorded: Arc::default(),
                 }
             }
             Err(error) => panic!("{error}"),
@@ -331,6 +335,11 @@ impl OutboxStore for SeaOrmStore {
     }
 
     async fn mark(&self, marks: &[Mark], now: Option<DateTime<Utc>>) -> Result<MarkReport, StoreError> {
+        if marks.iter().any(|mark| *mark.transition.of_row() == Transition::Deleted) {
+            deletions::before_marks(self)
+                .await
+                .map_err(|error| store_error("record the retention", error))?;
+        }
         mark::mark(self, marks, now).await
     }
 

@@ -1,6 +1,6 @@
 //! Deletes finished rows.
 
-use super::SeaOrmStore;
+use super::{SeaOrmStore, deletions};
 use crate::{
     sql::{lists::one_of, template::Params},
     store::convert::store_error,
@@ -69,6 +69,9 @@ pub(super) async fn purge(store: &SeaOrmStore, purge: &Purge) -> Result<PurgeRep
                 Params::default().with("ids", store.dialect.ids(first_column::<i64>(&found)?.into_iter()))
             };
             rows = store.execute(&tx, delete, &params).await?;
+            if purge.target == PurgeTarget::Dispatched && store.names.table == Table::Outbox {
+                deletions::with_purge(store, &tx, store.dialect.earlier(purge.now, purge.older_than)).await?;
+            }
         }
         tx.commit().await?;
         Ok(PurgeReport { rows, busy: false })

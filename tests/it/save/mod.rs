@@ -9,6 +9,9 @@ mod older_form;
 /// Saves inside the caller's transactions, and saves with an unknown commit result.
 mod transactions;
 
+/// Saves after the events of the last one were delivered and deleted.
+mod deleted;
+
 /// Saves inside an `OutboxTransaction`, which reports how it ended.
 mod outbox_transaction;
 

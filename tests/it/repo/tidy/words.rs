@@ -107,6 +107,8 @@ fn the_application_clock_is_read_in_few_places() {
             "outbox-core/src/raise/envelope.rs",
             // Compares it with the database's clock.
             "outbox-seaorm/src/doctor/server.rs",
+            // The age of a message id, which has the time of this clock.
+            "outbox-seaorm/src/save/last_save.rs",
         ]
     );
 }
