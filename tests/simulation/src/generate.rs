@@ -48,7 +48,7 @@ fn settings() -> impl Strategy<Value = Settings> {
     let sizes = (select(&[100, 100, 4, 2, 1][..]), select(&[32, 32, 2, 1][..]));
     let limits = (select(&[100, 100, 3, 1][..]), select(&[4, 4, 2][..]));
     let times = (millis(&[30_000, 10_000, 10_000, 4_000]), millis(&[0, 20, 20, 400]), millis(&[1, 4, 40]));
-    let waits = select(&[None, None, Some(Duration::ZERO), Some(Duration::from_secs(40))][..]);
+    let waits = prop_oneof![Just(None), millis(&[0, 40_000]).prop_map(Some)];
     (sizes, limits, times, retention, any::<bool>(), waits).prop_map(
         |(
             sizes,

@@ -3,7 +3,12 @@
 #![allow(clippy::print_stdout)]
 
 use outbox_simulation::{Detail, Scenario, run, shrink};
-use std::{ops::Range, process::ExitCode, time::Instant};
+use std::{
+    ops::Range,
+    process::ExitCode,
+    sync::mpsc::{self, RecvTimeoutError, Sender},
+    time::{Duration, Instant},
+};
 
 const USAGE: &str = "usage: simulate COUNT FIRST [MODE]
 Without a mode, it stops at the first seed that fails, and prints its shrunk history.
@@ -30,7 +35,9 @@ fn main() -> ExitCode {
 
 fn each(seeds: Range<u64>, passes: fn(u64) -> bool, stops_early: bool) -> bool {
     let (began, mut count, mut failed) = (Instant::now(), 0_u32, 0);
+    let watchdog = watchdog();
     for seed in seeds.clone() {
+        watchdog.send(seed).expect("the watchdog runs until this function returns");
         count += 1;
         failed += u32::from(!passes(seed));
         if failed > 0 && stops_early {
@@ -39,6 +46,24 @@ fn each(seeds: Range<u64>, passes: fn(u64) -> bool, stops_early: bool) -> bool {
     }
     println!("seeds {seeds:?}: {failed} failed, {:.1?} for each", began.elapsed() / count.max(1));
     failed == 0
+}
+
+/// Receives each seed that begins, and ends the process if one doesn't end. A loop that never waits stops virtual time.
+fn watchdog() -> Sender<u64> {
+    let (sender, seeds) = mpsc::channel();
+    std::thread::spawn(move || {
+        let mut current = 0;
+        loop {
+            match seeds.recv_timeout(Duration::from_mins(2)) {
+                Ok(seed) => current = seed,
+                Err(RecvTimeoutError::Disconnected) => return,
+                Err(RecvTimeoutError::Timeout) => break,
+            }
+        }
+        println!("seed {current} doesn't end: some code loops without waiting");
+        std::process::exit(1);
+    });
+    sender
 }
 
 fn passes(seed: u64) -> bool {
