@@ -9,12 +9,35 @@ use proptest::{
     collection::vec,
     prelude::*,
     sample::select,
-    strategy::ValueTree,
+    strategy::{Union, ValueTree},
     test_runner::{Config, RngAlgorithm, TestRng, TestRunner},
 };
 use std::{collections::BTreeSet, time::Duration};
 
 const BUILDS: usize = 3;
+
+/// How often a scenario has each kind of step. With one mix for all seeds, rare faults would hardly ever meet.
+#[derive(Clone, Copy)]
+struct Mix {
+    deploys: u32,
+    crashes: u32,
+    calls: u32,
+    marks: u32,
+    store: u32,
+    commands: u32,
+    catch_ups: u32,
+}
+
+const SAVES: u32 = 20;
+const EVEN: Mix = Mix { deploys: 10, crashes: 5, calls: 10, marks: 5, store: 5, commands: 7, catch_ups: 2 };
+const FEW: Mix = Mix { deploys: 3, crashes: 1, calls: 4, marks: 1, store: 1, commands: 1, catch_ups: 1 };
+const MIXES: [Mix; 5] = [
+    EVEN,
+    EVEN,
+    Mix { deploys: 15, crashes: 4, ..FEW },
+    Mix { marks: 12, store: 4, calls: 6, ..FEW },
+    Mix { calls: 12, commands: 6, catch_ups: 12, ..FEW },
+];
 
 impl Scenario {
     /// The scenario of a seed.
@@ -34,7 +57,7 @@ pub(crate) fn tree(seed: u64) -> impl ValueTree<Value = Scenario> {
 }
 
 fn scenario() -> impl Strategy<Value = Scenario> {
-    let steps = prop_oneof![3 => steps(false), 1 => steps(true)];
+    let steps = Union::new(MIXES.map(|mix| prop_oneof![3 => steps(mix, false), 1 => steps(mix, true)]));
     (steps, vec(build(), BUILDS), settings(), any::<u64>().no_shrink())
         .prop_map(|(steps, builds, settings, noise)| Scenario { settings, builds, steps, noise })
 }
@@ -47,7 +70,8 @@ fn settings() -> impl Strategy<Value = Settings> {
     let retention = prop_oneof![4 => Just(None), 1 => millis(&[0, 0, 1_000]).prop_map(Some)];
     let sizes = (select(&[100, 100, 4, 2, 1][..]), select(&[32, 32, 2, 1][..]));
     let limits = (select(&[100, 100, 3, 1][..]), select(&[4, 4, 2][..]));
-    let times = (millis(&[30_000, 10_000, 10_000, 4_000]), millis(&[0, 20, 20, 400]), millis(&[1, 4, 40]));
+    let times =
+        (millis(&[30_000, 10_000, 10_000, 4_000]), millis(&[0, 20, 20, 400, 3_000]), millis(&[1, 4, 40]));
     let waits = prop_oneof![Just(None), millis(&[0, 40_000]).prop_map(Some)];
     (sizes, limits, times, retention, any::<bool>(), waits).prop_map(
         |(
@@ -83,15 +107,18 @@ fn build() -> impl Strategy<Value = Build> {
     let independent =
         prop_oneof![3 => Just(BTreeSet::new()), 3 => handlers(0.4), 1 => Just(Handler::ALL.into())];
     let sets = (handlers(0.6), independent, handlers(0.1), handlers(0.08));
-    (sets, weighted(0.6), weighted(0.15), weighted(0.15)).prop_map(
-        |((handlers, independent, renamed, retired), reads_v2, ignores_v2, ignores_others)| Build {
-            reads_v2,
-            ignores_others,
-            ignores_v2: ignores_v2 && !reads_v2,
-            independent: &independent & &handlers,
-            renamed: &renamed & &handlers,
-            retired: &retired - &handlers,
-            handlers,
+    (sets, weighted(0.6), weighted(0.15), weighted(0.15), weighted(0.25)).prop_map(
+        |((handlers, independent, renamed, retired), reads_v2, ignores_v2, ignores_others, drops_shipped)| {
+            Build {
+                reads_v2,
+                ignores_others: ignores_others && !drops_shipped,
+                drops_shipped,
+                ignores_v2: ignores_v2 && !reads_v2,
+                independent: &independent & &handlers,
+                renamed: &renamed & &handlers,
+                retired: &retired - &handlers,
+                handlers,
+            }
         },
     )
 }
@@ -105,7 +132,7 @@ fn wait() -> impl Strategy<Value = Duration> {
     ]
 }
 
-fn steps(has_consumer: bool) -> impl Strategy<Value = Vec<(Duration, Step)>> {
+fn steps(mix: Mix, has_consumer: bool) -> impl Strategy<Value = Vec<(Duration, Step)>> {
     let programs: &[_] = if has_consumer {
         &[Program::Shop, Program::Shop, Program::Worker, Program::Consumer, Program::Consumer]
     } else {
@@ -117,30 +144,43 @@ fn steps(has_consumer: bool) -> impl Strategy<Value = Vec<(Duration, Step)>> {
         programs.map(|(program, build)| (Duration::ZERO, Step::Deploy(program, build, Rollout::StopFirst)))
     });
     let first = first.prop_map(Vec::from_iter);
-    (vec((wait(), step(programs)), 0..32), first).prop_map(|(steps, first)| [first, steps].concat())
+    (vec((wait(), step(mix, programs)), 0..32), first).prop_map(|(steps, first)| [first, steps].concat())
 }
 
-fn step(programs: &'static [Program]) -> impl Strategy<Value = Step> {
+fn step(mix: Mix, programs: &'static [Program]) -> impl Strategy<Value = Step> {
     let side = select(programs).prop_map(Program::side);
     let rollout = select(&[Rollout::StopFirst, Rollout::Rolling, Rollout::Beside][..]);
-    let times = select(&[Some(1), Some(1), Some(2), Some(5), None, None][..]);
-    prop_oneof![
-        10 => vec(event(), 1..5).prop_map(Step::Save),
+    let deploy = prop_oneof![
         4 => (select(programs), 0..BUILDS, rollout.clone())
             .prop_map(|(program, build, rollout)| Step::Deploy(program, build, rollout)),
         1 => (select(programs), rollout).prop_map(|(program, rollout)| Step::RollBack(program, rollout)),
+    ];
+    let crash = prop_oneof![
         1 => (0..3_usize).prop_map(Step::Stop),
         2 => (0..3_usize, weighted(0.7)).prop_map(|(nth, restarts)| Step::Crash { nth, restarts }),
-        5 => (side.clone(), handler(), outcome(), times)
+    ];
+    let times = select(&[Some(1), Some(1), Some(2), Some(5), None, None][..]);
+    let catch_up = prop_oneof![4 => handler().prop_map(Command::CatchUp), 1 => Just(Command::PublishAgain)];
+    let store = prop_oneof![
+        8 => store_fault(side.clone(), other_call()),
+        1 => (side.clone(), fault_time()).prop_map(|(side, time)| Step::Outage(side, time)),
+    ];
+    prop_oneof![
+        SAVES => vec(event(), 1..5).prop_map(Step::Save),
+        mix.deploys => deploy,
+        mix.crashes => crash,
+        mix.calls => (side.clone(), handler(), outcome(), times)
             .prop_map(|(side, handler, outcome, times)| Step::Calls { side, handler, outcome, times }),
-        5 => store_fault(side.clone()),
-        4 => (side, command()).prop_map(|(side, command)| Step::Operate(side, command)),
+        mix.marks => store_fault(side.clone(), Just(StoreCall::Mark)),
+        mix.store => store,
+        mix.commands => (side.clone(), command()).prop_map(|(side, command)| Step::Operate(side, command)),
+        mix.catch_ups => (side, catch_up).prop_map(|(side, command)| Step::Operate(side, command)),
     ]
 }
 
 fn event() -> impl Strategy<Value = Event> {
     use Kind::{Placed, Reserved, Shipped, Visited};
-    let kind = select(&[Placed, Placed, Placed, Placed, Reserved, Shipped, Shipped, Visited][..]);
+    let kind = select(&[Placed, Placed, Placed, Placed, Reserved, Reserved, Shipped, Shipped, Visited][..]);
     (kind, weighted(0.2), select(&[0, 0, 0, 0, 1, 1, 2][..])).prop_map(|(kind, is_v2, key)| Event {
         kind,
         is_v2: is_v2 && kind.has_v2(),
@@ -162,22 +202,32 @@ fn outcome() -> impl Strategy<Value = Outcome> {
     ]
 }
 
-fn store_fault(side: impl Strategy<Value = Side> + Clone) -> impl Strategy<Value = Step> {
-    use StoreCall::{Announce, Claim, Control, Mark, Other, QueueKeys, Receive, Register, Renew};
-    let others = select(&[Claim, Claim, Renew, Announce, Control, Register, QueueKeys, Receive, Other][..]);
-    let call = prop_oneof![Just(Mark), others];
-    let time = millis(&[200, 2_000, 6_000, 13_000, 13_000, 35_000, 70_000]);
+fn other_call() -> impl Strategy<Value = StoreCall> {
+    use StoreCall::{Announce, Claim, Control, Other, QueueKeys, Receive, Register, Renew};
+    select(&[Claim, Claim, Renew, Announce, Control, Register, QueueKeys, Receive, Other][..])
+}
+
+/// Some are longer than a lease, an announcement, or the relay's limit for a call.
+fn fault_time() -> impl Strategy<Value = Duration> {
+    millis(&[200, 2_000, 6_000, 13_000, 13_000, 35_000, 70_000])
+}
+
+fn store_fault(
+    side: impl Strategy<Value = Side>,
+    call: impl Strategy<Value = StoreCall>,
+) -> impl Strategy<Value = Step> {
     let fault = prop_oneof![
         3 => select(&[Fault::Fails, Fault::Conflicts, Fault::Rejected, Fault::LosesAnswer][..]),
-        3 => time.clone().prop_map(Fault::Hangs),
-        2 => time.clone().prop_map(Fault::ArrivesLate),
-        1 => time.clone().prop_map(Fault::AnswersLate),
+        3 => fault_time().prop_map(Fault::Hangs),
+        2 => fault_time().prop_map(Fault::ArrivesLate),
+        1 => fault_time().prop_map(Fault::AnswersLate),
     ];
-    prop_oneof![
-        12 => (side.clone(), call, fault, select(&[1, 1, 1, 2, 8][..]))
-            .prop_map(|(side, call, fault, times)| Step::Store { side, call, fault, times }),
-        1 => (side, time).prop_map(|(side, time)| Step::Outage(side, time)),
-    ]
+    (side, call, fault, select(&[1, 1, 1, 2, 8][..])).prop_map(|(side, call, fault, times)| Step::Store {
+        side,
+        call,
+        fault,
+        times,
+    })
 }
 
 fn command() -> impl Strategy<Value = Command> {
@@ -193,8 +243,6 @@ fn command() -> impl Strategy<Value = Command> {
         1 => (0..4_usize).prop_map(Command::Release),
         2 => paused.prop_map(Command::Pause),
         2 => Just(Command::Resume),
-        1 => Just(Command::PublishAgain),
-        4 => handler().prop_map(Command::CatchUp),
-        1 => handler().prop_map(Command::Retire),
+        2 => handler().prop_map(Command::Retire),
     ]
 }

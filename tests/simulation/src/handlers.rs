@@ -55,12 +55,14 @@ impl Actor {
         match (self.handler, build.reads_v2) {
             (Handler::Mail | Handler::Sms, false) => self.on::<PlacedV1>(router, id),
             (Handler::Mail | Handler::Sms, true) => self.on::<PlacedV2>(router, id),
+            (Handler::Search, _) if build.drops_shipped => self.on::<Reserved>(router, id),
             (Handler::Search, _) => router.on_events(id, "sim-stock.*", move |cx| self.clone().handle(cx)),
             (Handler::Ledger, _) => self.on::<Shipped>(router, id),
             (Handler::Stats, false) => self.on::<VisitedV1>(router, id),
             (Handler::Stats, true) => self.on::<VisitedV2>(router, id),
             (Handler::Broker, reads_v2) => {
-                let publication = Publication::new(id, self).to(TOPIC).event::<Reserved>().event::<Shipped>();
+                let stock = if build.drops_shipped { events::name(Kind::Reserved) } else { "sim-stock.*" };
+                let publication = Publication::new(id, self).to(TOPIC).events(stock);
                 router.publish(if reads_v2 {
                     publication.event::<PlacedV2>().event::<VisitedV2>()
                 } else {

@@ -95,8 +95,18 @@ impl<D: Database> Tables<D> {
     async fn repeat(&self, handler: Handler, command: Command) -> Result<(), OperateError> {
         let Self { stage, side, .. } = self;
         let dispatched = self.rows(&[StateFilter::Status(Status::Dispatched)]).await;
+        let open = self.open_rows().await;
+        // A delivery without a key needs no new place, so it stays as it is.
+        let stays = |row: &ListedRow| {
+            row.ordering_key.is_none()
+                && open.iter().any(|open| (open.event, open.handler) == (event(row), Some(handler)))
+        };
         // With a retention, a row can be purged before the command reads it.
-        let kept = dispatched.iter().filter(|_| stage.settings.retention.is_none()).map(event).collect();
+        let kept = dispatched
+            .iter()
+            .filter(|row| stage.settings.retention.is_none() && !stays(row))
+            .map(event)
+            .collect();
         let (began, since) = (stage.state().history.len(), DateTime::UNIX_EPOCH);
         stage.record(Entry::RepeatBegins(*side, handler));
         let is_complete = if command == Command::PublishAgain {

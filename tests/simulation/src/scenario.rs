@@ -108,7 +108,7 @@ impl Handler {
         }
     }
 
-    pub(crate) fn handles(self, kind: Kind) -> bool {
+    fn handles(self, kind: Kind) -> bool {
         match self {
             Self::Mail | Self::Sms => kind == Kind::Placed,
             Self::Search => matches!(kind, Kind::Reserved | Kind::Shipped),
@@ -121,6 +121,7 @@ impl Handler {
 
 /// A version of a program.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "a seed chooses each on its own")]
 pub(crate) struct Build {
     pub(crate) handlers: BTreeSet<Handler>,
     pub(crate) reads_v2: bool,
@@ -128,6 +129,8 @@ pub(crate) struct Build {
     pub(crate) ignores_others: bool,
     /// Whether it ignores v2, which it doesn't read.
     pub(crate) ignores_v2: bool,
+    /// Whether its handlers of several events lack `Shipped`.
+    pub(crate) drops_shipped: bool,
     pub(crate) independent: BTreeSet<Handler>,
     /// Handlers with a new id, and `formerly`.
     pub(crate) renamed: BTreeSet<Handler>,
@@ -150,7 +153,8 @@ impl Build {
     }
 
     pub(crate) fn handlers_of(&self, kind: Kind) -> impl Iterator<Item = Handler> {
-        self.handlers.iter().copied().filter(move |handler| handler.handles(kind))
+        let drops = move |handler| self.drops_shipped && kind == Kind::Shipped && handler != Handler::Ledger;
+        self.handlers.iter().copied().filter(move |handler| handler.handles(kind) && !drops(*handler))
     }
 }
 
@@ -292,6 +296,7 @@ impl fmt::Display for Build {
         let flags = [
             (self.reads_v2, "reads v2"),
             (self.ignores_v2, "ignores v2"),
+            (self.drops_shipped, "drops Shipped"),
             (self.ignores_others, "ignores other events"),
         ];
         flags.iter().filter(|(is_set, _)| *is_set).try_for_each(|(_, text)| write!(f, ", {text}"))

@@ -36,6 +36,10 @@ pub(super) struct Account {
     ended: BTreeSet<Handler>,
     /// Handlers for which an operator has asked for it, so it may come again, and after later events.
     repeated: BTreeSet<Handler>,
+    /// Whether it was owed to no handler before one got it. A consumer skips such an event.
+    is_unwanted: bool,
+    /// Whether the broker also has a copy of it then, which the consumer can store at any place in the order.
+    is_displaced: bool,
 }
 
 /// A call that took effect.
@@ -49,9 +53,14 @@ pub(super) struct Effect {
 }
 
 impl Account {
+    fn key(&self) -> Option<u8> {
+        self.event.key.filter(|_| !self.is_displaced)
+    }
+
     fn end(&mut self, handler: Handler) {
         self.owed.remove(&handler);
         self.ended.insert(handler);
+        self.is_unwanted |= self.owed.is_empty() && self.effects.is_empty();
     }
 }
 
@@ -61,14 +70,25 @@ impl Ledger {
         Self { side, events, subscriptions, disturbed, repeating, last }
     }
 
-    /// Adds a committed event, unless it is a copy.
+    /// Adds a committed event, or notes a copy.
     pub(super) fn add(&mut self, number: usize, event: Event) {
-        if self.events.iter().all(|account| account.number != number) {
-            let owed = Handler::ALL.into_iter().filter(|handler| self.subscriptions.is_owed(*handler, event));
-            let (called, effects, ended) = Default::default();
-            let (owed, repeated) = (owed.collect(), self.repeating.iter().copied().collect());
-            self.events.push(Account { number, event, owed, called, effects, ended, repeated });
+        if let Some(account) = self.events.iter_mut().find(|account| account.number == number) {
+            account.is_displaced = account.is_unwanted;
+            return;
         }
+        let is_owed = |handler: &Handler| self.subscriptions.is_owed(*handler, event);
+        let owed: BTreeSet<_> = Handler::ALL.into_iter().filter(is_owed).collect();
+        self.events.push(Account {
+            number,
+            event,
+            called: BTreeSet::new(),
+            effects: BTreeMap::new(),
+            ended: BTreeSet::new(),
+            repeated: self.repeating.iter().copied().collect(),
+            is_unwanted: owed.is_empty(),
+            is_displaced: false,
+            owed,
+        });
     }
 
     fn place(&self, number: usize) -> usize {
@@ -82,9 +102,9 @@ impl Ledger {
 
     /// The events of the same key before and after a place.
     fn neighbours(&self, place: usize) -> [impl Iterator<Item = &Account>; 2] {
-        let key = self.events[place].event.key;
+        let key = self.events[place].key();
         [&self.events[..place], &self.events[place + 1..]]
-            .map(|events| events.iter().filter(move |other| key.is_some() && other.event.key == key))
+            .map(|events| events.iter().filter(move |other| key.is_some() && other.key() == key))
     }
 
     pub(super) fn call(&mut self, handler: Handler, number: usize) -> Result<(), Violation> {
@@ -114,9 +134,9 @@ impl Ledger {
         let place = self.place(number);
         let account = &mut self.events[place];
         account.owed.remove(&handler);
-        let is_first =
-            account.effects.insert(handler, effect).is_none() && !account.repeated.contains(&handler);
-        self.last.extend(account.event.key.map(|key| ((handler, key), place)));
+        let is_in_turn = !account.repeated.contains(&handler) && !account.ended.contains(&handler);
+        let is_first = account.effects.insert(handler, effect).is_none() && is_in_turn;
+        self.last.extend(account.key().map(|key| ((handler, key), place)));
         let [_, mut later] = self.neighbours(place);
         match later.find(|later| is_first && later.effects.contains_key(&handler)) {
             Some(Account { number: later, .. }) => {

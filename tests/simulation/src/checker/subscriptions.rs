@@ -2,7 +2,7 @@
 
 use crate::{
     history::Process,
-    scenario::{Build, Event, Handler},
+    scenario::{Build, Event, Handler, Kind},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ impl Scope {
 
 #[derive(Default)]
 pub(super) struct Subscriptions {
-    subscribed: BTreeSet<Handler>,
+    subscribed: BTreeSet<(Handler, Kind)>,
     read_v2: BTreeSet<Handler>,
     ignore_v2: BTreeSet<Handler>,
     /// The processes that haven't ended. Their rules can take effect at any moment.
@@ -48,7 +48,8 @@ impl Subscriptions {
         for handler in build.handlers.iter().copied() {
             let counts = |scope| !self.overruled.contains(&(process, handler, scope));
             if counts(Scope::All) {
-                self.subscribed.insert(handler);
+                let reads = |kind: &Kind| build.handlers_of(*kind).any(|own| own == handler);
+                self.subscribed.extend(Kind::ALL.into_iter().filter(reads).map(|kind| (handler, kind)));
             }
             if build.reads_v2 && counts(Scope::All) && counts(Scope::V2) {
                 self.read_v2.insert(handler);
@@ -65,14 +66,13 @@ impl Subscriptions {
         self.overruled.extend(self.alive.keys().map(|process| (*process, handler, scope)));
         self.read_v2.remove(&handler);
         match scope {
-            Scope::All => self.subscribed.remove(&handler),
-            Scope::V2 => self.ignore_v2.insert(handler),
-        };
+            Scope::All => self.subscribed.retain(|(other, _)| *other != handler),
+            Scope::V2 => drop(self.ignore_v2.insert(handler)),
+        }
     }
 
     pub(super) fn is_owed(&self, handler: Handler, event: Event) -> bool {
-        handler.handles(event.kind)
-            && self.subscribed.contains(&handler)
+        self.subscribed.contains(&(handler, event.kind))
             && !(event.is_v2 && self.ignore_v2.contains(&handler))
     }
 
