@@ -24,8 +24,8 @@
 //! # Guarantees
 //!
 //! Delivery is **at least once**. After a crash or a lost lease a handler can see a message again, always with the same
-//! [`MessageId`]. A row is marked as dispatched only after all its handlers have succeeded. A row without a handler
-//! stays pending, and a row that fails permanently is kept as a dead letter. Rows with the same ordering key are
+//! [`MessageId`]. A row is marked as dispatched only after each of its handlers has succeeded, or has a delivery of its
+//! own. A row without a handler stays pending, and a row that fails permanently is kept as a dead letter. Rows with the same ordering key are
 //! dispatched in the order in which they were stored; there is no order between keys.
 
 // Only docs.rs sets this. It shows which feature an item needs.

@@ -51,6 +51,7 @@ mod pages {
         existing_service "docs/existing-service.md"
         handlers "docs/handlers.md"
         hooks "docs/hooks.md"
+        independent "docs/independent.md"
         monitoring "docs/monitoring.md"
         order "docs/order.md"
         personal_data "docs/personal-data.md"

@@ -14,8 +14,8 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 
 /// Copies events into the tables of a consumer, without a broker. A relay on those tables calls the handlers.
 ///
-/// Within one table, a failing handler holds up the next events of its ordering key, also for publications. With their
-/// own tables, handlers and publications don't wait for each other.
+/// To keep handlers and publications from waiting for each other, [`independent`](crate::RouterBuilder::independent) is
+/// simpler.
 ///
 /// A copy keeps what is left of its event's `give_up_after`.
 ///

@@ -3,7 +3,7 @@ use super::{
     until_unfinished,
 };
 use outbox_core::{
-    ErrorClass, HandlerError, HealthStatus, MessageId, OutboxOperator, OutboxStore, Relay, Router,
+    ErrorClass, HandlerError, HealthStatus, MessageId, OutboxOperator, OutboxStore, Relay, RelayConfig, Router,
     operate::{ListFilter, ListRequest},
     spi::{AttemptOutcome, FailedAttempt, Pause, Transition},
 };
@@ -15,7 +15,7 @@ use outbox_tests::{
     for_each_database, for_each_server,
     logins::Logins,
     own_server::{OwnServer, free_port},
-    running::{Running, run_program},
+    running::Running,
     subject::{Sql, Subject, append},
     wait::until,
 };
