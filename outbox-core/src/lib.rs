@@ -68,6 +68,7 @@ mod clock;
 mod compat;
 mod panics;
 mod stop_signal;
+mod tuning;
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod wake;
 

@@ -24,5 +24,6 @@ pub use crate::{
         Purge, PurgeReport, PurgeTarget, Queue, QueuedRow, Registry, RegistryUpdate, Renewal, RenewalReport,
         RetryFailing, RetryReport, Selection, StoreError, StoreErrorKind, WITHOUT_TURN, delivery,
     },
+    tuning::{MAX_LOOKS, MAX_RUN, MAX_WINDOW},
     wake::{LocalCommits, wake_local_relays},
 };

@@ -8,7 +8,8 @@ use super::{OperateError, OutboxOperator};
 use crate::{
     event::EventName,
     row::{ErrorClass, HandlerState, Progress, RowId},
-    store::{Control, LINGER, Registered, RegistryUpdate, suggestion},
+    store::{Control, Registered, RegistryUpdate, suggestion},
+    tuning::{CHUNK, LINGER},
 };
 use chrono::{DateTime, Utc};
 use std::{
@@ -131,7 +132,7 @@ pub struct CatchUpStep<'a> {
 
 impl CatchUpStep<'_> {
     /// The number of rows that a store reads in one step.
-    pub const ROWS: u32 = 1_000;
+    pub const ROWS: u32 = CHUNK;
 
     /// Whether it is for the keys that an earlier round has put off. A store may then wait a moment for their rows.
     pub fn is_repeated(&self) -> bool {

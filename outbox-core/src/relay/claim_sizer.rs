@@ -1,25 +1,11 @@
 //! Chooses the size of claims: one batch, or more while handlers are faster than claims.
 
-use crate::event::EventName;
+use crate::{
+    event::EventName,
+    tuning::{FULL_LOOK, LATE_COMMIT, ORDERED_BATCHES, UNORDERED_BATCHES},
+};
 use chrono::{DateTime, TimeDelta, Utc};
-use std::time::Duration;
 use tokio::time::Instant;
-
-/// Unordered claims that are made at once while handlers wait for rows.
-pub(crate) const PARALLEL_CLAIMS: u32 = 2;
-
-/// Batches of one claim, from one step to the next.
-const UNORDERED: [u32; 2] = [1, 3];
-/// Ordered claims aren't made at once: they would wait for each other's keys. So they become larger instead.
-const ORDERED: [u32; 3] = [1, 5, 20];
-
-/// How often a claim begins with the oldest row of all. While a long transaction or a backup keeps old versions of rows, it
-/// has to read past all of them. So it is made less often if it takes long.
-const FULL_LOOK: Duration = Duration::from_secs(1);
-const MAX_FULL_LOOK: Duration = Duration::from_secs(10);
-/// How far before the oldest row of the last claim the next one begins. Rows are committed in another order than they are
-/// stored, but seldom later than this.
-const MARGIN: TimeDelta = TimeDelta::seconds(10);
 
 /// The size of claims of one kind, and where they begin.
 #[derive(Debug)]
@@ -39,7 +25,7 @@ pub(crate) struct ClaimSizer {
 impl ClaimSizer {
     pub(crate) fn unordered() -> Self {
         Self {
-            steps: &UNORDERED,
+            steps: &UNORDERED_BATCHES,
             step: 0,
             was_full: false,
             routes: Vec::new(),
@@ -50,7 +36,7 @@ impl ClaimSizer {
     }
 
     pub(crate) fn ordered() -> Self {
-        Self { steps: &ORDERED, ..Self::unordered() }
+        Self { steps: &ORDERED_BATCHES, ..Self::unordered() }
     }
 
     /// The number of batches to claim at once.
@@ -78,10 +64,12 @@ impl ClaimSizer {
         self.step = if grows { (self.step + 1).min(self.steps.len() - 1) } else { 0 };
         self.was_full = is_full;
         if let Some(began) = self.looks_since.take() {
-            self.next_full_look = began + (began.elapsed() * 20).clamp(FULL_LOOK, MAX_FULL_LOOK);
+            self.next_full_look = began + (began.elapsed() * 20).clamp(FULL_LOOK, LATE_COMMIT);
         }
         // An empty claim doesn't change it: there is still nothing before.
-        self.since = oldest.and_then(|oldest| oldest.checked_sub_signed(MARGIN)).or(self.since);
+        self.since = oldest
+            .and_then(|oldest| oldest.checked_sub_signed(TimeDelta::from_std(LATE_COMMIT).ok()?))
+            .or(self.since);
     }
 
     pub(crate) fn failed(&mut self) {
@@ -92,6 +80,7 @@ impl ClaimSizer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     #[tokio::test]
     async fn claims_grow_while_they_are_full_and_handlers_wait_for_rows() {
@@ -118,18 +107,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn claims_skip_what_is_older_than_the_last_one_except_once_a_second() {
         let mut sizer = ClaimSizer::unordered();
-        let at = DateTime::UNIX_EPOCH + MARGIN;
+        let at = DateTime::UNIX_EPOCH + LATE_COMMIT;
         assert_eq!(sizer.since(&[]), None);
         sizer.claimed(true, true, Some(at));
-        assert_eq!(sizer.since(&[]), Some(at - MARGIN));
+        assert_eq!(sizer.since(&[]), Some(at - LATE_COMMIT));
         sizer.claimed(false, true, None);
-        assert_eq!(sizer.since(&[]), Some(at - MARGIN), "after an empty claim too");
+        assert_eq!(sizer.since(&[]), Some(at - LATE_COMMIT), "after an empty claim too");
         tokio::time::advance(FULL_LOOK).await;
         assert_eq!(sizer.since(&[]), None);
         tokio::time::advance(Duration::from_millis(200)).await;
         sizer.claimed(false, true, None);
         tokio::time::advance(FULL_LOOK).await;
-        assert_eq!(sizer.since(&[]), Some(at - MARGIN), "a slow look isn't repeated soon");
+        assert_eq!(sizer.since(&[]), Some(at - LATE_COMMIT), "a slow look isn't repeated soon");
         tokio::time::advance(3 * FULL_LOOK).await;
         assert_eq!(sizer.since(&[]), None);
         sizer.claimed(false, true, None);

@@ -1,16 +1,12 @@
 //! Decides what a relay claims, and how much.
 
-use super::{
-    claim_sizer::{ClaimSizer, PARALLEL_CLAIMS},
-    engine::Engine,
-    feed::Room,
-    poll_timer::ClaimResult,
-};
+use super::{claim_sizer::ClaimSizer, engine::Engine, feed::Room, poll_timer::ClaimResult};
 use crate::{
     event::EventName,
     router::ClaimableRoutes,
     row::{LeaseToken, Recovery},
     store::{ClaimRequest, LOCK_TIMEOUT, OutboxStore, StoreError, delivery::Table, with_time_limit},
+    tuning::PARALLEL_CLAIMS,
 };
 use tracing::Instrument;
 

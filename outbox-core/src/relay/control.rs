@@ -7,7 +7,7 @@ use super::{
     RelayError,
     config::is_of_this_process,
     context::RelayContext,
-    plan::{HEARTBEAT_EXPIRY, HEARTBEAT_INTERVAL, Plan, Planner},
+    plan::{Plan, Planner},
     registration::register,
 };
 use crate::{
@@ -16,6 +16,7 @@ use crate::{
         Announcement, Control, HandlerSets, LiveRelay, OutboxStore, Pause, RegistryUpdate, STORE_TIMEOUT,
         StoreError, with_time_limit,
     },
+    tuning::{HEARTBEAT_EXPIRY, HEARTBEAT_INTERVAL},
 };
 use std::{collections::BTreeSet, sync::Arc};
 use tokio::time::Instant;

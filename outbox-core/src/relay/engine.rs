@@ -13,6 +13,7 @@ use crate::{
     observe::{AttemptResult, Observed},
     row::{LeaseToken, Transition, UnreadableRow, decide_unreadable},
     store::{LOCK_TIMEOUT, Mark, OutboxStore, StoreError, StoreErrorKind, delivery::Table},
+    tuning::LAST_WRITE,
 };
 use std::{
     future::{Future, pending},
@@ -20,9 +21,6 @@ use std::{
     time::Duration,
 };
 use tokio::time::{Instant, sleep_until, timeout_at};
-
-/// How long a stopping relay tries to write its last marks.
-const LAST_FLUSH: Duration = Duration::from_secs(5);
 
 pub(crate) struct Engine<S> {
     pub(super) context: Arc<RelayContext<S>>,
@@ -97,7 +95,8 @@ impl<S: OutboxStore> Engine<S> {
 
     /// Marks a row that ended, and reports it.
     pub(crate) fn finish(&mut self, finished: Finished) {
-        let Finished { task: Task { row, token, handler, hand_over, place, .. }, mut transition } = finished;
+        let Finished { task: Task { row, token, handler, hand_over, place, .. }, mut transition, awaited } =
+            finished;
         log_transition(&row, &transition);
         let is_delivered = handler.is_some() && transition == Transition::Dispatched;
         let is_observed = !self.context.observers.is_empty() && !is_delivered;
@@ -115,7 +114,9 @@ impl<S: OutboxStore> Engine<S> {
         }
         self.report.decided(&transition);
         let mark = Mark { id: row.id, token, transition, is_replay: row.replay > 0 };
-        self.marks.push(PendingMark::new(mark, result, row.envelope.ordering_key.is_some(), place));
+        self.marks.push(
+            PendingMark::new(mark, result, row.envelope.ordering_key.is_some(), place).awaiting(awaited),
+        );
     }
 
     pub(super) fn fail_unreadable(&mut self, row: &UnreadableRow, token: LeaseToken) {
@@ -150,6 +151,7 @@ impl<S: OutboxStore> Engine<S> {
     /// Reports written marks. Returns for each table whether it has rows that can be claimed now.
     pub(crate) fn written(&mut self, written: Written) -> [bool; 2] {
         self.report.lost += written.lost;
+        written.awaited.iter().for_each(|handler| self.context.gates.marked(handler));
         written.results.iter().for_each(|result| self.context.observers.notify(&Observed::Ended(result)));
         if written.lost > 0 {
             self.context.observers.notify(&Observed::LeasesLost { rows: written.lost });
@@ -231,7 +233,7 @@ impl<S: OutboxStore> Engine<S> {
                 }
             }
         }
-        let left = self.marks.write_all(Instant::now() + LAST_FLUSH).await;
+        let left = self.marks.write_all(Instant::now() + LAST_WRITE).await;
         if left > 0 {
             tracing::error!(
                 "the relay stopped with unwritten marks; their rows are recovered when the leases expire"

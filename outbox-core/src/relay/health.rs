@@ -1,15 +1,12 @@
 //! Health of a relay.
 
-use crate::clock::now;
+use crate::{clock::now, tuning::STALLED_AFTER};
 use std::{
     collections::BTreeMap,
     fmt::Display,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
+    time::Instant,
 };
-
-/// How long one step of the relay's loop can take before the relay counts as stalled.
-const STALLED_AFTER: Duration = Duration::from_secs(15);
 
 /// Reports the health of a relay; see [`Relay::health`](super::Relay::health). Clones share the state.
 ///
@@ -135,6 +132,7 @@ impl Drop for Started {
 mod tests {
     use super::*;
     use crate::store::{StoreError, StoreErrorKind};
+    use std::time::Duration;
 
     #[tokio::test(start_paused = true)]
     async fn a_relay_is_stalled_if_one_step_takes_too_long() {

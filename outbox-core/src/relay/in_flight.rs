@@ -3,12 +3,13 @@
 use super::{context::RelayContext, run_order::Place};
 use crate::{
     handler::ActiveLease,
-    router::{Reports, StartLimit, not_started},
+    router::{Reports, StartLimit, Wait},
     row::{
         ClaimedRow, ErrorClass, Failure, HandlerReport, Isolation, LeaseToken, Recovery, Transition,
         isolation,
     },
     store::{OutboxStore, delivery::Table},
+    tuning::{FEW_ROWS, LAST_COURTESY, MAX_PUBLISHING, ROW_PAUSE},
 };
 use std::{
     collections::HashMap,
@@ -20,17 +21,6 @@ use tokio::{
     task::{Id, JoinSet},
     time::{sleep, timeout},
 };
-
-/// While this many batches wait for message brokers, claims don't grow.
-const MAX_PUBLISHING: usize = 10;
-
-/// How long an aborted task can take to end.
-const ABORT_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Up to this many rows, the loop wakes up for each row that ends. With more, it pauses in between: one wake-up for each
-/// row costs more in the kernel than handlers that do nothing.
-const FEW: usize = 8;
-const PAUSE: Duration = Duration::from_millis(1);
 
 /// A claimed row. A delivery has the name and the key of its event here.
 pub(crate) struct Task {
@@ -49,6 +39,8 @@ pub(crate) struct Task {
 pub(crate) struct Finished {
     pub(crate) task: Task,
     pub(crate) transition: Transition,
+    /// The handlers that it waits for.
+    pub(crate) awaited: Vec<String>,
 }
 
 struct Tracked {
@@ -239,9 +231,7 @@ impl<S: OutboxStore> InFlight<S> {
                 .router_of(table)
                 .dispatch((route, row.clone()), lease, gates, &reports, &limit, handler_slots)
                 .await;
-            let reports = reports.take();
-            context.gates.ended(&reports);
-            let transition = context.decide(&row, &reports);
+            let transition = context.decide(&row, &reports.take());
             if let Some(next) = position.next.filter(|_| transition == Transition::Dispatched) {
                 // The next row may have been released meanwhile.
                 let _ = next.send(());
@@ -256,8 +246,8 @@ impl<S: OutboxStore> InFlight<S> {
         loop {
             let ended = match self.tasks.try_join_next_with_id() {
                 None if self.tasks.is_empty() => std::future::pending().await,
-                None if self.tracked.len() > FEW && !self.has_paused => {
-                    sleep(PAUSE).await;
+                None if self.tracked.len() > FEW_ROWS && !self.has_paused => {
+                    sleep(ROW_PAUSE).await;
                     self.has_paused = true;
                     continue;
                 }
@@ -293,7 +283,7 @@ impl<S: OutboxStore> InFlight<S> {
             }
         };
         // A handler that blocks its thread can't be aborted; it is left behind.
-        drop(timeout(ABORT_TIMEOUT, all_gone).await);
+        drop(timeout(LAST_COURTESY, all_gone).await);
         let mut finished = Vec::new();
         for (id, transition) in ended {
             let tracked = self.untrack(id);
@@ -303,7 +293,7 @@ impl<S: OutboxStore> InFlight<S> {
         left.sort_by_key(|id| self.tracked[id].task.row.id);
         for id in left {
             let Some(tracked) = self.untrack(id) else { continue };
-            let failure = if tracked.reports.is_calling() { interruption() } else { not_started() };
+            let failure = if tracked.reports.is_calling() { interruption() } else { Wait::Slot.failure() };
             finished.push(self.finished(tracked, Err(failure)));
         }
         finished
@@ -316,7 +306,7 @@ impl<S: OutboxStore> InFlight<S> {
             reports.push(HandlerReport { handler: None, result: Err(failure) });
             self.context.decide(&task.row, &reports.take())
         });
-        Finished { task, transition }
+        Finished { task, transition, awaited: reports.take_awaited() }
     }
 }
 

@@ -2,18 +2,19 @@
 //!
 //! It doesn't share the loop of claims, so that leases are renewed even if a claim hangs.
 
-use super::{
-    config::Retention, context::RelayContext, leases::LeaseKey, plan::HEARTBEAT_INTERVAL,
-    unhandled::Unhandled,
-};
+use super::{config::Retention, context::RelayContext, leases::LeaseKey, unhandled::Unhandled};
 use crate::{
     event::EventName,
-    router::{MAX_REFUSED_WAIT, WaitingEvents},
+    router::WaitingEvents,
     store::{
         LOCK_TIMEOUT, OutboxStore, Purge, PurgeTarget, Renewal, RenewalReport, RetryFailing, STORE_TIMEOUT,
         StoreError,
         delivery::{Table, event_type_of},
         with_time_limit,
+    },
+    tuning::{
+        CHUNK, CONTROL_INTERVAL, FIRST_PURGE, HEARTBEAT_INTERVAL, KEY_RETENTION, LAST_COURTESY, MAX_WAIT,
+        PURGE_INTERVAL,
     },
 };
 use std::{future::Future, sync::Arc, time::Duration};
@@ -21,24 +22,6 @@ use tokio::{
     sync::watch,
     time::{Instant, timeout},
 };
-
-/// How often pauses and the handlers of other relays are read.
-const CONTROL_INTERVAL: Duration = Duration::from_secs(1);
-/// Longest wait between purges. Up to a quarter is taken off at random.
-const PURGE_INTERVAL: Duration = Duration::from_mins(1);
-/// Longest wait for the first purge.
-const FIRST_PURGE: Duration = Duration::from_secs(3);
-/// Maximum number of rows in a purge, so that its transaction stays short.
-const PURGE_BATCH: u32 = 1_000;
-/// Maximum number of failing rows that become due in one transaction.
-const RETRY_BATCH: u32 = 1_000;
-/// How long failing rows are made due. Without a limit this might never end, because some fail again at once. Rows that
-/// only wait for their handler have no limit.
-const MAX_RETRY_TIME: Duration = Duration::from_mins(1);
-/// How long the lock of an ordering key is kept for its next event.
-const KEY_RETENTION: Duration = Duration::from_hours(24);
-/// How long a stopping relay tries to withdraw its announcement.
-const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) const CHECK_SETUP: &str = "check the setup";
 
@@ -61,7 +44,7 @@ impl<S: OutboxStore> Maintenance<S> {
             self.retry_waiting(stop.clone()),
             self.purge_and_report(stop)
         );
-        let withdrawn = timeout(WITHDRAW_TIMEOUT, self.context.store.withdraw(&self.context.name)).await;
+        let withdrawn = timeout(LAST_COURTESY, self.context.store.withdraw(&self.context.name)).await;
         if !matches!(withdrawn, Ok(Ok(()))) {
             tracing::debug!(
                 relay = self.context.name,
@@ -160,16 +143,16 @@ impl<S: OutboxStore> Maintenance<S> {
         let events: Vec<_> = router.routes().iter().filter(reads).cloned().collect();
         let delays =
             events.iter().map(|event| router.retry(event_type_of(&event.name)).unwrap_or(&config.retry).cap);
-        let longest_delay = delays.fold(MAX_REFUSED_WAIT, Duration::max);
+        let longest_delay = delays.fold(MAX_WAIT, Duration::max);
         let (mut rows, started) = (0, Instant::now());
         loop {
             let failing_for = failing_since.map_or(Duration::MAX, |since| since.elapsed());
             let request = RetryFailing {
                 handler,
                 events: &events,
-                failing_for: if started.elapsed() < MAX_RETRY_TIME { failing_for } else { Duration::ZERO },
+                failing_for: if started.elapsed() < PURGE_INTERVAL { failing_for } else { Duration::ZERO },
                 longest_delay,
-                limit: RETRY_BATCH,
+                limit: CHUNK,
                 now: *now,
             };
             let report = with_time_limit(STORE_TIMEOUT, store.retry_failing(&request)).await?;
@@ -186,7 +169,6 @@ impl<S: OutboxStore> Maintenance<S> {
 
     async fn purge_and_report(&self, mut stop: watch::Receiver<bool>) {
         let mut unhandled = Unhandled::default();
-        // The first purge comes soon, so that a relay which is often restarted purges too.
         let mut pause = FIRST_PURGE.mul_f64(fastrand::f64());
         while sleep_unless_stopped(pause, &mut stop).await {
             pause = PURGE_INTERVAL.mul_f64(1.0 - 0.25 * fastrand::f64());
@@ -204,12 +186,12 @@ impl<S: OutboxStore> Maintenance<S> {
         older_than: Duration,
         stop: &watch::Receiver<bool>,
     ) -> Result<(), StoreError> {
-        let purge = Purge { target, older_than, limit: PURGE_BATCH, now: self.context.now };
+        let purge = Purge { target, older_than, limit: CHUNK, now: self.context.now };
         let mut deleted = 0;
         loop {
             let purged = with_time_limit(STORE_TIMEOUT, self.context.store.purge(&purge)).await?;
             deleted += purged.rows;
-            if purged.busy || purged.rows < u64::from(PURGE_BATCH) || *stop.borrow() {
+            if purged.busy || purged.rows < u64::from(CHUNK) || *stop.borrow() {
                 break;
             }
         }

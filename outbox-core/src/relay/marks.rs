@@ -11,23 +11,19 @@ use crate::{
         LOCK_TIMEOUT, Mark, MarksHeldUp, OutboxStore, STORE_TIMEOUT, StoreError, delivery::Table,
         with_time_limit,
     },
+    tuning::{MARK_DELAY, MARK_RETRY_DELAY, MAX_MARK_RETRIES, MAX_WRITES},
 };
 use chrono::{DateTime, Utc};
-use std::{collections::HashMap, error::Error, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, HashMap},
+    error::Error,
+    sync::Arc,
+};
 use tokio::{
     task::JoinSet,
     time::{Instant, timeout_at},
 };
 use tracing::Instrument;
-
-/// How long a mark waits for others of its batch.
-const BATCH_DELAY: Duration = Duration::from_millis(5);
-/// Wait after a failed write.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// How often a mark is retried if the database rejects it with an error that isn't known to be temporary.
-const MAX_RETRIES: u32 = 5;
-/// Maximum number of writes at once.
-const MAX_WRITES: usize = 6;
 
 pub(super) struct PendingMark {
     mark: Mark,
@@ -39,6 +35,8 @@ pub(super) struct PendingMark {
     result: Option<AttemptResult>,
     /// Its place among the marks of its key, if that matters.
     place: Option<Unwritten>,
+    /// The handlers that its row waits for.
+    awaited: Vec<String>,
 }
 
 impl PendingMark {
@@ -49,7 +47,11 @@ impl PendingMark {
         place: Option<Place>,
     ) -> Self {
         let place = place.filter(|_| mark.transition.has_result()).map(Unwritten);
-        Self { mark, retries: 0, is_ordered, result, place }
+        Self { mark, retries: 0, is_ordered, result, place, awaited: Vec::new() }
+    }
+
+    pub(super) fn awaiting(self, awaited: Vec<String>) -> Self {
+        Self { awaited, ..self }
     }
 
     /// Whether it can be written alone.
@@ -115,6 +117,8 @@ pub(crate) struct Written {
     pub(crate) results: Vec<AttemptResult>,
     /// For each table, whether rows can be claimed now: the next ones of ordering keys, or new deliveries.
     pub(crate) frees: [bool; 2],
+    /// The handlers that its rows wait for.
+    pub(crate) awaited: BTreeSet<String>,
     retry: Vec<PendingMark>,
     held: Vec<PendingMark>,
     /// Whether it was the write of the marks that are held up.
@@ -139,7 +143,7 @@ impl<S: OutboxStore> Marks<S> {
 
     pub(super) fn push(&mut self, mark: PendingMark) {
         if self.waiting.is_empty() {
-            self.flush_at = Instant::now() + BATCH_DELAY;
+            self.flush_at = Instant::now() + MARK_DELAY;
         }
         self.waiting.push(mark);
     }
@@ -178,11 +182,11 @@ impl<S: OutboxStore> Marks<S> {
         let full = self.waiting.len() >= 2 * self.batch;
         let complete = is_idle && !self.waiting.is_empty();
         // A later `flush_at` is the delay after a failed write.
-        (full || complete) && self.may_write() && Instant::now() + BATCH_DELAY >= self.flush_at
+        (full || complete) && self.may_write() && Instant::now() + MARK_DELAY >= self.flush_at
     }
 
     pub(crate) fn postpone(&mut self) {
-        self.flush_at = Instant::now() + RETRY_DELAY;
+        self.flush_at = Instant::now() + MARK_RETRY_DELAY;
         self.held_at = self.held_at.and(Some(self.flush_at));
     }
 
@@ -208,7 +212,9 @@ impl<S: OutboxStore> Marks<S> {
         let (store, now) = (self.store.clone(), self.now);
         let span = tracing::debug_span!("outbox.mark", rows = marks.len());
         let frees = Table::ALL.map(|table| marks.iter().any(|pending| pending.frees(table)));
-        let write = async move { Written { frees, was_held, ..write_batch(&*store, marks, now).await } };
+        let awaited = marks.iter().flat_map(|pending| &pending.awaited).cloned().collect();
+        let write =
+            async move { Written { frees, awaited, was_held, ..write_batch(&*store, marks, now).await } };
         self.writes.spawn(write.instrument(span));
     }
 
@@ -224,7 +230,7 @@ impl<S: OutboxStore> Marks<S> {
             None => std::future::pending().await,
         };
         if written.was_held || (self.held_at.is_none() && self.writes.is_empty()) {
-            self.held_at = Some(Instant::now() + RETRY_DELAY);
+            self.held_at = Some(Instant::now() + MARK_RETRY_DELAY);
         }
         if !written.held.is_empty() && !written.was_held {
             tracing::warn!(
@@ -350,7 +356,7 @@ async fn write_one_by_one<S: OutboxStore>(
             written.error = Some(error);
             break;
         }
-        if pending.retries < MAX_RETRIES {
+        if pending.retries < MAX_MARK_RETRIES {
             written.retry.extend(retries(vec![pending]));
             written.error = Some(error);
         } else {

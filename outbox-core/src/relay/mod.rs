@@ -43,6 +43,7 @@ use crate::{
     store::{
         Control, LOCK_TIMEOUT, OutboxStore, StoreError, StoreErrorKind, delivery::Table, with_time_limit,
     },
+    tuning::LAST_WRITE,
     wake::Commits,
 };
 use chrono::{DateTime, Utc};
@@ -60,7 +61,6 @@ use std::{
     future::Future,
     pin::pin,
     sync::{Arc, Mutex},
-    time::Duration,
 };
 use tokio::sync::watch;
 
@@ -249,7 +249,7 @@ impl<S: OutboxStore> Relay<S> {
             self.work(&maintenance, shutdown).await;
             stop.send_replace(true);
             // The maintenance finishes what it is writing, unless the database doesn't respond.
-            tokio::time::sleep(MAINTENANCE_TIMEOUT).await;
+            tokio::time::sleep(LAST_WRITE).await;
         };
         tokio::select! {
             biased;
@@ -355,9 +355,6 @@ impl<S: OutboxStore> Relay<S> {
         if problems.is_empty() { Ok((maintenance, control)) } else { Err(RelayError::Renamed(problems)) }
     }
 }
-
-/// How long a stopped relay waits for its maintenance to end.
-const MAINTENANCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 async fn handle<S: OutboxStore>(engine: &mut Engine<S>, poll: &mut [PollTimer; 2], wakeup: Wakeup) {
     match wakeup {

@@ -1,14 +1,14 @@
 //! Limits the attempts to reach a database that is down. All tasks of a relay share the limit.
 
-use crate::store::{StoreError, StoreErrorKind};
+use crate::{
+    store::{StoreError, StoreErrorKind},
+    tuning::{MAX_FAILURE_WAIT, MIN_OUTAGE_WAIT},
+};
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 use tokio::time::Instant;
-
-/// Shortest and longest wait between two attempts.
-const WAIT: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
 
 /// Tracks whether the database can be reached. Clones share the state.
 #[derive(Clone, Debug, Default)]
@@ -57,7 +57,8 @@ impl Outage {
 
 /// Adds up to a quarter, so that relays which lost the database together don't return together.
 fn wait(failures: u32) -> Duration {
-    let doubled = WAIT.0.saturating_mul(1 << failures.saturating_sub(1).min(8)).min(WAIT.1);
+    let doubled =
+        MIN_OUTAGE_WAIT.saturating_mul(1 << failures.saturating_sub(1).min(8)).min(MAX_FAILURE_WAIT);
     doubled.mul_f64(1.0 + 0.25 * fastrand::f64())
 }
 

@@ -10,16 +10,12 @@ use crate::{
         Control,
         delivery::{Table, queue_event},
     },
+    tuning::HEARTBEAT_EXPIRY,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
-
-/// How often a relay repeats its announcement.
-pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a relay counts as live after its announcement, and how long events wait for a handler that was just there.
-pub(super) const HEARTBEAT_EXPIRY: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
 
 /// What a relay does under one version of the registry.
 #[derive(Debug, Default)]

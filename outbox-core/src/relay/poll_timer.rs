@@ -1,13 +1,13 @@
 //! Decides when to claim next: at once while batches are full, with growing waits while nothing is found.
 
 use super::config::RelayConfig;
-use crate::{store::delivery::Table, wake::Commits};
+use crate::{
+    store::delivery::Table,
+    tuning::{MAX_FAILURE_WAIT, MIN_FAILURE_WAIT},
+    wake::Commits,
+};
 use std::{future::pending, time::Duration};
 use tokio::time::{Instant, sleep_until};
-
-/// Shortest and longest wait after a failed claim.
-const MIN_FAILURE_WAIT: Duration = Duration::from_millis(100);
-const MAX_FAILURE_WAIT: Duration = Duration::from_secs(5);
 
 /// The size of a claim, compared with its limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

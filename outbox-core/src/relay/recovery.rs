@@ -1,21 +1,8 @@
 //! Schedules the recovery of rows of crashed relays, and the times when one of them runs alone.
 
+use crate::tuning::{CONTROL_INTERVAL, MAX_DRAIN, MIN_RECOVERY_INTERVAL, PROBATION, RECOVER_SOON};
 use std::time::Duration;
 use tokio::time::Instant;
-
-/// Shortest and longest time between two recoveries.
-const INTERVAL: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
-
-/// Time until the next recovery if there may be more rows.
-const SOON: Duration = Duration::from_millis(10);
-
-/// How long a relay stops claiming, at most, until it can run a row alone. Then it works as usual for the same time
-/// before it tries again.
-const MAX_DRAIN: Duration = Duration::from_secs(30);
-
-/// How long a relay must have run, at least, before a row runs alone in it. A process that dies soon after each start, whatever
-/// it handles, would otherwise blame that row.
-const PROBATION: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
@@ -39,7 +26,7 @@ pub(crate) struct RecoverySchedule {
 impl RecoverySchedule {
     pub(crate) fn new(lease: Duration) -> Self {
         let now = Instant::now();
-        let interval = (lease / 4).clamp(INTERVAL.0, INTERVAL.1);
+        let interval = (lease / 4).clamp(MIN_RECOVERY_INTERVAL, CONTROL_INTERVAL);
         Self { state: State::Normal, next: now, interval, drain: lease.min(MAX_DRAIN), no_drain_before: now }
     }
 
@@ -86,7 +73,7 @@ impl RecoverySchedule {
 
     /// Schedules the next recovery, which comes soon if the relay couldn't take all rows.
     pub(crate) fn ended(&mut self, has_more: bool) {
-        self.next = Instant::now() + if has_more { SOON } else { self.interval };
+        self.next = Instant::now() + if has_more { RECOVER_SOON } else { self.interval };
     }
 }
 

@@ -3,7 +3,8 @@
 use super::config::RelayConfig;
 use crate::{
     router::Router,
-    store::{Control, Evidence, LINGER, Registered, suggestion},
+    store::{Control, Evidence, Registered, suggestion},
+    tuning::LINGER,
 };
 
 /// Adds the handlers of a router to the registry. Those of a relay without a program are only announced.

@@ -68,7 +68,7 @@ impl<S: OutboxStore> Engine<S> {
             if let Some(transition) = unstarted {
                 stopped.extend(key.filter(|_| transition != Transition::TooLate));
                 self.uncalled += 1;
-                self.finish(Finished { task: task(row, Vec::new(), None), transition });
+                self.finish(Finished { task: task(row, Vec::new(), None), transition, awaited: Vec::new() });
                 continue;
             }
             let handed = hand_overs.zip(route.filter(|_| table == Table::Outbox));

@@ -1,11 +1,10 @@
 //! Logs the events and handlers that no running relay has. A forgotten or deleted handler would otherwise go unnoticed.
 
-use super::{context::RelayContext, plan::HEARTBEAT_EXPIRY};
+use super::context::RelayContext;
 use crate::{
     event::EventName,
-    store::{
-        Control, LINGER, OutboxStore, STORE_TIMEOUT, StoreError, delivery::split_queue_name, with_time_limit,
-    },
+    store::{Control, OutboxStore, STORE_TIMEOUT, StoreError, delivery::split_queue_name, with_time_limit},
+    tuning::{HEARTBEAT_EXPIRY, LINGER},
 };
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;

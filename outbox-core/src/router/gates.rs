@@ -1,33 +1,21 @@
 //! Decides which handlers may be called and which rows may be claimed, by circuit breakers and pauses.
 
-use super::{CircuitPolicy, Router, circuit::Circuit, postponed::Postponed, spread::Spread};
+use super::{
+    CircuitPolicy, Router,
+    circuit::Circuit,
+    waits::{Wait, Waits},
+};
 use crate::{
     event::EventName,
-    row::{ClaimedRow, ErrorClass, Failure, HandlerReport, RowId},
+    row::{ClaimedRow, ErrorClass, Failure, RowId},
     store::{Pause, delivery::event_type_of},
+    tuning::{DESTINATION_WAIT, HANDLER_OUTAGE},
 };
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
 };
 use tokio::time::Instant;
-
-/// A handler that didn't succeed for this long was down. After shorter failures, the normal retries come soon enough.
-const OUTAGE: Duration = Duration::from_secs(5);
-
-/// A publication that has published within this time works, although some of its destinations refuse events.
-const QUIET: Duration = Duration::from_mins(1);
-
-/// How long a row with a paused handler waits before the pause is checked again, at least.
-const PAUSED_WAIT: Duration = Duration::from_secs(10);
-
-/// The mean time between two rows that come back because their handler couldn't be called, so that many of them don't keep
-/// the database busy. When the handler can be called again, the relay makes all of them due.
-const REFUSED_INTERVAL: Duration = Duration::from_millis(10);
-
-/// How long the mark of a row can take. Until then, the row can't be made due.
-const MARK_TIME: Duration = Duration::from_secs(1);
 
 /// The gates of one relay. Clones share their state.
 #[derive(Clone, Debug, Default)]
@@ -54,12 +42,9 @@ struct Calls {
     circuit: Option<Circuit>,
     /// The text of the last failure.
     error: String,
-    refused: Spread,
-    postponed: Postponed,
+    waits: Waits,
     /// Why the destination of the last call has refused its event, if no other one was accepted lately.
     refusal: Option<String>,
-    /// When all rows are marked that wait for the handler.
-    marked_at: Option<Instant>,
 }
 
 /// Events that wait for a handler, which can be called again.
@@ -156,30 +141,18 @@ impl HandlerGates {
         let mut inner = self.lock();
         let Inner { calls, pauses, .. } = &mut *inner;
         let is_paused = pauses.contains(&Pause::Handler(id.to_owned())) || pauses.contains(&Pause::All);
-        let (class, text, wait) = if is_paused {
-            (ErrorClass::Paused, "not called: an operator paused it".to_owned(), PAUSED_WAIT)
-        } else {
-            let Some(Calls { circuit: Some(circuit), error, .. }) = calls.get_mut(id) else { return Ok(()) };
-            let Err(wait) = circuit.admit() else { return Ok(()) };
-            let text = format!(
-                "{error} (not called for this event: {id} failed for others, and is tried with one at a time)"
-            );
-            (ErrorClass::Unavailable, text, wait)
+        if is_paused {
+            return Err(calls.entry(id.to_owned()).or_default().waits.add(Wait::Paused));
+        }
+        let Some(Calls { circuit: Some(circuit), error, waits, .. }) = calls.get_mut(id) else {
+            return Ok(());
         };
-        let wait = calls.entry(id.to_owned()).or_default().refused.wait(wait, REFUSED_INTERVAL);
-        Err(Failure { retry_after: Some(wait), ..Failure::new(class, &text) })
+        circuit.admit().map_err(|probe| waits.add(Wait::Circuit { handler: id, error, probe }))
     }
 
-    /// Remembers the handlers that a row waits for. All others have ended, so the row is marked now.
-    pub(crate) fn ended(&self, reports: &[HandlerReport]) {
-        for HandlerReport { handler, result } in reports {
-            let (Some(id), Err(failure)) = (handler, result) else { continue };
-            if failure.class.uses_no_attempt() && !failure.only_this_event {
-                let (mut inner, now) = (self.lock(), Instant::now());
-                add_waiting(&mut inner.waiting, id, Some(now));
-                inner.calls.entry(id.clone()).or_default().marked_at = Some(now + MARK_TIME);
-            }
-        }
+    /// Remembers that a row waits for a handler. Its mark is written, so it can be made due.
+    pub(crate) fn marked(&self, id: &str) {
+        add_waiting(&mut self.lock().waiting, id, Some(Instant::now()));
     }
 
     /// Whether a handler can be called.
@@ -198,8 +171,7 @@ impl HandlerGates {
         let handler = inner.next_waiting()?.clone();
         let failing_since = inner.waiting.remove(&handler)?;
         if let Some(calls) = inner.calls.get_mut(&handler) {
-            calls.refused = Spread::default();
-            calls.postponed.clear();
+            calls.waits.clear();
         }
         Some(WaitingEvents { handler, failing_since })
     }
@@ -217,7 +189,7 @@ impl HandlerGates {
             calls.insert(id.to_owned(), Calls::default());
         }
         let Some(calls) = calls.get_mut(id) else { return };
-        let is_quiet = || calls.succeeded_at.is_none_or(|at| at.elapsed() >= QUIET);
+        let is_quiet = || calls.succeeded_at.is_none_or(|at| at.elapsed() >= DESTINATION_WAIT);
         let refused = result.as_ref().err().filter(|failure| failure.only_this_event && is_quiet());
         calls.refusal = refused.map(|failure| failure.error.clone());
         match result {
@@ -225,7 +197,7 @@ impl HandlerGates {
                 let earlier = calls.succeeded_at;
                 if calls.succeeded(id) {
                     add_waiting(waiting, id, earlier);
-                } else if calls.postponed.succeeded(row) {
+                } else if calls.waits.has_destination(row.claims) {
                     add_waiting(waiting, id, Some(Instant::now()));
                 }
             }
@@ -249,7 +221,7 @@ impl Calls {
         }
         let succeeded_at = self.succeeded_at.replace(Instant::now());
         let has_failed = !std::mem::take(&mut self.failed).is_empty();
-        succeeded_at.is_none_or(|earlier| has_failed && earlier.elapsed() >= OUTAGE)
+        succeeded_at.is_none_or(|earlier| has_failed && earlier.elapsed() >= HANDLER_OUTAGE)
     }
 
     fn failed(&mut self, id: &str, row: &ClaimedRow, failure: &mut Failure, policy: &CircuitPolicy) {
@@ -261,7 +233,14 @@ impl Calls {
             self.failed.clear();
             self.circuit.take_if(|circuit| circuit.is_probing());
             if failure.only_this_event {
-                self.postponed.add(id, row, failure);
+                if self.waits.is_news() {
+                    tracing::warn!(
+                        handler = id,
+                        error = failure.error,
+                        "an event waits, and others continue"
+                    );
+                }
+                *failure = self.waits.add(Wait::Destination { error: &failure.error, claims: row.claims });
             }
             return;
         }
@@ -340,11 +319,7 @@ impl Inner {
     }
 
     fn next_waiting(&self) -> Option<&String> {
-        let is_marked = |id: &str| {
-            let marked_at = self.calls.get(id).and_then(|calls| calls.marked_at);
-            marked_at.is_none_or(|at| Instant::now() >= at)
-        };
-        self.waiting.keys().find(|id| self.access(id) == Access::Callable && is_marked(id))
+        self.waiting.keys().find(|id| self.access(id) == Access::Callable)
     }
 
     fn access(&self, id: &str) -> Access {
@@ -362,6 +337,7 @@ impl Inner {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tuning::{COMEBACK_INTERVAL, PAUSED_WAIT};
 
     #[tokio::test(start_paused = true)]
     async fn rows_of_a_paused_handler_come_back_one_by_one_until_it_is_resumed() {
@@ -369,19 +345,15 @@ mod tests {
         gates.set_pauses([Pause::Handler("a.b".to_owned())].into());
         let waits: Vec<_> = (0..1_000).filter_map(|_| gates.admit("a.b").unwrap_err().retry_after).collect();
         let longest = waits.iter().max().copied().unwrap_or_default();
-        assert!(longest > PAUSED_WAIT + 1_000 * REFUSED_INTERVAL, "{longest:?}");
+        assert!(longest > PAUSED_WAIT + 1_000 * COMEBACK_INTERVAL, "{longest:?}");
         assert!(waits.iter().all(|wait| *wait >= PAUSED_WAIT));
-        let refused = HandlerReport { handler: Some("a.b".to_owned()), result: gates.admit("a.b") };
-        gates.ended(std::slice::from_ref(&refused));
-        tokio::time::advance(MARK_TIME).await;
+        gates.marked("a.b");
         assert!(gates.take_waiting().is_none());
         gates.set_pauses(BTreeSet::new());
         assert_eq!(gates.take_waiting().map(|events| events.handler).as_deref(), Some("a.b"));
         assert!(gates.take_waiting().is_none());
         // Another handler of its event has ended only now.
-        gates.ended(&[refused]);
-        assert!(gates.take_waiting().is_none(), "it isn't marked yet");
-        tokio::time::advance(MARK_TIME).await;
+        gates.marked("a.b");
         assert!(gates.take_waiting().is_some());
     }
 }

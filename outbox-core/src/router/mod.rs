@@ -8,16 +8,15 @@ mod gates;
 #[cfg(feature = "tower")]
 mod layers;
 mod names;
-mod postponed;
 mod queues;
 mod registry;
-mod spread;
 mod start_limit;
 mod subscriptions;
+mod waits;
 
 pub use circuit::CircuitPolicy;
 pub(crate) use gates::{ClaimableRoutes, HandlerGates, WaitingEvents};
-pub(crate) use spread::MAX_REFUSED_WAIT;
+pub(crate) use waits::Wait;
 
 pub use builder::RouterBuilder;
 pub use errors::{RouterError, RouterErrors};
@@ -26,7 +25,7 @@ pub use layers::{CallError, HandlerService};
 pub use registry::{CodeLocation, HandlerDescriptor};
 
 pub(crate) use registry::discovered;
-pub(crate) use start_limit::{StartLimit, not_started};
+pub(crate) use start_limit::StartLimit;
 
 use crate::{
     event::{EventInfo, EventName},
@@ -283,13 +282,16 @@ impl Router {
             if entry.publication.is_none() && held.is_none() {
                 held = slot.as_mut().await;
                 if held.is_none() {
-                    return reports.push(HandlerReport { handler: None, result: Err(not_started()) });
+                    return reports.push(HandlerReport { handler: None, result: Err(Wait::Slot.failure()) });
                 }
             }
             let _running = match &entry.running {
                 Some((_, running)) => match limit.wait(running.acquire()).await {
                     Some(permit) => permit.ok(),
-                    None => return reports.push(HandlerReport { handler: None, result: Err(not_started()) }),
+                    None => {
+                        return reports
+                            .push(HandlerReport { handler: None, result: Err(Wait::Slot.failure()) });
+                    }
                 },
                 None => None,
             };
@@ -328,6 +330,8 @@ struct Results {
     reports: Vec<HandlerReport>,
     /// Whether a handler was called and hasn't ended.
     is_calling: bool,
+    /// The handlers that couldn't be called for now.
+    awaited: Vec<String>,
 }
 
 impl Reports {
@@ -341,8 +345,16 @@ impl Reports {
 
     pub(crate) fn push(&self, report: HandlerReport) {
         let mut results = self.lock();
+        let waits = |failure: &Failure| failure.class.uses_no_attempt() && !failure.only_this_event;
+        if report.result.as_ref().is_err_and(waits) {
+            results.awaited.extend(report.handler.clone());
+        }
         results.reports.push(report);
         results.is_calling = false;
+    }
+
+    pub(crate) fn take_awaited(&self) -> Vec<String> {
+        std::mem::take(&mut self.lock().awaited)
     }
 
     pub(crate) fn take(&self) -> Vec<HandlerReport> {

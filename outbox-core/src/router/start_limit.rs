@@ -1,6 +1,5 @@
 //! How long a claimed row waits until its next handler can start.
 
-use crate::row::{ErrorClass, Failure};
 use std::{future::Future, sync::Arc, time::Duration};
 use tokio::{
     sync::Semaphore,
@@ -29,11 +28,4 @@ impl StartLimit {
             ready = timeout_at(latest, ready) => ready.ok(),
         }
     }
-}
-
-/// The next handler of a row couldn't start. Any relay can call it now. That uses no attempt.
-pub(crate) fn not_started() -> Failure {
-    let failure =
-        Failure::new(ErrorClass::Unavailable, "not called: the relay was too busy, or it stopped before");
-    Failure { retry_after: Some(Duration::ZERO), ..failure }
 }

@@ -4,7 +4,10 @@ use super::{
     delivery::split_queue_name,
     registry::{Ended, Evidence, Registered, Registry},
 };
-use crate::event::EventName;
+use crate::{
+    event::EventName,
+    tuning::{CHUNK, LINGER},
+};
 use chrono::{DateTime, Utc};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,10 +19,6 @@ use std::{
 /// these relays wait for it.
 pub const FENCE: &str = "newer-library";
 const FENCE_HANDLER: &str = "outbox.deliveries";
-
-/// How long something that no relay has any more is kept for one that only restarts. Kubernetes restarts a process that crashes
-/// again and again every five minutes.
-pub(crate) const LINGER: Duration = Duration::from_mins(10);
 
 /// The handler ids of each event. An ignored event has none.
 pub type HandlerSets = BTreeMap<EventName, BTreeSet<String>>;
@@ -300,7 +299,7 @@ pub struct RegistryUpdate<'a> {
 
 impl RegistryUpdate<'_> {
     /// Maximum number of deliveries that one update deletes.
-    pub const MAX_DELETED: u32 = 1_000;
+    pub const MAX_DELETED: u32 = CHUNK;
 }
 
 impl fmt::Debug for RegistryUpdate<'_> {

@@ -68,13 +68,6 @@ pub struct MarksHeldUp {
     pub lost: u64,
 }
 
-/// The time limit for queries other than claims and marks.
-pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The time limit for claims and marks, which can wait for locks. It is generous, because a cancelled statement keeps its
-/// connection until the database answers.
-pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_mins(1);
-
 /// Limits how long a store may take, so that one hanging call doesn't block the caller forever.
 pub(crate) async fn with_time_limit<T>(
     limit: Duration,

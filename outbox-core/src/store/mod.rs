@@ -10,9 +10,9 @@ mod registry;
 
 #[doc(hidden)]
 pub use crate::compat::store::*;
-pub(crate) use control::LINGER;
+pub(crate) use crate::tuning::{LOCK_TIMEOUT, STORE_TIMEOUT};
 pub use control::{Announcement, Control, FENCE, HandlerSets, LiveRelay, Pause, PauseEntry, RegistryUpdate};
-pub(crate) use error::{LOCK_TIMEOUT, STORE_TIMEOUT, with_time_limit};
+pub(crate) use error::with_time_limit;
 pub use error::{MarksHeldUp, StoreError, StoreErrorKind};
 pub use queue::{BLOCKED, Behind, JUST_CLAIMED, LockedRow, Queue, QueuedRow, Selection, WITHOUT_TURN};
 pub use registry::{Ended, Registry};

@@ -9,14 +9,10 @@ use crate::{
         Selection, WITHOUT_TURN,
         delivery::{Table, event_type_of},
     },
+    tuning::{MAX_LOOKS, MAX_RUN, MAX_WINDOW},
 };
 use chrono::{DateTime, Utc};
 use std::collections::BTreeSet;
-
-/// The limits of the SQL stores: rows in a read of the queue, reads in a claim, and rows of one key.
-const MAX_WINDOW: usize = 2_000;
-const MAX_READS: usize = 8;
-const MAX_RUN: usize = 500;
 
 impl MemoryStore {
     /// The blocked keys of both tables.
@@ -40,7 +36,7 @@ impl MemoryStore {
         let mut tables = self.table(Table::of_events(request.routes));
         let mut claimed = Claimed::default();
         let mut window = (request.limit as usize * 2).min(MAX_WINDOW);
-        for _ in 0..MAX_READS {
+        for _ in 0..MAX_LOOKS {
             let queue = tables.read_queue(request, now, window);
             claimed.oldest = claimed.oldest.or(queue.oldest);
             if queue.needs_claim() {

@@ -1,0 +1,118 @@
+//! The times and sizes of a relay that aren't settings. Those that limit stored values are with their types.
+
+use std::time::Duration;
+
+const SECOND: Duration = Duration::from_secs(1);
+const MINUTE: Duration = Duration::from_mins(1);
+
+// ---- The store
+
+/// The time limit for queries other than claims and marks.
+pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time limit for claims and marks, which can wait for locks. It is generous, because a cancelled statement keeps its
+/// connection until the database answers.
+pub(crate) const LOCK_TIMEOUT: Duration = STORE_TIMEOUT.saturating_mul(2);
+/// How long one step of the relay's loop can take before the relay counts as stalled.
+pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(15);
+/// The shortest wait after a failed claim, and that during an outage. Both double up to [`MAX_FAILURE_WAIT`].
+pub(crate) const MIN_FAILURE_WAIT: Duration = Duration::from_millis(100);
+pub(crate) const MIN_OUTAGE_WAIT: Duration = SECOND;
+pub(crate) const MAX_FAILURE_WAIT: Duration = Duration::from_secs(5);
+
+// ---- Other relays
+
+/// How often pauses and the registry are read. Also the longest time between two recoveries.
+pub(crate) const CONTROL_INTERVAL: Duration = SECOND;
+/// How often a relay repeats its announcement.
+pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a relay counts as live after its announcement, and how long events wait for a handler that was just there.
+pub(crate) const HEARTBEAT_EXPIRY: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
+/// How long something that no relay has any more is kept for one that only restarts. Kubernetes restarts a process that crashes
+/// again and again every five minutes. Lasting problems are logged at this interval too.
+pub(crate) const LINGER: Duration = Duration::from_mins(10);
+
+// ---- Claims
+
+/// The batches of one claim, from one step to the next, while handlers are faster than claims. Unordered claims are also made
+/// in parallel. Ordered ones would wait for each other's keys, so they become larger instead.
+pub(crate) const UNORDERED_BATCHES: [u32; 2] = [1, 3];
+pub(crate) const ORDERED_BATCHES: [u32; 3] = [1, 5, 20];
+pub(crate) const PARALLEL_CLAIMS: u32 = 2;
+/// While this many batches wait for message brokers, claims don't grow.
+pub(crate) const MAX_PUBLISHING: usize = 10;
+/// How often a claim begins with the oldest row of all. While a long transaction or a backup keeps old versions of rows, it
+/// has to read past all of them. So it is made less often if it takes long, down to once in [`LATE_COMMIT`].
+pub(crate) const FULL_LOOK: Duration = SECOND;
+/// How far before the oldest row of the last claim the next one begins. Rows are committed in another order than they are
+/// stored, but seldom later than this.
+pub(crate) const LATE_COMMIT: Duration = Duration::from_secs(10);
+/// An ordered claim looks at twice as many rows as it wants. While none can be claimed, it looks at so many, so often.
+pub const MAX_WINDOW: usize = 2_000;
+/// See [`MAX_WINDOW`].
+pub const MAX_LOOKS: usize = 8;
+/// Rows of one key that a claim takes at most. MySQL walks along a key in a recursion, which it ends after 1,000 steps.
+pub const MAX_RUN: usize = 500;
+
+// ---- Marks
+
+/// With more rows in flight, the loop pauses for [`ROW_PAUSE`] instead of waking up for each that ends. That would cost more in
+/// the kernel than handlers that do nothing.
+pub(crate) const FEW_ROWS: usize = 8;
+pub(crate) const ROW_PAUSE: Duration = Duration::from_millis(1);
+/// How long a mark waits for others of its batch.
+pub(crate) const MARK_DELAY: Duration = ROW_PAUSE.saturating_mul(5);
+/// The wait after a failed write, and how often that is repeated if the error isn't known to be temporary.
+pub(crate) const MARK_RETRY_DELAY: Duration = Duration::from_millis(500);
+pub(crate) const MAX_MARK_RETRIES: u32 = 5;
+/// Maximum number of writes at once.
+pub(crate) const MAX_WRITES: usize = 6;
+
+// ---- Crashes and stops
+
+/// The shortest time between two recoveries, and the time while more rows may wait.
+pub(crate) const MIN_RECOVERY_INTERVAL: Duration = Duration::from_millis(50);
+pub(crate) const RECOVER_SOON: Duration = Duration::from_millis(10);
+/// How long a relay must have run, at least, before a row runs alone in it. A process that dies soon after each start, whatever
+/// it handles, would otherwise blame that row.
+pub(crate) const PROBATION: Duration = HEARTBEAT_INTERVAL;
+/// How long a relay stops claiming, at most, until it can run a row alone. Then it works as usual for the same time before it
+/// tries again.
+pub(crate) const MAX_DRAIN: Duration = PROBATION.saturating_mul(3);
+/// How long a stopping relay waits for its last marks, and for its maintenance.
+pub(crate) const LAST_WRITE: Duration = Duration::from_secs(5);
+/// How long it waits for what it can do without: aborted tasks, and the end of its announcement.
+pub(crate) const LAST_COURTESY: Duration = SECOND;
+
+// ---- Rows that wait for a handler
+
+/// A handler that didn't succeed for this long was down. After shorter failures, the normal retries come soon enough.
+pub(crate) const HANDLER_OUTAGE: Duration = Duration::from_secs(5);
+/// The longest wait that is planned for an event without a destination. A publication that has published within this time works.
+pub(crate) const DESTINATION_WAIT: Duration = MINUTE;
+/// How long a row with a paused handler waits before the pause is checked again, at least.
+pub(crate) const PAUSED_WAIT: Duration = HEARTBEAT_INTERVAL;
+/// The mean time between two waiting rows that come back, so that many of them don't keep the database busy.
+pub(crate) const COMEBACK_INTERVAL: Duration = Duration::from_millis(10);
+/// The longest wait of such a row.
+pub(crate) const MAX_WAIT: Duration = LINGER;
+
+// ---- Maintenance
+
+/// Maximum number of rows that a purge, an early retry, a retirement or a catch-up changes in one transaction.
+pub(crate) const CHUNK: u32 = 1_000;
+/// The longest wait between purges. Early retries of failing rows end after this time too, because some fail again at once.
+pub(crate) const PURGE_INTERVAL: Duration = MINUTE;
+/// The longest wait for the first purge, so that a relay which is often restarted purges too.
+pub(crate) const FIRST_PURGE: Duration = Duration::from_secs(3);
+/// How long the lock of an ordering key is kept for its next event.
+pub(crate) const KEY_RETENTION: Duration = Duration::from_hours(24);
+
+const _: () = {
+    assert!(STALLED_AFTER.as_secs() < STORE_TIMEOUT.as_secs(), "a hanging call must show before it ends");
+    assert!(
+        2 * HEARTBEAT_EXPIRY.as_secs() < LINGER.as_secs(),
+        "a queue must outlast the gaps between heartbeats"
+    );
+    assert!(LAST_COURTESY.as_secs() < LAST_WRITE.as_secs(), "the maintenance ends with the announcement");
+    assert!(MAX_RUN < 1_000 && MAX_RUN < MAX_WINDOW);
+};
