@@ -90,7 +90,7 @@ async fn scan(
         if keys.is_empty() {
             return Ok((blocked, true));
         }
-        let params = turns::keys_params(store, Some(at), keys.iter(), &proceed);
+        let params = turns::keys_params(&store.at(Some(at)), keys.iter(), &proceed);
         for row in store.search(store.dialect.heads, &params).await? {
             blocked.extend(waiting(&row, control)?);
         }

@@ -125,7 +125,7 @@ async fn add_deliveries<'a>(
             store.of(Table::Deliveries).execute(&tx, DELETE, &params).await?;
         }
         if !is_dry {
-            hand_over(store, &tx, &handler, &chosen, Some((step.by, step.reason)), step.now).await?;
+            hand_over(store, &tx, &handler, &chosen, Some((step.by, step.reason))).await?;
         }
         tx.commit().await
     };
@@ -139,7 +139,7 @@ async fn leased_keys(
     rows: &[&PastRow],
 ) -> Result<BTreeSet<String>, DbErr> {
     let keys = Vec::from_iter(rows.iter().flat_map(|row| &row.key).collect::<BTreeSet<_>>());
-    let params = keys_params(store, None, keys.iter().copied(), &[]);
+    let params = keys_params(store, keys.iter().copied(), &[]);
     let leased = places(&tx.query_all_raw(store.statement(LEASED, &params)).await?)?;
     Ok(leased.into_iter().map(|(place, _)| keys[place].clone()).collect())
 }

@@ -32,8 +32,8 @@ use crate::{
 use outbox_core::{
     RowId, StoreError,
     spi::{
-        Behind, ClaimRequest, Claimed, JUST_CLAIMED, LockedRow, Queue, QueuedRow, Recovery, Selection,
-        delivery::event_type_of, key_order::rows_per_key, lane,
+        Behind, ClaimRequest, Claimed, JUST_CLAIMED, LockedRow, MAX_LOOKS, MAX_RUN, MAX_WINDOW, Queue,
+        QueuedRow, Recovery, Selection, delivery::event_type_of, key_order::rows_per_key, lane,
     },
 };
 use sea_orm::{ConnectionTrait, DbErr, QueryResult};
@@ -42,10 +42,6 @@ use std::{
     sync::{PoisonError, atomic::Ordering},
 };
 
-/// How many rows are looked at: at first twice as many as wanted, then this many while none of them can be claimed.
-const MAX_WINDOW: usize = 2_000;
-const MAX_LOOKS: usize = 8;
-
 /// Up to so many rows are read without the settings of a search, which need three more statements. With a plan from when the
 /// table was empty, PostgreSQL reads all of it for each of these rows.
 const FEW_ROWS: usize = 5;
@@ -53,9 +49,6 @@ const FEW_ROWS: usize = 5;
 /// After a claim that found locked lanes, this many claims leave half of them to other relays, if there are enough.
 const SHARED_CLAIMS: u8 = 20;
 const FEW_LANES: usize = 16;
-
-/// Rows of one key that a claim takes at most. MySQL walks along a key in a recursion, which it ends after 1,000 steps.
-const MAX_RUN: usize = 500;
 
 const FREE_OR_EXPIRED: &str = "ordered = 1 AND (lease_token IS NULL OR lease_expires_at <= :now)";
 
@@ -144,7 +137,7 @@ async fn claim_hidden(
         if keys.is_empty() {
             break;
         }
-        let params = keys_params(store, request.now, keys.iter(), &[]);
+        let params = keys_params(store, keys.iter(), &[]);
         let mut free =
             first_rows_of(&store.db, store, FREE_HEADS, &params, keys.len()).await.map_err(failed)?;
         if free.is_empty() {
@@ -203,7 +196,7 @@ async fn read_queue(
 
 /// Leases that end later than this were taken just now.
 fn recent(store: &SeaOrmStore, request: &ClaimRequest<'_>) -> Param {
-    store.dialect.later(request.now, request.lease.saturating_sub(JUST_CLAIMED))
+    store.later(request.lease.saturating_sub(JUST_CLAIMED))
 }
 
 /// For databases that can't do it in one statement.
@@ -228,8 +221,7 @@ async fn look_in_steps(
     let keys =
         rows.iter().map(|row| row.try_get("", "ordering_key")).collect::<Result<BTreeSet<String>, _>>()?;
     let keys: Vec<_> = keys.iter().collect();
-    let params =
-        keys_params(store, request.now, keys.iter().copied(), &[]).with("recent", recent(store, request));
+    let params = keys_params(store, keys.iter().copied(), &[]).with("recent", recent(store, request));
     let heads = first_rows_of(&store.db, store, HEADS, &params, keys.len()).await?;
     queue_of(&rows, &heads.into_iter().map(|(place, id)| (keys[place].clone(), id)).collect())
 }
@@ -278,7 +270,7 @@ async fn claim_keys(
     selection.choose(&keys, rows, each);
     if !selection.blocked.is_empty() {
         // Rows of these keys can also have been deleted since they were found.
-        let params = keys_params(store, request.now, selection.blocked.iter(), request.proceed);
+        let params = keys_params(store, selection.blocked.iter(), request.proceed);
         for row in tx.query_all_raw(store.statement(store.dialect.heads, &params)).await.map_err(failed)? {
             selection.blocked.remove(&row.try_get::<String>("", "k").map_err(failed)?);
         }
@@ -339,9 +331,9 @@ async fn first_rows(
         rows.iter().map(|row| locked_row(row, request.proceed)).collect()
     };
     let replays = replays.iter().map(|id| id.0);
-    let params = keys_params(store, request.now, keys.iter().copied(), request.proceed)
+    let params = keys_params(store, keys.iter().copied(), request.proceed)
         .with("each", i64::try_from(each + 1).unwrap_or(i64::MAX))
-        .with("columns", Param::Each(STATE, vec![store.dialect.at(request.now)]));
+        .with("columns", Param::Each(STATE, vec![store.now()]));
     if let Some(sql) = store.dialect.lock_runs {
         let params = params.clone().with("others", store.dialect.ids(replays.clone()));
         let rows = tx.query_all_raw(store.statement(sql, &params)).await?;

@@ -92,7 +92,7 @@ pub(super) async fn due_events(
     request: &ClaimRequest<'_>,
     state: &'static str,
 ) -> Result<Vec<usize>, DbErr> {
-    let state = Param::Each(state, vec![store.dialect.at(request.now)]);
+    let state = Param::Each(state, vec![store.now()]);
     let params = store.claim_params(request).with("state", state);
     routes_by_head(&db.query_all_raw(store.statement(DUE_EVENTS, &params)).await?, request)
 }
@@ -119,12 +119,11 @@ pub(super) fn event_params(
 ) -> Params {
     let route = &request.routes[event];
     store
-        .dialect
-        .at(request.now)
+        .now()
         .with("event_type", &*route.name)
         .with("event_version", i32::from(route.version))
         .with("since", store.since(request))
-        .with("state", Param::Each(state, vec![store.dialect.at(request.now)]))
+        .with("state", Param::Each(state, vec![store.now()]))
         .with("limit", i64::try_from(limit).unwrap_or(i64::MAX))
 }
 

@@ -2,7 +2,6 @@
 
 use super::SeaOrmStore;
 use crate::{sql::template::Param, store::convert::store_error};
-use chrono::{DateTime, Utc};
 use outbox_core::{
     MessageId, StoreError,
     spi::{Announcement, Control, HandlerSets, LiveRelay, Pause, PauseEntry},
@@ -67,8 +66,7 @@ pub(super) fn kind_of(pause: &Pause) -> String {
 
 pub(super) async fn announce(store: &SeaOrmStore, announcement: &Announcement<'_>) -> Result<(), StoreError> {
     let params = store
-        .dialect
-        .at(announcement.now)
+        .now()
         .with("relay", announcement.relay)
         .with("program", announcement.program)
         .with(
@@ -82,7 +80,7 @@ pub(super) async fn announce(store: &SeaOrmStore, announcement: &Announcement<'_
             })
             .to_string(),
         )
-        .with("expires_at", store.dialect.later(announcement.now, announcement.lasts))
+        .with("expires_at", store.later(announcement.lasts))
         .with("version", new_version());
     let written: Result<(), DbErr> = async {
         // Without the search's settings, a relay that vanishes here could keep new ones from starting.
@@ -103,26 +101,26 @@ pub(super) fn new_version() -> String {
     (MessageId::new().as_uuid().as_u64_pair().1 % 1_000_000_000).to_string()
 }
 
-pub(super) async fn read(store: &SeaOrmStore, now: Option<DateTime<Utc>>) -> Result<Control, StoreError> {
-    let rows = store.db.query_all_raw(reading(store, now)).await;
-    rows.and_then(|rows| as_stored(&rows, now))
+pub(super) async fn read(store: &SeaOrmStore) -> Result<Control, StoreError> {
+    let rows = store.db.query_all_raw(reading(store)).await;
+    rows.and_then(|rows| as_stored(store, &rows))
         .map(Control::completed)
         .map_err(|error| store_error("read pauses and relays", error))
 }
 
-pub(super) fn reading(store: &SeaOrmStore, now: Option<DateTime<Utc>>) -> Statement {
+pub(super) fn reading(store: &SeaOrmStore) -> Statement {
     let clock = Param::Each(":now", vec![store.dialect.at(None)]);
-    store.statement(READ, &store.dialect.at(now).with("clock", clock))
+    store.statement(READ, &store.now().with("clock", clock))
 }
 
 /// Without the handlers that are only announced.
-pub(super) fn as_stored(rows: &[QueryResult], now: Option<DateTime<Utc>>) -> Result<Control, DbErr> {
+pub(super) fn as_stored(store: &SeaOrmStore, rows: &[QueryResult]) -> Result<Control, DbErr> {
     let mut control = Control::default();
     for row in rows {
         add(&mut control, row)?;
     }
     let clock = rows.first().map(|row| row.try_get("", "at")).transpose()?;
-    control.at = now.or(clock).unwrap_or_default();
+    control.at = store.pinned.or(clock).unwrap_or_default();
     Ok(control)
 }
 

@@ -11,7 +11,6 @@ use crate::{
         template::{Param, Params},
     },
 };
-use chrono::{DateTime, Utc};
 use outbox_core::{
     RowId,
     spi::delivery::{queue_key, queue_name},
@@ -65,7 +64,6 @@ pub(super) async fn hand_over(
     handler: &str,
     rows: &[RowId],
     operator: Option<(&str, Option<&str>)>,
-    now: Option<DateTime<Utc>>,
 ) -> Result<(), DbErr> {
     if rows.is_empty() {
         return Ok(());
@@ -74,8 +72,7 @@ pub(super) async fn hand_over(
         Param::Each("NULL, :by, :reason", vec![Params::default().with("by", by).with("reason", reason)])
     });
     let params = store
-        .dialect
-        .at(now)
+        .now()
         .with("ids", store.dialect.ids(rows.iter().map(|id| id.0)))
         .with("queue", queue_name(handler, ""))
         .with("queue_key", queue_key(handler, ""))
@@ -88,7 +85,7 @@ pub(super) async fn open_keys(
     store: &SeaOrmStore,
     keys: &BTreeSet<String>,
 ) -> Result<BTreeSet<String>, DbErr> {
-    let (params, keys) = (keys_params(store, None, keys.iter(), &[]), Vec::from_iter(keys));
+    let (params, keys) = (keys_params(store, keys.iter(), &[]), Vec::from_iter(keys));
     let open = places(&store.search(OPEN, &params).await?)?;
     Ok(open.into_iter().map(|(place, _)| keys[place].clone()).collect())
 }

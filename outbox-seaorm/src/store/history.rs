@@ -2,7 +2,6 @@
 
 use super::SeaOrmStore;
 use crate::connection::GuardedTransaction;
-use chrono::{DateTime, Utc};
 use outbox_core::{RowId, spi::FailedAttempt};
 use sea_orm::DbErr;
 use serde_json::{Value, json};
@@ -20,7 +19,6 @@ pub(super) async fn record(
     store: &SeaOrmStore,
     tx: &GuardedTransaction,
     failures: &[(RowId, &FailedAttempt)],
-    now: Option<DateTime<Utc>>,
 ) -> Result<(), DbErr> {
     if failures.is_empty() {
         return Ok(());
@@ -33,6 +31,6 @@ pub(super) async fn record(
     };
     let (ids, rows): (Vec<_>, Vec<_>) = failures.iter().map(row).unzip();
     let ids = store.dialect.ids(ids.into_iter());
-    let params = store.dialect.at(now).with("ids", ids).with("failed", Value::Array(rows).to_string());
+    let params = store.now().with("ids", ids).with("failed", Value::Array(rows).to_string());
     store.execute(tx, RECORD, &params).await.map(drop)
 }

@@ -18,7 +18,6 @@ use crate::{
     sql::{Fault, RejectedText, fault, is_lock_conflict, rejected_text, template::Params},
     store::convert::store_error,
 };
-use chrono::{DateTime, Utc};
 use outbox_core::{
     RowId, Status, StoreError,
     spi::{
@@ -77,18 +76,12 @@ impl Left {
     }
 }
 
-pub(super) async fn mark(
-    store: &SeaOrmStore,
-    marks: &[Mark],
-    now: Option<DateTime<Utc>>,
-) -> Result<MarkReport, StoreError> {
+pub(super) async fn mark(store: &SeaOrmStore, marks: &[Mark]) -> Result<MarkReport, StoreError> {
     let (mut lost, mut held) = (0, BTreeSet::new());
     for table in Table::ALL {
         let mut left = Left { marks: table.marks(marks), lost: 0 };
         if !left.marks.is_empty() {
-            mark_free(&store.of(table), &mut left, now)
-                .await
-                .map_err(|error| store_error("mark rows", error))?;
+            mark_free(&store.of(table), &mut left).await.map_err(|error| store_error("mark rows", error))?;
         }
         lost += left.lost;
         held.extend(left.marks.iter().map(|mark| table.id(mark.id)));
@@ -101,11 +94,11 @@ pub(super) async fn mark(
 }
 
 /// Writes the marks of one table, and leaves those of locked rows.
-async fn mark_free(store: &SeaOrmStore, left: &mut Left, now: Option<DateTime<Utc>>) -> Result<(), DbErr> {
+async fn mark_free(store: &SeaOrmStore, left: &mut Left) -> Result<(), DbErr> {
     let (mut held, mut tries) = (BTreeSet::new(), 0);
     loop {
         let free: Vec<_> = left.marks.iter().filter(|mark| !held.contains(&mark.id)).cloned().collect();
-        match mark_all(store, &free, now, left).await {
+        match mark_all(store, &free, left).await {
             Err(error) if is_lock_conflict(&error) && tries < MAX_TRIES => {
                 held = held_rows(store, &left.marks).await?
             }
@@ -156,18 +149,13 @@ fn with_statement<'a>(marks: impl IntoIterator<Item = &'a Mark>, sql: &str) -> V
     marks.into_iter().filter(|mark| statement_of(&mark.transition) == Some(sql)).collect()
 }
 
-fn params_of(store: &SeaOrmStore, marks: &[&Mark], now: Option<DateTime<Utc>>) -> Params {
+fn params_of(store: &SeaOrmStore, marks: &[&Mark]) -> Params {
     let (ids, token) = (marks.iter().map(|mark| mark.id.0), marks.first().map(|mark| mark.token.0));
-    store.dialect.at(now).with("ids", store.dialect.ids(ids)).with("token", token).with("too_late", TOO_LATE)
+    store.now().with("ids", store.dialect.ids(ids)).with("token", token).with("too_late", TOO_LATE)
 }
 
 /// Writes marks, which are in the order of their ids. All transactions lock rows in that order, which avoids deadlocks.
-async fn mark_all(
-    store: &SeaOrmStore,
-    marks: &[Mark],
-    now: Option<DateTime<Utc>>,
-    left: &mut Left,
-) -> Result<(), DbErr> {
+async fn mark_all(store: &SeaOrmStore, marks: &[Mark], left: &mut Left) -> Result<(), DbErr> {
     let mut claims: BTreeMap<LeaseToken, Vec<&Mark>> = BTreeMap::new();
     marks.iter().for_each(|mark| claims.entry(mark.token).or_default().push(mark));
     for marks in claims.into_values() {
@@ -182,21 +170,21 @@ async fn mark_all(
         if let Some(first) = finished.first()
             && plain
             && finished.iter().all(|mark| mark.transition == first.transition)
-            && retried(|| finish_all(store, &finished, now)).await? > 0
+            && retried(|| finish_all(store, &finished)).await? > 0
         {
             left.ended(&finished, 0);
             results.retain(|mark| !is_finished(mark));
         }
         if !results.is_empty() {
-            left.ended(&results, mark_locked(store, &results, now).await?);
+            left.ended(&results, mark_locked(store, &results).await?);
         }
         for replay in replays {
-            left.ended(&[replay], 1 - retried(|| mark_replay(store, replay, now)).await?);
+            left.ended(&[replay], 1 - retried(|| mark_replay(store, replay)).await?);
         }
         for sql in [RELEASED, GIVEN_UP] {
             let marks = with_statement(uncalled.iter().copied(), sql);
             if !marks.is_empty() {
-                let params = params_of(store, &marks, now);
+                let params = params_of(store, &marks);
                 let marked = retried(|| store.write(sql, &params, marks.len() >= MANY)).await?;
                 left.ended(&marks, (marks.len() as u64).saturating_sub(marked));
             }
@@ -206,9 +194,9 @@ async fn mark_all(
 }
 
 /// Dispatches or deletes all rows with one statement, or none if one has lost its lease. Returns their number.
-async fn finish_all(store: &SeaOrmStore, marks: &[&Mark], now: Option<DateTime<Utc>>) -> Result<u64, DbErr> {
+async fn finish_all(store: &SeaOrmStore, marks: &[&Mark]) -> Result<u64, DbErr> {
     let sql = if marks[0].transition == Transition::Deleted { DELETED } else { DISPATCHED };
-    let params = params_of(store, marks, now).with("rows", i64::try_from(marks.len()).unwrap_or(i64::MAX));
+    let params = params_of(store, marks).with("rows", i64::try_from(marks.len()).unwrap_or(i64::MAX));
     let Some(tx) = store.begin_single(marks.len() >= MANY).await? else {
         let all = if marks.len() > 1 { "{and_all_leased}" } else { "" };
         return store.execute(&store.db, &format!("{sql}{all}"), &params).await;
@@ -221,18 +209,18 @@ async fn finish_all(store: &SeaOrmStore, marks: &[&Mark], now: Option<DateTime<U
 }
 
 /// Marks a replay as dispatched, and resolves the dead letters that it replays in the same transaction. Returns 0 if it is lost.
-async fn mark_replay(store: &SeaOrmStore, mark: &Mark, now: Option<DateTime<Utc>>) -> Result<u64, DbErr> {
+async fn mark_replay(store: &SeaOrmStore, mark: &Mark) -> Result<u64, DbErr> {
     let tx = store.begin_brief().await?;
     let mut is_marked = false;
     if let Some(message) = store.message_of(&tx, mark.id).await? {
         store.lock_key(&tx, message.key.as_deref()).await?;
-        let (writable, lost) = lock_and_hand_over(store, &tx, &[mark], now).await?;
+        let (writable, lost) = lock_and_hand_over(store, &tx, &[mark]).await?;
         if let Some((mark, sql)) =
             writable.first().and_then(|mark| Some((mark, statement_of(&mark.transition)?)))
         {
-            let params = params_of(store, &[mark], now);
+            let params = params_of(store, &[mark]);
             if lost == 0 {
-                is_marked = store.resolve(&tx, sql, &params, &message, now).await?;
+                is_marked = store.resolve(&tx, sql, &params, &message).await?;
             } else {
                 store.execute(&tx, sql, &params).await?;
             }
@@ -244,13 +232,13 @@ async fn mark_replay(store: &SeaOrmStore, mark: &Mark, now: Option<DateTime<Utc>
 
 /// Writes results in one transaction, and returns how many are lost. If the database's encoding can't hold their errors, it
 /// changes those.
-async fn mark_locked(store: &SeaOrmStore, marks: &[&Mark], now: Option<DateTime<Utc>>) -> Result<u64, DbErr> {
-    let written = retried(|| write_locked(store, marks, now)).await;
+async fn mark_locked(store: &SeaOrmStore, marks: &[&Mark]) -> Result<u64, DbErr> {
+    let written = retried(|| write_locked(store, marks)).await;
     let Some(rejected) = written.as_ref().err().and_then(rejected_text) else { return written };
     let mut fitted: Vec<_> = marks.iter().map(|mark| (*mark).clone()).collect();
     fitted.iter_mut().for_each(|mark| fit_errors(&mut mark.transition, rejected));
     let fitted: Vec<_> = fitted.iter().collect();
-    retried(|| write_locked(store, &fitted, now)).await
+    retried(|| write_locked(store, &fitted)).await
 }
 
 fn fit_errors(transition: &mut Transition, rejected: RejectedText) {
@@ -273,20 +261,16 @@ fn fit(error: &mut String, rejected: RejectedText) {
     error.truncate(error.floor_char_boundary(MAX_ERROR_CHARS));
 }
 
-async fn write_locked(
-    store: &SeaOrmStore,
-    marks: &[&Mark],
-    now: Option<DateTime<Utc>>,
-) -> Result<u64, DbErr> {
+async fn write_locked(store: &SeaOrmStore, marks: &[&Mark]) -> Result<u64, DbErr> {
     let tx = store.begin_brief().await?;
     if marks.iter().any(|mark| statement_of(&mark.transition).is_some()) {
         store.prepare_search(&tx).await?;
     }
-    let (writable, lost) = lock_and_hand_over(store, &tx, marks, now).await?;
+    let (writable, lost) = lock_and_hand_over(store, &tx, marks).await?;
     for sql in [DISPATCHED, DELETED, RELEASED] {
         let marks = with_statement(&writable, sql);
         if !marks.is_empty() {
-            store.execute(&tx, &with_own_plan(sql), &params_of(store, &marks, now)).await?;
+            store.execute(&tx, &with_own_plan(sql), &params_of(store, &marks)).await?;
         }
     }
     let failed: Vec<_> = writable.iter().filter(|mark| statement_of(&mark.transition).is_none()).collect();
@@ -295,9 +279,9 @@ async fn write_locked(
         let history = part
             .iter()
             .flat_map(|mark| failures(mark.transition.of_row()).iter().map(|failed| (mark.id, failed)));
-        record(store, &tx, &history.collect::<Vec<_>>(), now).await?;
+        record(store, &tx, &history.collect::<Vec<_>>()).await?;
         let rows = part.iter().filter_map(|mark| mark_row(mark.id, mark.transition.of_row())).collect();
-        let params = params_of(store, part, now).with("marks", Value::Array(rows).to_string());
+        let params = params_of(store, part).with("marks", Value::Array(rows).to_string());
         store.execute(&tx, store.dialect.mark_failed, &params).await?;
     }
     tx.commit().await?;
@@ -309,9 +293,8 @@ async fn lock_and_hand_over(
     store: &SeaOrmStore,
     tx: &GuardedTransaction,
     marks: &[&Mark],
-    now: Option<DateTime<Utc>>,
 ) -> Result<(Vec<Mark>, u64), DbErr> {
-    let params = params_of(store, marks, now);
+    let params = params_of(store, marks);
     let leased = tx.query_all_raw(store.statement(LOCK_LEASED, &params)).await?;
     let leased: BTreeSet<i64> = leased.iter().map(|row| row.try_get("", "id")).collect::<Result<_, _>>()?;
     let handlers: BTreeSet<_> = marks.iter().flat_map(|mark| mark.transition.handed_over()).collect();
@@ -329,7 +312,7 @@ async fn lock_and_hand_over(
     let (writable, lost) = writable_marks(marks, row, &queues);
     for handler in &queues {
         let rows = writable.iter().filter(|mark| mark.transition.handed_over().contains(handler));
-        hand_over(store, tx, handler, &rows.map(|mark| mark.id).collect::<Vec<_>>(), None, now).await?;
+        hand_over(store, tx, handler, &rows.map(|mark| mark.id).collect::<Vec<_>>(), None).await?;
     }
     Ok((writable, lost))
 }

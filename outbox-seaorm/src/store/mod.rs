@@ -31,7 +31,7 @@ use crate::{
     sql::{
         Dialect, NEWEST,
         names::{QuotedNames, TableNames},
-        template::{Params, statement},
+        template::{Param, Params, statement},
     },
     store::convert::{outbox_row, store_error},
 };
@@ -54,6 +54,7 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicBool, AtomicU8, Ordering},
     },
+    time::Duration,
 };
 
 /// The outbox in a database, for a [`Relay`](outbox_core::Relay) or an operator's tool.
@@ -68,6 +69,8 @@ pub struct SeaOrmStore {
     /// Whether statements outside a transaction are READ COMMITTED. Known after `check`.
     is_read_committed: Arc<AtomicBool>,
     setup: Arc<check::SetupState>,
+    /// Replaces the database's clock.
+    pinned: Option<DateTime<Utc>>,
     /// For the outbox and for the deliveries.
     claims: Arc<[ClaimState; 2]>,
     /// When it last recorded that its marks delete rows.
@@ -114,6 +117,7 @@ impl SeaOrmStore {
                     names,
                     is_read_committed,
                     setup: Arc::default(),
+                    pinned: None,
                     claims: Arc::default(),
                     deletions_recorded: Arc::default(),
                 }
@@ -141,10 +145,32 @@ impl SeaOrmStore {
 
     /// The store whose statements work on this table, with its stored ids and names.
     pub(crate) fn of(&self, table: Table) -> Cow<'_, Self> {
-        if self.names.table == table {
+        self.view(table, self.pinned)
+    }
+
+    /// The same with another clock. Requests of tests bring their own time, which becomes the clock here, and only here.
+    fn view(&self, table: Table, pinned: Option<DateTime<Utc>>) -> Cow<'_, Self> {
+        if (self.names.table, self.pinned) == (table, pinned) {
             return Cow::Borrowed(self);
         }
-        Cow::Owned(Self { names: self.names.of(table), ..self.clone() })
+        Cow::Owned(Self { names: self.names.of(table), pinned, ..self.clone() })
+    }
+
+    fn at(&self, pinned: Option<DateTime<Utc>>) -> Cow<'_, Self> {
+        self.view(self.names.table, pinned)
+    }
+
+    /// Fills `:now`.
+    fn now(&self) -> Params {
+        self.dialect.at(self.pinned)
+    }
+
+    fn later(&self, span: Duration) -> Param {
+        self.dialect.later(self.pinned, span)
+    }
+
+    fn earlier(&self, span: Duration) -> Param {
+        self.dialect.earlier(self.pinned, span)
     }
 
     fn claims(&self) -> &ClaimState {
@@ -247,11 +273,10 @@ impl SeaOrmStore {
 
     /// The values that a claim writes.
     fn lease_params(&self, request: &ClaimRequest<'_>) -> Params {
-        self.dialect
-            .at(request.now)
+        self.now()
             .with("claimed_by", request.claimed_by)
             .with("token", request.token.0)
-            .with("lease_ends", self.dialect.later(request.now, request.lease))
+            .with("lease_ends", self.later(request.lease))
     }
 
     /// The lower limit of `turn_at`.
@@ -301,7 +326,7 @@ impl OutboxStore for SeaOrmStore {
             return Ok(Claimed::default());
         }
         let table = Table::of_events(request.routes);
-        let store = self.of(table);
+        let store = self.view(table, request.now);
         retried(|| claim_unordered::claim(&store, request)).await.map(|claimed| table.claimed(claimed))
     }
 
@@ -319,7 +344,7 @@ impl OutboxStore for SeaOrmStore {
             return Ok(Claimed::default());
         }
         let table = Table::of_events(request.routes);
-        let store = self.of(table);
+        let store = self.view(table, request.now);
         retried(|| claim_ordered::claim(&store, request, recovery))
             .await
             .map(|claimed| table.claimed(claimed))
@@ -330,7 +355,7 @@ impl OutboxStore for SeaOrmStore {
             return Ok(Claimed::default());
         }
         let table = Table::of_events(request.routes);
-        let store = self.of(table);
+        let store = self.view(table, request.now);
         retried(|| recover::recover(&store, request, recovery)).await.map(|claimed| table.claimed(claimed))
     }
 
@@ -340,29 +365,31 @@ impl OutboxStore for SeaOrmStore {
                 .await
                 .map_err(|error| store_error("record the retention", error))?;
         }
-        mark::mark(self, marks, now).await
+        mark::mark(&self.at(now), marks).await
     }
 
     async fn renew(&self, renewal: &Renewal<'_>) -> Result<RenewalReport, StoreError> {
-        renew::renew(self, renewal).await
+        renew::renew(&self.at(renewal.now), renewal).await
     }
 
     async fn retry_failing(&self, request: &RetryFailing<'_>) -> Result<RetryReport, StoreError> {
-        let store = self.of(Table::of_events(request.events));
+        let store = self.view(Table::of_events(request.events), request.now);
         retried(|| retry::retry_failing(&store, request)).await
     }
 
     async fn purge(&self, purge: &Purge) -> Result<PurgeReport, StoreError> {
-        let mut report = retried(|| purge::purge(self, purge)).await?;
+        let store = self.at(purge.now);
+        let mut report = retried(|| purge::purge(&store, purge)).await?;
         if let Some(rest) = purge::of_deliveries(purge, report.rows).filter(|_| !report.busy) {
-            let store = self.of(Table::Deliveries);
+            let store = store.of(Table::Deliveries);
             report.rows += retried(|| purge::purge(&store, &rest)).await?.rows;
         }
         Ok(report)
     }
 
     async fn announce(&self, announcement: &Announcement<'_>) -> Result<(), StoreError> {
-        retried(|| control::announce(self, announcement)).await
+        let store = self.at(announcement.now);
+        retried(|| control::announce(&store, announcement)).await
     }
 
     async fn withdraw(&self, relay: &str) -> Result<(), StoreError> {
@@ -375,11 +402,12 @@ impl OutboxStore for SeaOrmStore {
     }
 
     async fn control(&self, now: Option<DateTime<Utc>>) -> Result<Control, StoreError> {
-        control::read(self, now).await
+        control::read(&self.at(now)).await
     }
 
     async fn update_registry(&self, update: &RegistryUpdate<'_>) -> Result<u64, StoreError> {
-        retried(|| registry::update(self, update)).await
+        let store = self.at(update.now);
+        retried(|| registry::update(&store, update)).await
     }
 
     async fn open_queue_keys(&self, keys: &BTreeSet<String>) -> Result<BTreeSet<String>, StoreError> {

@@ -109,14 +109,14 @@ impl SeaOrmStore {
         let (id, replay) = (table.id(id), RowState::replay);
         retry_conflicts(|| async move {
             let (tx, Locked { mut progress, message, last_replay, .. }) =
-                store.locked(id, None, replay, false).await?;
+                store.locked(id, replay, false).await?;
             progress.retain(|_, state| !all_handlers && *state != HandlerState::Refused);
             let progress = (!progress.is_empty()).then(|| serde_json::json!(progress).to_string());
             let identity = (
                 SAME_MESSAGE,
                 Params::default().with("progress", progress).with("replay", last_replay.saturating_add(1)),
             );
-            let params = self.dialect.at(None).with("id", id.0).with("by", by).with("reason", reason);
+            let params = self.now().with("id", id.0).with("by", by).with("reason", reason);
             let new = store.copy(&tx, &message, identity, params).await.map_err(failed)?;
             tx.commit().await.map_err(commit_failed)?;
             Ok(table.id(new))
@@ -146,15 +146,15 @@ impl OutboxOperator for SeaOrmStore {
             return Err(only_for_events(id, status.unwrap_or(Status::Pending)));
         }
         retry_conflicts(|| async move {
-            let (tx, Locked { message, .. }) = self.locked(id, None, RowState::process_again, true).await?;
+            let (tx, Locked { message, .. }) = self.locked(id, RowState::process_again, true).await?;
             let (new_id, conversation) = (MessageId::new(), message.id.to_string());
             let identity =
                 Params::default().with("message_id", new_id.as_uuid()).with("conversation", conversation);
-            let params = self.dialect.at(None).with("id", id.0).with("by", by).with("reason", reason);
+            let params = self.now().with("id", id.0).with("by", by).with("reason", reason);
             let copy =
                 RowMessage { id: new_id, event_type: message.event_type.clone(), replay: 0, key: None };
             let new = self.copy(&tx, &copy, (NEW_MESSAGE, identity), params.clone()).await.map_err(failed)?;
-            self.resolve(&tx, RESOLVE_DEAD, &params, &message, None).await.map_err(failed)?;
+            self.resolve(&tx, RESOLVE_DEAD, &params, &message).await.map_err(failed)?;
             tx.commit().await.map_err(commit_failed)?;
             Ok(new)
         })
@@ -169,14 +169,14 @@ impl OutboxOperator for SeaOrmStore {
     ) -> Result<u64, OperateError> {
         match request.catch_up(self, by, reason).await {
             Err(OperateError::OldRelays { .. }) => {
-                super::publish_again::reopen_rows(self, request, by, reason).await
+                super::publish_again::reopen_rows(&self.at(request.now), request, by, reason).await
             }
             result => result,
         }
     }
 
     async fn catch_up_step(&self, step: &mut CatchUpStep<'_>) -> Result<bool, StoreError> {
-        super::catch_up::step(self, step).await
+        super::catch_up::step(&self.at(step.now), step).await
     }
 
     async fn skip_at(
@@ -187,32 +187,31 @@ impl OutboxOperator for SeaOrmStore {
         now: Option<DateTime<Utc>>,
     ) -> Result<(), OperateError> {
         OperateError::check_texts(by, reason)?;
-        let (store, id) = (&*self.of(Table::of(id)), Table::of(id).id(id));
+        let (store, id) = (&*self.view(Table::of(id), now), Table::of(id).id(id));
         retry_conflicts(|| async move {
             let (tx, Locked { status, message, earlier, .. }) =
-                store.locked(id, now, RowState::skip, false).await?;
+                store.locked(id, RowState::skip, false).await?;
             let action = earlier.map(|earlier| earlier.followed_by(by, reason));
             let reason = action.and_then(|action| action.reason).or(reason.map(str::to_owned));
-            let params = self
-                .dialect
-                .at(now)
+            let params = store
+                .now()
                 .with("id", id.0)
                 .with("by", by)
                 .with("reason", reason)
                 .with("class", ErrorClass::Skipped.as_str())
                 .with("error", SKIPPED);
             let sql = if status == Status::Dead { RESOLVE_DEAD } else { SKIP_LIVE };
-            store.resolve(&tx, sql, &params, &message, now).await.map_err(failed)?;
+            store.resolve(&tx, sql, &params, &message).await.map_err(failed)?;
             Ok(tx.commit().await.map_err(commit_failed)?)
         })
         .await
     }
 
     async fn retry_now_at(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<(), OperateError> {
-        let (store, id) = (&*self.of(Table::of(id)), Table::of(id).id(id));
+        let (store, id) = (&*self.view(Table::of(id), now), Table::of(id).id(id));
         retry_conflicts(|| async move {
-            let (tx, _) = store.locked(id, now, RowState::retry_now, false).await?;
-            let params = self.dialect.at(now).with("id", id.0);
+            let (tx, _) = store.locked(id, RowState::retry_now, false).await?;
+            let params = store.now().with("id", id.0);
             store.execute(&tx, RETRY_NOW, &params).await.map_err(failed)?;
             Ok(tx.commit().await.map_err(commit_failed)?)
         })
@@ -220,11 +219,11 @@ impl OutboxOperator for SeaOrmStore {
     }
 
     async fn release_at(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<(), OperateError> {
-        let (store, id) = (&*self.of(Table::of(id)), Table::of(id).id(id));
+        let (store, id) = (&*self.view(Table::of(id), now), Table::of(id).id(id));
         retry_conflicts(|| async move {
-            let (tx, _) = store.locked(id, now, RowState::release, false).await?;
-            record(store, &tx, &[(id, &FailedAttempt::lost())], now).await.map_err(failed)?;
-            let params = self.dialect.at(now).with("id", id.0);
+            let (tx, _) = store.locked(id, RowState::release, false).await?;
+            record(store, &tx, &[(id, &FailedAttempt::lost())]).await.map_err(failed)?;
+            let params = store.now().with("id", id.0);
             store.execute(&tx, RELEASE, &params).await.map_err(failed)?;
             Ok(tx.commit().await.map_err(commit_failed)?)
         })
@@ -283,12 +282,11 @@ impl SeaOrmStore {
     async fn locked(
         &self,
         id: RowId,
-        now: Option<DateTime<Utc>>,
         rule: Rule,
         appends: bool,
     ) -> Result<(GuardedTransaction, Locked), OperateError> {
         let tx = self.begin().await.map_err(failed)?;
-        match self.permitted(&tx, id, now, rule, appends).await {
+        match self.permitted(&tx, id, rule, appends).await {
             Ok(locked) => Ok((tx, locked)),
             Err(refusal) => {
                 // A dropped transaction would keep its locks for a while, and claims would skip the row.
@@ -302,11 +300,10 @@ impl SeaOrmStore {
         &self,
         tx: &GuardedTransaction,
         id: RowId,
-        now: Option<DateTime<Utc>>,
         rule: Rule,
         appends: bool,
     ) -> Result<Locked, OperateError> {
-        let params = self.dialect.at(now).with("id", id.0);
+        let params = self.now().with("id", id.0);
         let message = self.message_of(tx, id).await.map_err(failed)?.ok_or(OperateError::NotFound(id))?;
         if let Some(key) = message.key.as_deref().filter(|_| appends) {
             // Like everything that stores an ordered event, so that its id follows the order of the commits.
@@ -384,19 +381,17 @@ impl SeaOrmStore {
         sql: &str,
         params: &Params,
         message: &RowMessage,
-        now: Option<DateTime<Utc>>,
     ) -> Result<bool, DbErr> {
         if self.execute(tx, sql, params).await? == 0 {
             return Ok(false);
         }
         let earlier = self
-            .dialect
-            .at(now)
+            .now()
             .with("message_id", message.id.as_uuid())
             .with("replay", message.replay)
             .with("event_type", &*message.event_type);
         self.execute(tx, RESOLVE, &earlier).await?;
-        self.give_turns(tx, message.key.as_slice(), now).await?;
+        self.give_turns(tx, message.key.as_slice()).await?;
         Ok(true)
     }
 }

@@ -50,7 +50,7 @@ pub(super) async fn reopen_rows(
         let count = request.check(rows.len());
         if count.is_ok() && !request.dry_run {
             let progress = json!({ request.publication: HandlerState::Again }).to_string();
-            let params = store.dialect.at(request.now).with("progress", progress);
+            let params = store.now().with("progress", progress);
             let params = params.with("by", by).with("reason", reason);
             reopen(&tx, store, &rows, &params).await.map_err(failed)?;
         }

@@ -50,7 +50,7 @@ const LOCK: &str = "SELECT name FROM {control} WHERE kind = 'lock' AND name = 'p
 pub(super) async fn purge(store: &SeaOrmStore, purge: &Purge) -> Result<PurgeReport, StoreError> {
     let (find, delete) = old_rows(purge.target);
     let params = Params::default()
-        .with("before", store.dialect.earlier(purge.now, purge.older_than))
+        .with("before", store.earlier(purge.older_than))
         .with("limit", i64::from(purge.limit));
     let purged: Result<PurgeReport, DbErr> = async {
         let tx = store.begin().await?;
@@ -70,7 +70,7 @@ pub(super) async fn purge(store: &SeaOrmStore, purge: &Purge) -> Result<PurgeRep
             };
             rows = store.execute(&tx, delete, &params).await?;
             if purge.target == PurgeTarget::Dispatched && store.names.table == Table::Outbox {
-                deletions::with_purge(store, &tx, store.dialect.earlier(purge.now, purge.older_than)).await?;
+                deletions::with_purge(store, &tx, store.earlier(purge.older_than)).await?;
             }
         }
         tx.commit().await?;
@@ -97,15 +97,15 @@ impl SeaOrmStore {
     ///
     /// The database's error.
     pub async fn purgeable(&self, purge: &Purge) -> Result<u64, StoreError> {
-        let events = self.count_old(purge).await?;
+        let events = self.at(purge.now).count_old(purge).await?;
         let Some(rest) = of_deliveries(purge, events) else { return Ok(events) };
-        Ok(events + self.of(Table::Deliveries).count_old(&rest).await?)
+        Ok(events + self.view(Table::Deliveries, purge.now).count_old(&rest).await?)
     }
 
     async fn count_old(&self, purge: &Purge) -> Result<u64, StoreError> {
         let (find, _) = old_rows(purge.target);
         let params = Params::default()
-            .with("before", self.dialect.earlier(purge.now, purge.older_than))
+            .with("before", self.earlier(purge.older_than))
             .with("limit", i64::from(purge.limit));
         let sql = format!("SELECT COUNT(*) AS n FROM ({find}) AS finished");
         let counted = self.db.query_one_raw(self.statement(&sql, &params)).await;

@@ -79,7 +79,7 @@ pub(super) async fn recover(
             Some(row) => {
                 Param::Value(store.dialect.time(row.try_get::<DateTime<Utc>>("", "turn_at").map_err(failed)?))
             }
-            None => Param::Each(":now", vec![store.dialect.at(request.now)]),
+            None => Param::Each(":now", vec![store.now()]),
         };
         let params = params.with("until", until);
         for row in tx.query_all_raw(store.statement(PICK, &params)).await.map_err(failed)? {
@@ -117,24 +117,22 @@ pub(super) async fn settle(
 ) -> Result<(), StoreError> {
     claimed.needs_idle_relay |= selection.needs_idle_relay;
     let lost = FailedAttempt::lost();
-    let now = selection.request().now;
     let write = async |sql: &str, rows: &[RowId]| {
         if rows.is_empty() {
             return Ok(());
         }
         let ids = store.dialect.ids(rows.iter().map(|id| id.0));
-        let params = store.dialect.at(now).with("ids", ids);
+        let params = store.now().with("ids", ids);
         let params = params.with("class", lost.class.as_str()).with("error", lost.error.as_str());
         store.execute(tx, sql, &params).await.map(drop).map_err(failed)
     };
     let suspects = selection.crashed.iter().chain(&selection.dead);
     let suspects: Vec<_> = suspects.map(|id| (*id, &lost)).collect();
-    record(store, tx, &suspects, now).await.map_err(failed)?;
+    record(store, tx, &suspects).await.map_err(failed)?;
     write(RESET, &selection.reset).await?;
     write(COUNT_CRASH, &selection.crashed).await?;
     if !selection.dead.is_empty() {
-        let params =
-            store.dialect.at(now).with("ids", store.dialect.ids(selection.dead.iter().map(|id| id.0)));
+        let params = store.now().with("ids", store.dialect.ids(selection.dead.iter().map(|id| id.0)));
         let rows =
             tx.query_all_raw(store.statement("SELECT {claimed} FROM {outbox} WHERE id {ids}", &params)).await;
         for row in &rows.map_err(failed)? {

@@ -6,7 +6,6 @@ use super::{
     control::{FORGET_PROGRAM, NEW_VERSION, REMEMBER, as_stored, new_version, reading},
 };
 use crate::{connection::GuardedTransaction, sql::template::Params, store::convert::store_error};
-use chrono::{DateTime, Utc};
 use outbox_core::{
     OutboxStore, StoreError,
     operate::update_fully,
@@ -42,19 +41,19 @@ const DELETE: &str =
 
 pub(super) async fn update(store: &SeaOrmStore, update: &RegistryUpdate<'_>) -> Result<u64, StoreError> {
     let updated = async {
-        let (tx, now) = (store.begin_search().await?, update.now);
+        let tx = store.begin_search().await?;
         tx.query_all_raw(store.statement(LOCK, &Params::default())).await?;
-        let stored = as_stored(&tx.query_all_raw(reading(store, now)).await?, now)?;
+        let stored = as_stored(store, &tx.query_all_raw(reading(store)).await?)?;
         let mut control = stored.clone().completed();
         (update.change)(&mut control);
         let deliveries = store.of(Table::Deliveries);
-        let deleted = delete(&deliveries, &tx, &control.ended(), now).await?;
+        let deleted = delete(&deliveries, &tx, &control.ended()).await?;
         for handler in control.idle_queues() {
-            if close(&deliveries, &tx, &handler, now).await? {
+            if close(&deliveries, &tx, &handler).await? {
                 control.queues.remove(&handler);
             }
         }
-        write(store, &tx, &stored, &control, now).await?;
+        write(store, &tx, &stored, &control).await?;
         tx.commit().await.map(|()| deleted)
     };
     updated.await.map_err(|error| store_error("register handlers", error))
@@ -66,10 +65,9 @@ async fn write(
     tx: &GuardedTransaction,
     stored: &Control,
     control: &Control,
-    now: Option<DateTime<Utc>>,
 ) -> Result<(), DbErr> {
     let row = |kind: &str, name: &str, value: String| {
-        store.dialect.at(now).with("kind", kind).with("name", name).with("value", value)
+        store.now().with("kind", kind).with("name", name).with("value", value)
     };
     if control.registry != stored.registry {
         store.execute(tx, WRITE, &row("registry", "handlers", json!(control.registry).to_string())).await?;
@@ -81,11 +79,11 @@ async fn write(
     let has_moved = fence != control.fence;
     if has_moved {
         let value = json!({ "program": FENCE, "handlers": fence }).to_string();
-        let params = store.dialect.at(now).with("program", FENCE).with("value", value);
+        let params = store.now().with("program", FENCE).with("value", value);
         store.execute(tx, if fence.is_empty() { FORGET_PROGRAM } else { REMEMBER }, &params).await?;
     }
     if has_moved || control.queues != stored.queues || !control.registry.has_rules_of(&stored.registry) {
-        store.execute(tx, NEW_VERSION, &store.dialect.at(now).with("version", new_version())).await?;
+        store.execute(tx, NEW_VERSION, &store.now().with("version", new_version())).await?;
     }
     Ok(())
 }
@@ -104,16 +102,11 @@ async fn open_rows(
 }
 
 /// Deletes some deliveries that have ended. The next ones of their keys may be of other events, and get their turns.
-async fn delete(
-    store: &SeaOrmStore,
-    tx: &GuardedTransaction,
-    ended: &[Ended],
-    now: Option<DateTime<Utc>>,
-) -> Result<u64, DbErr> {
+async fn delete(store: &SeaOrmStore, tx: &GuardedTransaction, ended: &[Ended]) -> Result<u64, DbErr> {
     let (mut rows, limit) = (Vec::new(), RegistryUpdate::MAX_DELETED);
     for ended in ended {
         if rows.len() < limit as usize {
-            let params = store.dialect.at(now).with("only_free", 1).with("limit", i64::from(limit));
+            let params = store.now().with("only_free", 1).with("limit", i64::from(limit));
             rows.append(&mut open_rows(store, tx, ended, params).await?);
         }
     }
@@ -123,21 +116,16 @@ async fn delete(
     }
     let keys: BTreeSet<_> = rows.iter().filter_map(|(_, key)| key.clone()).collect();
     store.lock_lanes(tx, keys.iter().map(|key| lane(key)).collect()).await?;
-    let params = store.dialect.at(now).with("ids", store.dialect.ids(rows.iter().map(|(id, _)| *id)));
+    let params = store.now().with("ids", store.dialect.ids(rows.iter().map(|(id, _)| *id)));
     let deleted = store.execute(tx, DELETE, &params).await?;
-    store.give_turns(tx, &Vec::from_iter(keys), now).await?;
+    store.give_turns(tx, &Vec::from_iter(keys)).await?;
     Ok(deleted)
 }
 
 /// Closes a queue if it is empty. Returns whether it did.
-async fn close(
-    store: &SeaOrmStore,
-    tx: &GuardedTransaction,
-    handler: &str,
-    now: Option<DateTime<Utc>>,
-) -> Result<bool, DbErr> {
+async fn close(store: &SeaOrmStore, tx: &GuardedTransaction, handler: &str) -> Result<bool, DbErr> {
     let is_empty = async || {
-        let params = store.dialect.at(now).with("only_free", 0).with("limit", 1_i64);
+        let params = store.now().with("only_free", 0).with("limit", 1_i64);
         Ok::<_, DbErr>(open_rows(store, tx, &Ended::all_of(handler), params).await?.is_empty())
     };
     let name = Params::default().with("name", handler);

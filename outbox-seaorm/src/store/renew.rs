@@ -46,12 +46,12 @@ async fn renew_claim(
 ) -> Result<(Ids, Ids), DbErr> {
     let params = |ids: &Ids| {
         let ids = store.dialect.ids(ids.iter().copied());
-        store.dialect.at(renewal.now).with("ids", ids).with("token", token.0)
+        store.now().with("ids", ids).with("token", token.0)
     };
     let tx = store.begin().await?;
     let locked = ids(&tx, store.statement(LOCK, &params(rows))).await?;
     if !locked.is_empty() {
-        let params = params(&locked).with("lease_ends", store.dialect.later(renewal.now, renewal.lease));
+        let params = params(&locked).with("lease_ends", store.later(renewal.lease));
         store.execute(&tx, RENEW, &params).await?;
     }
     let rest: Ids = rows.difference(&locked).copied().collect();

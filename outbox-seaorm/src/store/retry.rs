@@ -49,13 +49,12 @@ async fn retry_event(
     limit: u32,
 ) -> Result<u64, DbErr> {
     let params = store
-        .dialect
-        .at(request.now)
+        .now()
         .with("event_type", &*event.name)
         .with("event_version", i32::from(event.version))
         .with("ordered", ordered)
-        .with("latest", store.dialect.later(request.now, request.longest_delay))
-        .with("since", store.dialect.earlier(request.now, request.failing_for))
+        .with("latest", store.later(request.longest_delay))
+        .with("since", store.earlier(request.failing_for))
         .with("done", format!("%\"{}\"%", request.handler))
         .with("limit", i64::from(limit));
     let tx = store.begin_search().await?;
@@ -63,7 +62,7 @@ async fn retry_event(
     let ids = picked.iter().map(|row| row.try_get::<i64>("", "id")).collect::<Result<Vec<_>, _>>()?;
     let mut rows = 0;
     if !ids.is_empty() {
-        let params = store.dialect.at(request.now).with("ids", store.dialect.ids(ids.into_iter()));
+        let params = store.now().with("ids", store.dialect.ids(ids.into_iter()));
         rows = store.execute(&tx, RETRY, &params).await?;
     }
     tx.commit().await?;

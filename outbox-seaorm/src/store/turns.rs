@@ -2,7 +2,6 @@
 
 use super::{SeaOrmStore, recover::RESET};
 use crate::{connection::GuardedTransaction, sql::template::Params};
-use chrono::{DateTime, Utc};
 use outbox_core::spi::{BLOCKED, Queue, Selection, WITHOUT_TURN, lane};
 use sea_orm::{ConnectionTrait, DbErr, QueryResult};
 use serde_json::json;
@@ -29,12 +28,11 @@ type Ids = BTreeSet<i64>;
 /// Keys as a list for a statement, and the events whose dead letters don't block them.
 pub(super) fn keys_params<'a>(
     store: &SeaOrmStore,
-    now: Option<DateTime<Utc>>,
     keys: impl Iterator<Item = &'a String>,
     proceed: &[&str],
 ) -> Params {
     let keys: Vec<_> = keys.enumerate().map(|(n, key)| json!({ "n": n, "k": key })).collect();
-    store.dialect.at(now).with("keys", json!(keys).to_string()).with("proceed", json!(proceed).to_string())
+    store.now().with("keys", json!(keys).to_string()).with("proceed", json!(proceed).to_string())
 }
 
 /// Gives the turn of each key to its first waiting row, and takes it from the others that were found. Waits for no row;
@@ -47,7 +45,6 @@ pub(super) async fn pass_turns(
     queue: &Queue,
     mut locked: Ids,
 ) -> Result<bool, DbErr> {
-    let now = selection.request().now;
     let write = async |sql: &str, rows: &Ids, params: Params| {
         if rows.is_empty() {
             return Ok(0);
@@ -58,8 +55,8 @@ pub(super) async fn pass_turns(
     lock_free(tx, store, queue.rows_of(&stuck).map(|id| id.0), &mut locked).await?;
     let mut behind: Ids = queue.rows_behind(&stuck).map(|id| id.0).filter(|id| locked.contains(id)).collect();
     // A crashed relay had claimed some of them, and not started.
-    write(&format!("{RESET} AND lease_expires_at <= :now"), &behind, store.dialect.at(now)).await?;
-    let params = keys_params(store, now, keys.iter().copied(), &[]);
+    write(&format!("{RESET} AND lease_expires_at <= :now"), &behind, store.now()).await?;
+    let params = keys_params(store, keys.iter().copied(), &[]);
     let first = first_rows_of(tx, store, NEXT, &params, keys.len()).await?;
     lock_free(tx, store, first.iter().map(|(_, id)| *id), &mut locked).await?;
     let (mut next, mut blocked) = (Ids::new(), Ids::new());
@@ -76,12 +73,10 @@ pub(super) async fn pass_turns(
             blocked.insert(id);
         }
     }
-    write(GIVE_TURN, &next, store.dialect.at(now)).await?;
+    write(GIVE_TURN, &next, store.now()).await?;
     let mut moved = 0;
     for (rows, lasts) in [(behind, WITHOUT_TURN), (blocked, BLOCKED)] {
-        moved +=
-            write(TAKE_TURN, &rows, store.dialect.at(now).with("until", store.dialect.later(now, lasts)))
-                .await?;
+        moved += write(TAKE_TURN, &rows, store.now().with("until", store.later(lasts))).await?;
     }
     Ok(moved > 0)
 }
@@ -147,17 +142,11 @@ impl SeaOrmStore {
     }
 
     /// Gives the turn of each key to its first waiting row. The caller holds their lanes.
-    pub(super) async fn give_turns(
-        &self,
-        tx: &GuardedTransaction,
-        keys: &[String],
-        now: Option<DateTime<Utc>>,
-    ) -> Result<(), DbErr> {
-        let params = keys_params(self, now, keys.iter(), &[]);
+    pub(super) async fn give_turns(&self, tx: &GuardedTransaction, keys: &[String]) -> Result<(), DbErr> {
+        let params = keys_params(self, keys.iter(), &[]);
         let next = first_rows_of(tx, self, NEXT, &params, keys.len()).await?;
         if !next.is_empty() {
-            let params =
-                self.dialect.at(now).with("ids", self.dialect.ids(next.into_iter().map(|(_, id)| id)));
+            let params = self.now().with("ids", self.dialect.ids(next.into_iter().map(|(_, id)| id)));
             self.execute(tx, GIVE_TURN, &params).await?;
         }
         Ok(())
