@@ -10,6 +10,7 @@ GRANT INSERT (message_id, event_type, event_version, aggregate_type, aggregate_i
     SELECT (id, message_id, replay)
     ON outbox TO outbox_producer;
 GRANT SELECT, INSERT, UPDATE ON outbox_keys TO outbox_producer;
+GRANT SELECT (kind, name, updated_at) ON outbox_control TO outbox_producer;
 
 -- Reads everything, including payloads: the `outbox` command and the console without changes, and a `Monitor`.
 GRANT SELECT ON outbox TO outbox_viewer;

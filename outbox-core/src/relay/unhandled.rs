@@ -63,7 +63,7 @@ fn problems(
         let Some((id, name)) = split_queue_name(&event.name) else { continue };
         let problem = if control.runs(id, |_| true) {
             format!(
-                "no running relay has handler {id} for {name}.v{}; these events wait for it, and so do later ones of their keys. Deploy a build in which it reads them, or `.ignore` them. If it has dropped all versions, run `outbox retire {id} --event {name}`",
+                "no running relay has handler {id} for {name}.v{0}; these events wait for it, and so do later ones of their keys. Deploy a build in which it reads them, or `.ignore` them, or run `outbox skip --handler {id} --live --event {name}.v{0}`. If it has dropped all versions, run `outbox retire {id} --event {name}`",
                 event.version
             )
         } else {

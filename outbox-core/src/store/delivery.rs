@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn stored_names_and_keys_never_change() {
         assert_eq!(queue_name("mail.send", "a.b"), "@mail.send:a.b");
-        assert_eq!(queue_key("mail.send", "order:7"), "@KEYHASH:order:7");
+        assert_eq!(queue_key("mail.send", "order:7"), "@96e316ea35effff8:order:7");
         assert_eq!(key_of(&queue_key("mail.send", "order:7")), "order:7");
     }
 
