@@ -189,13 +189,7 @@ impl<C: Source, S: InboundStore> Consumer<C, S> {
                 "the consumer has no handlers, so it skips all events that no other relay handles; call .on(...)"
             );
         }
-        let names = relay.router().routes().iter().map(|event| event.name.to_string());
-        let rereader = Rereader {
-            subscription: subscription.clone(),
-            store: store.clone(),
-            reader: reader.clone(),
-            handled: (!keeps_unhandled).then(|| names.collect()),
-        };
+        let rereader = Rereader::new(&subscription, store.clone(), reader.clone(), keeps_unhandled);
         let relay = relay.map_router(|router| rereader.add_to(jump::with_handlers(router)));
         let mut handled = Versions::new();
         for event in relay.router().routes() {

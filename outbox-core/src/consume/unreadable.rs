@@ -108,15 +108,27 @@ fn stored_message(row: &str) -> Result<Received, FormatError> {
 
 /// The handler of unreadable messages.
 pub(super) struct Rereader<S> {
-    pub(super) subscription: String,
-    pub(super) store: S,
-    pub(super) reader: Reader,
+    subscription: String,
+    store: S,
+    reader: Reader,
     /// The names of the events that the consumer handles. `None` if it stores all events.
-    pub(super) handled: Option<BTreeSet<String>>,
+    handled: Option<BTreeSet<String>>,
 }
 
 impl<S: InboundStore> Rereader<S> {
-    pub(super) fn add_to(self, router: Router) -> Router {
+    pub(super) fn new(subscription: &str, store: S, reader: Reader, keeps_unhandled: bool) -> Self {
+        Self {
+            subscription: subscription.to_owned(),
+            store,
+            reader,
+            handled: (!keeps_unhandled).then(BTreeSet::new),
+        }
+    }
+
+    pub(super) fn add_to(mut self, router: Router) -> Router {
+        if let Some(handled) = &mut self.handled {
+            handled.extend(router.routes().iter().map(|event| event.name.to_string()));
+        }
         // A router needs names that never end. This leaks one for each start of a consumer.
         let own = EventInfo::untyped(event_of(&self.subscription).name.into_owned().leak());
         let shared = Arc::new(self);
