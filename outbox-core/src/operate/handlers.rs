@@ -35,6 +35,16 @@ pub struct HandlerSignals {
 }
 
 impl HandlerSignals {
+    /// Its id in the code.
+    pub fn name(&self) -> &str {
+        self.renamed_to.as_deref().unwrap_or(&self.id)
+    }
+
+    /// Its stored id, if it was renamed.
+    pub fn former_id(&self) -> Option<&str> {
+        self.renamed_to.as_ref().map(|_| &*self.id)
+    }
+
     fn all(&self) -> impl Iterator<Item = &EventSignals> {
         self.shared.iter().chain(&self.deliveries)
     }
@@ -124,6 +134,34 @@ impl Control {
         }
         Err(OperateError::Handler { id: id.to_owned(), nearest: suggestion(id, known).map(str::to_owned) })
     }
+
+    /// Returns the stored id of a handler that can be retired, for one event or for all.
+    ///
+    /// # Errors
+    ///
+    /// [`OperateError::Handler`], [`OperateError::Running`], [`OperateError::NotOwed`].
+    pub fn retirable<'a>(&'a self, id: &'a str, event: Option<&str>) -> Result<&'a str, OperateError> {
+        let id = self.handler(id)?;
+        if self.runs(id, |read| event.is_none_or(|name| read.name == name)) {
+            return Err(OperateError::Running { id: id.to_owned() });
+        }
+        let events = || self.registry.handlers.get(id).into_iter().flat_map(|handler| handler.events.keys());
+        if let Some(event) = event.filter(|event| events().all(|name| name != event)) {
+            let nearest = suggestion(event, events().map(String::as_str)).map(str::to_owned);
+            return Err(OperateError::NotOwed { id: id.to_owned(), event: Some(event.to_owned()), nearest });
+        }
+        Ok(id)
+    }
+
+    /// The handlers that are retired if this program is [forgotten](Self::forget).
+    pub fn retired_with(&self, program: &str) -> Vec<&str> {
+        let mut after = self.clone();
+        after.forget(program);
+        let both = self.registry.handlers.iter().zip(after.registry.handlers.values());
+        both.filter(|((_, before), after)| before.retired_by != after.retired_by)
+            .map(|((id, _), _)| &**id)
+            .collect()
+    }
 }
 
 pub(super) async fn retire<S: OutboxStore + ?Sized>(
@@ -134,17 +172,9 @@ pub(super) async fn retire<S: OutboxStore + ?Sized>(
 ) -> Result<u64, OperateError> {
     OperateError::check_texts(by, None)?;
     let control = store.control(None).await?;
-    let id = control.handler(id)?;
+    let id = control.retirable(id, event)?;
     let fits = |read: &EventName| event.is_none_or(|name| read.name == name);
     let running = || OperateError::Running { id: id.to_owned() };
-    if control.runs(id, fits) {
-        return Err(running());
-    }
-    let events = || control.registry.handlers.get(id).into_iter().flat_map(|handler| handler.events.keys());
-    if let Some(event) = event.filter(|event| events().all(|name| name != event)) {
-        let nearest = suggestion(event, events().map(String::as_str)).map(str::to_owned);
-        return Err(OperateError::NotOwed { id: id.to_owned(), event: Some(event.to_owned()), nearest });
-    }
     let change = |control: &mut Control| {
         if !control.runs(id, fits) {
             control.registry.handlers.entry(id.to_owned()).or_default().retire(event, by);

@@ -1,6 +1,7 @@
 //! Operator actions: inspect, replay, skip, retry, release, pause. An action that the row's state doesn't allow changes
 //! nothing and returns the reason.
 
+mod absence;
 mod allowed;
 mod blocked;
 mod both_tables;
@@ -17,6 +18,7 @@ pub use crate::{
     row::{HandlerState, Lease, OperatorAction, Progress, UnreadableRow},
     store::{HandlerSets, LiveRelay, Pause, PauseEntry, Purge, PurgeReport, PurgeTarget},
 };
+pub use absence::Absence;
 pub use allowed::{Refusal, RowState};
 pub use blocked::{BlockCause, BlockedKey};
 #[doc(hidden)]

@@ -36,8 +36,8 @@ pub fn parse_time(text: &str, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
 }
 
 impl ListFilter {
-    /// Sets a condition that an operator has written. Its name is that of the command line's flag: `event`, `class`, `key`,
-    /// `aggregate`, `message`, `correlation`, `claimed-by`, `older-than` or `newer-than`.
+    /// Sets a condition that an operator has written. Its name is that of the command line's flag: `event`, `handler`, `class`,
+    /// `key`, `aggregate`, `message`, `correlation`, `claimed-by`, `older-than` or `newer-than`.
     ///
     /// ```
     /// # use outbox_core as outbox_seaorm;
@@ -63,6 +63,7 @@ impl ListFilter {
                 };
             }
             "class" => self.class = Some(value.parse().map_err(|_| "must be an error class")?),
+            "handler" => self.handler = text,
             "key" => self.ordering_key = text,
             "aggregate" => {
                 let (kind, id) = value.split_once('/').map_or((value, None), |(kind, id)| (kind, Some(id)));

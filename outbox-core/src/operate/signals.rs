@@ -25,6 +25,8 @@ pub struct Signals {
     pub tables: String,
     /// Events with unfinished rows or dead letters, sorted by name and version.
     pub events: Vec<EventSignals>,
+    /// The same without the deliveries, which are in [`handlers`](Self::handlers).
+    pub in_outbox: Vec<EventSignals>,
     /// Blocked ordering keys.
     pub blocked: BlockedSignals,
     /// Active pauses.
@@ -275,10 +277,10 @@ impl Signals {
         let mut stored = events;
         stored.sort_by(|a, b| (&a.event_type, a.event_version).cmp(&(&b.event_type, b.event_version)));
         let handlers = HandlerSignals::of(&control, &stored);
-        let (deliveries, events): (Vec<_>, Vec<_>) =
+        let (deliveries, in_outbox): (Vec<_>, Vec<_>) =
             stored.into_iter().partition(|event| split_queue_name(&event.event_type).is_some());
         let mut events: BTreeMap<_, _> =
-            events.into_iter().map(|event| (event.event_name(), event)).collect();
+            in_outbox.iter().map(|event| (event.event_name(), event.clone())).collect();
         for queued in deliveries {
             let name = EventName::stored(event_type_of(&queued.event_type).to_owned(), queued.event_version);
             let none = EventSignals::empty(name.name.to_string(), name.version, control.is_read(&name));
@@ -292,6 +294,7 @@ impl Signals {
             at,
             tables,
             events,
+            in_outbox,
             blocked,
             pauses,
             relays,

@@ -11,3 +11,6 @@ mod observe;
 
 /// OpenTelemetry metrics and traces, and the alerts in the docs.
 mod otel;
+
+/// An outbox with deliveries.
+pub(crate) mod handed_over;

@@ -1,0 +1,96 @@
+//! Handlers for which events wait, although no running relay has them. All tools describe them with the same words.
+
+use super::{EventSignals, HandlerSignals, Signals};
+use crate::{event::EventName, store::LINGER};
+use std::{fmt, time::Duration};
+
+/// Events that wait for a handler which no running relay has, at least not for them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Absence<'a> {
+    /// The handler.
+    pub handler: &'a HandlerSignals,
+    /// The event that it doesn't read, if it runs for others.
+    pub event: Option<EventName>,
+    /// The number of events that wait.
+    pub waiting: u64,
+    /// How long ago a relay had the handler, or how long the first of these events has waited if it runs.
+    pub lasted: Duration,
+}
+
+impl Absence<'_> {
+    /// Whether it has lasted for ten minutes, which is too long for a deploy or a restart.
+    pub fn is_lasting(&self) -> bool {
+        self.lasted >= LINGER
+    }
+
+    /// What an operator can do. `command` writes an `outbox` command with these arguments.
+    pub fn fix(&self, command: impl Fn(&str) -> String) -> String {
+        let id = &self.handler.id;
+        let Some(event) = &self.event else {
+            return format!(
+                "start it, or add `.retired({id:?})`, or run `{}`",
+                command(&format!("retire {id}"))
+            );
+        };
+        format!(
+            "deploy a build in which it reads them, or give them up with `{}`. If it no longer needs any version, run `{}`",
+            command(&format!("skip --handler {id} --live --event {event}")),
+            command(&format!("retire {id} --event {}", event.name))
+        )
+    }
+}
+
+impl fmt::Display for Absence<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { handler, event, waiting, lasted } = self;
+        write!(f, "no running relay has handler {}", handler.name())?;
+        let ago = match lasted.as_secs() {
+            seconds @ 0..120 => format!("{seconds} s"),
+            seconds @ 120..7_200 => format!("{} min", seconds / 60),
+            seconds => format!("{} h", seconds / 3_600),
+        };
+        match (event, &handler.registered_by) {
+            (Some(event), _) => write!(f, " for {event}")?,
+            (None, Some(by)) => write!(f, " (last seen {ago} ago, registered by {by})")?,
+            (None, None) => {}
+        }
+        let at_least = if handler.is_complete() { "" } else { "at least " };
+        write!(
+            f,
+            "; {at_least}{waiting} {} for it",
+            if *waiting == 1 { "event waits" } else { "events wait" }
+        )
+    }
+}
+
+impl Signals {
+    /// The handlers for which events wait in vain. Empty if no relay is running at all.
+    pub fn absences(&self) -> impl Iterator<Item = Absence<'_>> {
+        self.handlers.iter().flat_map(|handler| self.absences_of(handler))
+    }
+
+    /// The number of events that wait in vain for a handler.
+    pub fn unroutable_of(&self, handler: &HandlerSignals) -> u64 {
+        self.absences_of(handler).iter().map(|absence| absence.waiting).sum()
+    }
+
+    fn absences_of<'a>(&self, handler: &'a HandlerSignals) -> Vec<Absence<'a>> {
+        let due = |event: &EventSignals| event.unfinished() - event.scheduled;
+        let unread = handler.deliveries.iter().filter(|event| event.is_routable == Some(false));
+        let mut found = Vec::new();
+        if handler.is_running {
+            found.extend(unread.map(|event| {
+                let lasted = self.age(event.ready_since.or(event.oldest));
+                Absence { handler, event: Some(event.event_name()), waiting: due(event), lasted }
+            }));
+        } else {
+            // Rows that no relay takes are unroutable, which is a signal of its own.
+            let taken = handler.shared.iter().filter(|event| event.is_routable == Some(true));
+            let lasted = self.age(handler.seen_at.or(handler.oldest()));
+            found.push(Absence { handler, event: None, waiting: unread.chain(taken).map(due).sum(), lasted });
+        }
+        found.retain(|absence| absence.waiting > 0);
+        found
+    }
+}
