@@ -3,17 +3,10 @@
 // A flag is a bool.
 #![allow(clippy::struct_excessive_bools)]
 
-use chrono::{DateTime, Utc};
-use clap::{
-    Args, Parser, Subcommand,
-    builder::{PossibleValuesParser, TypedValueParser},
-};
-use outbox_core::{
-    ErrorClass, Status,
-    operate::{parse_span, parse_time},
-};
+use crate::values::{Moment, TimeSpan, backend, error_class, status};
+use clap::{Args, Parser, Subcommand};
+use outbox_core::Status;
 use sea_orm::DbBackend;
-use std::{str::FromStr, time::Duration};
 use uuid::Uuid;
 
 const FILTERS: &str = "Filters";
@@ -62,6 +55,8 @@ pub(crate) enum Command {
     Status,
     /// List events with the handlers and publications of the live relays
     Events,
+    /// List handlers with their backlog, lag and dead letters, also those that no relay runs
+    Handlers,
     /// List rows, newest first
     List(List),
     /// Show a row with its failed attempts and replays
@@ -73,14 +68,16 @@ Examples:
   outbox replay --event orders.order-placed --class timeout --dry-run")]
     Replay(Replay),
     /// Process dispatched events or dead letters again, as new events. This repeats the effects of all handlers
-    ProcessAgain(ChangeRows),
+    ProcessAgain(ProcessAgain),
     /// Publish delivered events again, for example after a topic was lost. Their handlers don't run again
     #[command(after_help = "\
 Example:
   outbox publish-again --publication broker.orders --since 2026-12-01T08:00:00Z --dry-run")]
     PublishAgain(PublishAgain),
+    /// Give one handler past events, for example a new search index. This repeats its effects
+    CatchUp(CatchUp),
     /// Resolve rows without delivering them, which unblocks their ordering keys
-    Skip(ChangeRows),
+    Skip(Skip),
     /// End the backoff of pending rows
     RetryNow(RetryNow),
     /// Release rows whose relay is gone; rows with a live lease are refused
@@ -95,7 +92,12 @@ Example:
     Forget {
         /// Name of the program, as `outbox doctor` prints it
         program: String,
+        /// Skip the confirmation prompt, which appears if deliveries would be deleted
+        #[arg(long)]
+        yes: bool,
     },
+    /// Retire a handler that was removed for good: delete its deliveries, and keep no more events for it
+    Retire(Retire),
     /// Find problems and suggest how to fix them
     Doctor(Doctor),
     /// Create or update the tables, print the SQL for that, or list applied migrations
@@ -125,6 +127,9 @@ pub(crate) struct Filter {
     /// Event name, with or without version: orders.order-placed or orders.order-placed.v2
     #[arg(long, value_name = "NAME")]
     pub(crate) event: Option<String>,
+    /// Only the deliveries of this handler
+    #[arg(long, value_name = "ID")]
+    pub(crate) handler: Option<String>,
     /// Only rows whose last attempt failed
     #[arg(long)]
     pub(crate) failed: bool,
@@ -178,7 +183,7 @@ pub(crate) struct List {
     #[arg(long, value_name = "N", default_value = "50", value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) limit: u32,
     /// Continue after this row, as printed below the previous page
-    #[arg(long, value_name = "ID")]
+    #[arg(long, value_name = "ID", allow_negative_numbers = true)]
     pub(crate) after: Option<i64>,
     /// Include payload and headers
     #[arg(long)]
@@ -190,8 +195,8 @@ pub(crate) struct List {
 
 #[derive(Debug, Args)]
 pub(crate) struct Show {
-    /// Row ID
-    #[arg(value_name = "ID", required_unless_present = "message")]
+    /// Row ID; that of a delivery is negative
+    #[arg(value_name = "ID", required_unless_present = "message", allow_negative_numbers = true)]
     pub(crate) id: Option<i64>,
     /// Find the newest row of this message
     #[arg(long, value_name = "UUID", conflicts_with = "id")]
@@ -204,7 +209,7 @@ pub(crate) struct Show {
 #[derive(Debug, Args)]
 pub(crate) struct Replay {
     /// IDs of dead letters; use filters or --all to replay many
-    #[arg(value_name = "ID")]
+    #[arg(value_name = "ID", allow_negative_numbers = true)]
     pub(crate) ids: Vec<i64>,
     /// Replay all dead letters, except those of class uncertain
     #[arg(long)]
@@ -254,11 +259,64 @@ pub(crate) struct PublishAgain {
     pub(crate) yes: bool,
 }
 
-/// Arguments of commands that change rows for good.
 #[derive(Debug, Args)]
-pub(crate) struct ChangeRows {
+pub(crate) struct CatchUp {
+    /// ID of the handler or publication
+    #[arg(long, value_name = "ID")]
+    pub(crate) handler: String,
+    /// Only this event, in all versions
+    #[arg(long, value_name = "NAME")]
+    pub(crate) event: Option<String>,
+    /// Events that were dispatched since this time: 2026-12-01T08:00:00Z, or 7d for a week ago
+    #[arg(long, value_name = "TIME")]
+    pub(crate) since: Moment,
+    /// Count the events without delivering them
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) operator: Operator,
+    /// Skip the confirmation prompt
+    #[arg(long)]
+    pub(crate) yes: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Retire {
+    /// ID of the handler or publication
+    pub(crate) handler: String,
+    /// Only for this event, in all versions
+    #[arg(long, value_name = "NAME")]
+    pub(crate) event: Option<String>,
+    /// Operator name to store [default: your user name on this machine]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) by: Option<String>,
+    /// Skip the confirmation prompt
+    #[arg(long)]
+    pub(crate) yes: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Skip {
+    /// Row IDs; --handler selects up to 1000 dead deliveries instead
+    #[arg(value_name = "ID", allow_negative_numbers = true)]
+    #[arg(required = true, conflicts_with_all = ["Filter", "live"])]
+    pub(crate) ids: Vec<i64>,
+    /// With --handler: its pending deliveries instead of the dead ones
+    #[arg(long)]
+    pub(crate) live: bool,
+    #[command(flatten)]
+    pub(crate) operator: Operator,
+    /// Skip the confirmation prompt
+    #[arg(long)]
+    pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) filter: Filter,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ProcessAgain {
     /// Row IDs
-    #[arg(required = true, value_name = "ID")]
+    #[arg(required = true, value_name = "ID", allow_negative_numbers = true)]
     pub(crate) ids: Vec<i64>,
     #[command(flatten)]
     pub(crate) operator: Operator,
@@ -270,7 +328,7 @@ pub(crate) struct ChangeRows {
 #[derive(Debug, Args)]
 pub(crate) struct RetryNow {
     /// Row IDs
-    #[arg(required = true, value_name = "ID")]
+    #[arg(required = true, value_name = "ID", allow_negative_numbers = true)]
     pub(crate) ids: Vec<i64>,
     /// Deprecated: this command has no prompt
     #[arg(long = "yes", hide = true)]
@@ -280,7 +338,7 @@ pub(crate) struct RetryNow {
 #[derive(Debug, Args)]
 pub(crate) struct Release {
     /// Row IDs
-    #[arg(required = true, value_name = "ID")]
+    #[arg(required = true, value_name = "ID", allow_negative_numbers = true)]
     pub(crate) ids: Vec<i64>,
     /// Skip the confirmation prompt
     #[arg(long)]
@@ -395,48 +453,6 @@ pub(crate) enum MigrateAction {
         #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(outbox_seaorm::migration::TABLE_FORMAT)))]
         from: Option<u32>,
     },
-}
-
-fn backend() -> impl TypedValueParser<Value = DbBackend> {
-    PossibleValuesParser::new(["postgres", "mysql", "sqlite"]).map(|name| match name.as_str() {
-        "postgres" => DbBackend::Postgres,
-        "mysql" => DbBackend::MySql,
-        _ => DbBackend::Sqlite,
-    })
-}
-
-fn status() -> impl TypedValueParser<Value = Status> {
-    PossibleValuesParser::new(Status::ALL.iter().map(|status| status.as_str())).try_map(|text| text.parse())
-}
-
-fn error_class() -> PossibleValuesParser {
-    PossibleValuesParser::new(ErrorClass::ALL.iter().map(|class| class.as_str()))
-}
-
-/// A number with the unit s, m, h or d.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct TimeSpan(pub(crate) Duration);
-
-impl FromStr for TimeSpan {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        parse_span(text).map(Self).ok_or("expected a number and a unit, such as 90s, 15m, 2h or 7d")
-    }
-}
-
-/// A time with its zone, in UTC as tables show it, or how long ago it was.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Moment(pub(crate) DateTime<Utc>);
-
-impl FromStr for Moment {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        parse_time(text, Utc::now())
-            .map(Self)
-            .ok_or("expected a time such as 2026-12-01T08:00:00Z, or 2h for two hours ago")
-    }
 }
 
 #[cfg(test)]

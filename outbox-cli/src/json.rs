@@ -4,8 +4,8 @@ use chrono::{DateTime, SecondsFormat, Utc};
 use outbox_core::{
     RowId,
     operate::{
-        BlockCause, BlockedKey, EventSignals, ListPage, ListedAttempt, ListedRow, Pause, PauseEntry,
-        RowDetails, Signals,
+        BlockCause, BlockedKey, CatchUpReport, EventSignals, HandlerSignals, ListPage, ListedAttempt,
+        ListedRow, Pause, PauseEntry, RowDetails, Signals,
     },
 };
 use outbox_seaorm::doctor::Diagnosis;
@@ -26,6 +26,7 @@ fn optional_id(id: Option<RowId>) -> Option<String> {
 fn row(row: &ListedRow) -> Value {
     let mut value = json!({
         "id": row.id.to_string(),
+        "handler": row.handler,
         "message_id": row.message_id.to_string(),
         "event_type": row.event_type,
         "event_version": row.event_version,
@@ -78,8 +79,9 @@ pub(crate) fn page(page: &ListPage) -> Value {
     })
 }
 
-pub(crate) fn details(details: &RowDetails) -> Value {
+pub(crate) fn details(details: &RowDetails, deliveries: &[ListedRow]) -> Value {
     json!({
+        "deliveries": rows(deliveries),
         "row": row(&details.row),
         "attempts": details.attempts.iter().map(attempt).collect::<Vec<_>>(),
         "replay_chain": details.replay_chain.iter().map(ToString::to_string).collect::<Vec<_>>(),
@@ -123,11 +125,45 @@ pub(crate) fn status(signals: &Signals, keys: &[BlockedKey]) -> Value {
             "class": failures.class.as_str(), "error": failures.error,
             "since": time(failures.since), "last_failed_at": time(failures.last),
         })).collect::<Vec<_>>(),
+        "handlers": handlers(signals),
+        "old_relays": signals.old_relays,
         "pauses": signals.pauses.iter().map(pause).collect::<Vec<_>>(),
         "stopped": signals.away.keys().collect::<Vec<_>>(),
         "relays": signals.relays.iter().map(|relay| json!({
             "name": relay.name, "handlers": relay.handlers, "on_dead_proceed": relay.proceed,
         })).collect::<Vec<_>>(),
+    })
+}
+
+pub(crate) fn handlers(signals: &Signals) -> Vec<Value> {
+    let handler = |handler: &HandlerSignals| {
+        json!({
+            "id": handler.name(),
+            "former_id": handler.former_id(),
+            "is_running": handler.is_running,
+            "is_independent": handler.is_independent,
+            "retired_by": handler.retired_by,
+            "last_seen_at": optional_time(handler.seen_at),
+            "registered_by": handler.registered_by,
+            "events": handler.events,
+            "backlog": handler.backlog(),
+            "open_deliveries": handler.open_deliveries(),
+            "unroutable": signals.unroutable_of(handler),
+            "dead_letters": handler.dead_letters(),
+            "lag_seconds": signals.age(handler.ready_since()).as_secs_f64(),
+            "oldest_created_at": optional_time(handler.oldest()),
+            "truncated": !handler.is_complete(),
+        })
+    };
+    signals.handlers.iter().map(handler).collect()
+}
+
+pub(crate) fn catch_up(report: &CatchUpReport, dry_run: bool) -> Value {
+    json!({
+        "dry_run": dry_run,
+        "count": report.events,
+        "oldest_dispatched_at": optional_time(report.oldest),
+        "busy_keys": report.busy_keys,
     })
 }
 

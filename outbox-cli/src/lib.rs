@@ -19,6 +19,7 @@ mod failure;
 mod json;
 mod redact;
 mod table;
+mod values;
 
 pub use console::Console;
 pub use failure::Exit;

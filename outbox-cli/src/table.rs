@@ -22,6 +22,15 @@ impl Table {
         self.rows.len() < 2
     }
 
+    /// Leaves a column out if it has only dashes.
+    pub(crate) fn without_empty(mut self, title: &str) -> Self {
+        let column = self.rows[0].iter().position(|own| own == title);
+        if let Some(column) = column.filter(|column| self.rows[1..].iter().all(|row| row[*column] == "-")) {
+            self.rows.iter_mut().for_each(|row| drop(row.remove(column)));
+        }
+        self
+    }
+
     /// The table, without a final newline.
     pub(crate) fn text(&self) -> String {
         let width = |column: usize| {

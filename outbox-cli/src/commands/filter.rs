@@ -1,12 +1,13 @@
 //! Filters, and the table of rows.
 
+use super::Context;
 use crate::{
     args::Filter,
     failure::Failure,
     table::{Table, cell, optional, short, time},
 };
 use outbox_core::{
-    Status,
+    OutboxStore, Status,
     operate::{ListFilter, ListedRow},
 };
 
@@ -15,6 +16,7 @@ pub(super) fn parse(args: &Filter) -> Result<ListFilter, Failure> {
     filter.failed = args.failed;
     for (name, value) in [
         ("event", &args.event),
+        ("handler", &args.handler),
         ("class", &args.class),
         ("key", &args.key),
         ("aggregate", &args.aggregate),
@@ -30,12 +32,33 @@ pub(super) fn parse(args: &Filter) -> Result<ListFilter, Failure> {
     Ok(filter)
 }
 
+/// As [`parse`], with the stored id of the handler.
+pub(super) async fn resolve(context: &Context<'_>, args: &Filter) -> Result<ListFilter, Failure> {
+    let mut filter = parse(args)?;
+    if let Some(id) = &args.handler {
+        filter.handler = Some(context.target.store.control(None).await?.handler(id)?.to_owned());
+    }
+    Ok(filter)
+}
+
+/// Call it if nothing matches. `outbox handlers` also counts rows of the outbox, which this filter leaves out.
+pub(super) fn explain_nothing(context: &mut Context<'_>, filter: &ListFilter) {
+    if filter.handler.is_some() {
+        context.console.print_error(
+            "--handler selects only deliveries; for the rows that a handler shares with others, use `outbox list --event NAME`",
+        );
+    }
+}
+
 /// The status of a row, and when it is due, or whether it was resolved or replayed.
 pub(super) fn state(row: &ListedRow) -> String {
+    // A delivery has the `created_at` of its event.
+    let is_delayed =
+        row.available_at > row.created_at && (row.handler.is_none() || row.error_class.is_some());
     let suffix = match (row.resolved_at, row.replayed_as) {
         (Some(_), _) => ", resolved".to_owned(),
         (None, Some(id)) => format!(", replayed as {id}"),
-        (None, None) if row.known_status() == Some(Status::Pending) && row.available_at > row.created_at => {
+        (None, None) if row.known_status() == Some(Status::Pending) && is_delayed => {
             format!(", due {}", time(row.available_at))
         }
         (None, None) => String::new(),
@@ -44,7 +67,8 @@ pub(super) fn state(row: &ListedRow) -> String {
 }
 
 pub(super) fn table<'a>(rows: impl IntoIterator<Item = &'a ListedRow>) -> Table {
-    let mut table = Table::new(&["ID", "EVENT", "STATUS", "ATTEMPTS", "STORED (UTC)", "KEY", "ERROR"]);
+    let mut table =
+        Table::new(&["ID", "EVENT", "HANDLER", "STATUS", "ATTEMPTS", "STORED (UTC)", "KEY", "ERROR"]);
     for row in rows {
         let error = match (&row.error_class, &row.last_error) {
             (Some(class), Some(text)) => short(&format!("{class}: {text}"), 60),
@@ -53,6 +77,7 @@ pub(super) fn table<'a>(rows: impl IntoIterator<Item = &'a ListedRow>) -> Table 
         table.add(vec![
             row.id.to_string(),
             cell(&row.event_name()),
+            optional(row.handler.as_deref()),
             state(row),
             row.attempts.to_string(),
             time(row.created_at),
@@ -60,5 +85,5 @@ pub(super) fn table<'a>(rows: impl IntoIterator<Item = &'a ListedRow>) -> Table 
             error,
         ]);
     }
-    table
+    table.without_empty("HANDLER")
 }

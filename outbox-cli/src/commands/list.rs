@@ -16,7 +16,7 @@ use outbox_core::{
 const MAX_READ: u32 = 200_000;
 
 pub(super) async fn run(context: &mut Context<'_>, args: &List) -> Result<Exit, Failure> {
-    let mut filter = filter::parse(&args.filter)?;
+    let mut filter = filter::resolve(context, &args.filter).await?;
     filter.state = match args.status {
         Some(status) => StateFilter::Status(status),
         None if args.live => StateFilter::Live,
@@ -35,6 +35,9 @@ pub(super) async fn run(context: &mut Context<'_>, args: &List) -> Result<Exit, 
         ..ListRequest::new(&filter)
     };
     let page = context.target.store.list(&request).await?;
+    if page.rows.is_empty() {
+        filter::explain_nothing(context, &filter);
+    }
     let table = if args.skipped { skipped(&page.rows) } else { filter::table(&page.rows) };
     context.print(|| text(&page, &table, request.bounded_limit()), || json::page(&page));
     Ok(Exit::Success)
@@ -42,18 +45,19 @@ pub(super) async fn run(context: &mut Context<'_>, args: &List) -> Result<Exit, 
 
 /// Who skipped the rows, and why.
 fn skipped(rows: &[ListedRow]) -> Table {
-    let mut table = Table::new(&["ID", "EVENT", "KEY", "SKIPPED (UTC)", "BY", "REASON"]);
+    let mut table = Table::new(&["ID", "EVENT", "HANDLER", "KEY", "SKIPPED (UTC)", "BY", "REASON"]);
     for row in rows {
         table.add(vec![
             row.id.to_string(),
             cell(&row.event_name()),
+            optional(row.handler.as_deref()),
             optional(row.ordering_key.as_deref()),
             optional_time(row.resolved_at),
             optional(row.operated_by.as_deref()),
             optional(row.operator_reason.as_deref()),
         ]);
     }
-    table
+    table.without_empty("HANDLER")
 }
 
 fn text(page: &ListPage, table: &Table, limit: u32) -> String {

@@ -1,14 +1,17 @@
 //! One module for each command, or for a few similar ones.
 
+mod catch_up;
 mod doctor;
 mod events;
 mod filter;
+mod handlers;
 mod list;
 mod migrate;
 mod pause;
 mod publish_again;
 mod purge;
 mod replay;
+mod retire;
 mod rows;
 mod show;
 mod status;
@@ -22,8 +25,7 @@ use crate::{
     console::Console,
     failure::{Exit, Failure},
 };
-use outbox_core::OutboxStore;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -48,6 +50,7 @@ pub(crate) async fn run(cli: &Cli, console: &mut Console) -> Result<Exit, Failur
     match &cli.command {
         Command::Replay(args) => replay::check(args)?,
         Command::List(args) => drop(filter::parse(&args.filter)?),
+        Command::Skip(args) => rows::check_skip(args)?,
         Command::Migrate(Migrate { action: MigrateAction::Sql { backend, from } }) => {
             return migrate::print_sql(console, &cli.global, *backend, *from);
         }
@@ -59,18 +62,21 @@ pub(crate) async fn run(cli: &Cli, console: &mut Console) -> Result<Exit, Failur
     let result = match &cli.command {
         Command::Status => status::run(&mut context).await,
         Command::Events => events::run(&mut context).await,
+        Command::Handlers => handlers::run(&mut context).await,
         Command::List(args) => list::run(&mut context, args).await,
         Command::Show(args) => show::run(&mut context, args).await,
         Command::Replay(args) => replay::run(&mut context, args).await,
         Command::ProcessAgain(args) => rows::process_again(&mut context, args).await,
         Command::PublishAgain(args) => publish_again::run(&mut context, args).await,
+        Command::CatchUp(args) => catch_up::run(&mut context, args).await,
         Command::Skip(args) => rows::skip(&mut context, args).await,
         Command::RetryNow(args) => rows::retry_now(&mut context, args).await,
         Command::Release(args) => rows::release(&mut context, args).await,
         Command::Purge(args) => purge::run(&mut context, args).await,
         Command::Pause(args) => pause::pause(&mut context, args).await,
         Command::Resume(target) => pause::resume(&mut context, target).await,
-        Command::Forget { program } => forget(&mut context, program).await,
+        Command::Forget { program, yes } => retire::forget(&mut context, program, *yes).await,
+        Command::Retire(args) => retire::run(&mut context, args).await,
         Command::Doctor(args) => doctor::run(&mut context, args).await,
         Command::Migrate(args) => migrate::run(&mut context, args.action).await,
         #[cfg(feature = "web")]
@@ -79,21 +85,6 @@ pub(crate) async fn run(cli: &Cli, console: &mut Console) -> Result<Exit, Failur
     // The command is done, so neither an error nor a database that doesn't answer matters.
     drop(timeout(Duration::from_secs(3), db.close()).await);
     result
-}
-
-async fn forget(context: &mut Context<'_>, program: &str) -> Result<Exit, Failure> {
-    let control = context.target.store.control(None).await?;
-    if control.relays.iter().any(|relay| relay.program == program) {
-        return Err(Failure::refused(format!("{program} is running; stop it first")));
-    }
-    if !context.target.store.forget_program(program).await? {
-        return Err(Failure::refused(format!("no relay of a program {program:?} has run")));
-    }
-    context.print(
-        || format!("no event waits for the handlers of {program} any more, unless it runs again"),
-        || json!({ "forgotten": program }),
-    );
-    Ok(Exit::Success)
 }
 
 /// The operator's name: the given one, or the login name.

@@ -10,6 +10,7 @@ use crate::{
 use outbox_core::{
     OutboxOperator, OutboxStore,
     operate::{OperateError, Pause, PauseEntry},
+    spi::Control,
 };
 use serde_json::json;
 
@@ -24,18 +25,22 @@ fn parse(target: &PauseTarget) -> Result<Pause, Failure> {
 }
 
 pub(super) async fn pause(context: &mut Context<'_>, args: &args::Pause) -> Result<Exit, Failure> {
-    let pause = parse(&args.target)?;
+    let control = context.target.store.control(None).await?;
+    let (pause, nearest) = stored(&control, parse(&args.target)?);
     let by = operator_name(args.operator.by.as_deref())?;
     if pause == Pause::All && !args.yes {
         let url = &context.target.url;
         context.console.confirm(&format!("This stops all delivery in {url} until `outbox resume --all`."))?;
     }
-    // Before the pause, so that an error means that nothing is paused.
-    let is_known = is_known(context, &pause).await?;
+    let is_known = is_known(&control, &pause);
     context.target.store.pause(&pause, &by, args.operator.reason.as_deref()).await?;
-    let warning = match is_known {
-        Some(false) => "\nwarning: no live relay has this name; check the spelling",
-        _ => "",
+    let has_nearest = nearest.is_some();
+    let advice =
+        nearest.map_or_else(|| "check the spelling".to_owned(), |id| format!("did you mean {id:?}?"));
+    let warning = if is_known == Some(false) || (is_known.is_none() && has_nearest) {
+        format!("\nwarning: no live relay has this name; {advice}")
+    } else {
+        String::new()
     };
     context.print(
         || format!("{pause} is paused; relays stop delivery within about a second{warning}"),
@@ -44,23 +49,36 @@ pub(super) async fn pause(context: &mut Context<'_>, args: &args::Pause) -> Resu
     Ok(Exit::Success)
 }
 
+/// Gives a renamed handler its stored id. An unknown one can be paused before its first deploy, and has the nearest id.
+fn stored(control: &Control, pause: Pause) -> (Pause, Option<String>) {
+    let Pause::Handler(id) = &pause else { return (pause, None) };
+    match control.handler(id) {
+        Ok(stored) => (Pause::Handler(stored.to_owned()), None),
+        Err(OperateError::Handler { nearest, .. }) => (pause, nearest),
+        Err(_) => (pause, None),
+    }
+}
+
 /// Whether a live relay has the event or handler; `None` without live relays.
-async fn is_known(context: &Context<'_>, pause: &Pause) -> Result<Option<bool>, Failure> {
-    let relays = context.target.store.control(None).await?.relays;
+fn is_known(control: &Control, pause: &Pause) -> Option<bool> {
+    let relays = &control.relays;
     let mut events = relays.iter().flat_map(|relay| &relay.handlers);
     let is_known = match pause {
         Pause::Event(name) => events.any(|(event, _)| event.name == *name),
         Pause::Handler(id) => events.any(|(_, ids)| ids.contains(id)),
         _ => true,
     };
-    Ok((!relays.is_empty()).then_some(is_known))
+    (!relays.is_empty()).then_some(is_known)
 }
 
 pub(super) async fn resume(context: &mut Context<'_>, target: &PauseTarget) -> Result<Exit, Failure> {
-    let pause = parse(target)?;
+    let mut pause = parse(target)?;
     if !context.target.store.resume(&pause).await? {
-        let others = context.target.store.control(None).await?.pauses;
-        return Err(Failure::refused(not_paused(&pause, &others)));
+        let control = context.target.store.control(None).await?;
+        (pause, _) = stored(&control, pause);
+        if !context.target.store.resume(&pause).await? {
+            return Err(Failure::refused(not_paused(&pause, &control.pauses)));
+        }
     }
     context.print(|| format!("{pause} is resumed"), || json!({ "resumed": json::pause_target(&pause) }));
     Ok(Exit::Success)

@@ -51,7 +51,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::Replay) -> Resul
 
 #[expect(deprecated, reason = "`--all-handlers` needs `carry_out`")]
 async fn replay_matching(context: &mut Context<'_>, args: &args::Replay, by: &str) -> Result<Exit, Failure> {
-    let mut filter = filter::parse(&args.filter)?;
+    let mut filter = filter::resolve(context, &args.filter).await?;
     if filter.class.is_none() {
         report_uncertain(context, &filter, args.limit).await?;
         filter.not_class = Some(ErrorClass::Uncertain);
@@ -59,6 +59,9 @@ async fn replay_matching(context: &mut Context<'_>, args: &args::Replay, by: &st
     let plan = ReplayPlan::find(&context.target.store, &filter, args.limit).await?;
     let found = plan.rows().len() as u64;
     let more = if plan.is_complete() { "" } else { "; more match than --limit" };
+    if found == 0 {
+        filter::explain_nothing(context, &filter);
+    }
     if args.dry_run || found == 0 {
         let text = || match found {
             0 => "no matching dead letter can be replayed".to_owned(),

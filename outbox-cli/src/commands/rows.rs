@@ -2,12 +2,13 @@
 
 use super::{Context, filter, operator_name};
 use crate::{
-    args::{ChangeRows, Release, RetryNow},
+    args::{ProcessAgain, Release, RetryNow, Skip},
     failure::{Exit, Failure},
 };
 use outbox_core::{
     EventName, OutboxOperator, OutboxStore, RowId, Status,
-    operate::{ListedRow, OperateError, RowDetails},
+    operate::{ListRequest, ListedRow, OperateError, RowDetails, StateFilter},
+    spi::delivery::queue_name,
 };
 use serde_json::json;
 
@@ -57,6 +58,9 @@ pub(super) async fn report(
         lines.push(format!("{id}: {line}"));
         entries.push(entry);
     }
+    if lines.is_empty() {
+        lines.push("no rows".to_owned());
+    }
     context.print(|| lines.join("\n"), || json!({ "results": entries }));
     let errors: Vec<_> = results.into_iter().filter_map(|row| row.result.err()).collect();
     let exit = if errors.is_empty() { Exit::Success } else { Exit::Refused };
@@ -75,7 +79,7 @@ async fn explain(context: &Context<'_>, id: RowId, error: &OperateError) -> Stri
     error.to_string()
 }
 
-pub(super) async fn process_again(context: &mut Context<'_>, args: &ChangeRows) -> Result<Exit, Failure> {
+pub(super) async fn process_again(context: &mut Context<'_>, args: &ProcessAgain) -> Result<Exit, Failure> {
     let (by, reason) = (operator_name(args.operator.by.as_deref())?, args.operator.reason.as_deref());
     OperateError::check_texts(&by, reason)?;
     if !args.yes {
@@ -88,15 +92,40 @@ pub(super) async fn process_again(context: &mut Context<'_>, args: &ChangeRows) 
     report(context, "processed again", results).await
 }
 
-pub(super) async fn skip(context: &mut Context<'_>, args: &ChangeRows) -> Result<Exit, Failure> {
+/// Other filters alone could select the events of all handlers.
+pub(super) fn check_skip(args: &Skip) -> Result<(), Failure> {
+    if filter::parse(&args.filter)?.handler.is_none() && args.ids.is_empty() {
+        return Err(Failure::usage(
+            "ids or --handler are required; other filters only narrow --handler down",
+        ));
+    }
+    Ok(())
+}
+
+pub(super) async fn skip(context: &mut Context<'_>, args: &Skip) -> Result<Exit, Failure> {
     let (by, reason) = (operator_name(args.operator.by.as_deref())?, args.operator.reason.as_deref());
     OperateError::check_texts(&by, reason)?;
-    if !args.yes {
-        confirm(context, &args.ids, "resolved without being delivered").await?;
+    let ids = if args.ids.is_empty() { deliveries(context, args).await? } else { args.ids.clone() };
+    if !args.yes && !ids.is_empty() {
+        confirm(context, &ids, "resolved without being delivered").await?;
     }
     let (store, by) = (&context.target.store, &*by);
-    let results = each(&args.ids, |id| async move { store.skip(id, by, reason).await.map(|()| None) }).await;
+    let results = each(&ids, |id| async move { store.skip(id, by, reason).await.map(|()| None) }).await;
     report(context, "skipped", results).await
+}
+
+/// The oldest deliveries that match the filters of `outbox skip --handler`.
+async fn deliveries(context: &mut Context<'_>, args: &Skip) -> Result<Vec<i64>, Failure> {
+    let mut filter = filter::resolve(context, &args.filter).await?;
+    filter.state = if args.live { StateFilter::Live } else { StateFilter::Replayable };
+    let request = ListRequest { limit: ListRequest::MAX_LIMIT, ..ListRequest::new(&filter) };
+    let page = context.target.store.list(&request).await?;
+    if page.rows.is_empty() {
+        filter::explain_nothing(context, &filter);
+    } else if page.next.is_some() {
+        context.console.print_error("more deliveries may match; repeat the command for them");
+    }
+    Ok(page.rows.iter().map(|row| row.id.0).collect())
 }
 
 pub(super) async fn retry_now(context: &mut Context<'_>, args: &RetryNow) -> Result<Exit, Failure> {
@@ -143,7 +172,9 @@ async fn confirm(context: &mut Context<'_>, ids: &[i64], action: &str) -> Result
 async fn healthy(context: &Context<'_>, rows: &[ListedRow]) -> Result<usize, Failure> {
     let control = context.target.store.control(None).await?;
     let is_handled = |row: &ListedRow| {
-        row.event_name().parse::<EventName>().is_ok_and(|event| control.is_read(&event) == Some(true))
+        let stored =
+            row.handler.as_ref().map_or_else(|| row.event_name(), |id| queue_name(id, &row.event_name()));
+        stored.parse::<EventName>().is_ok_and(|event| control.is_read(&event) == Some(true))
     };
     let waits = |row: &ListedRow| row.known_status() == Some(Status::Pending) && row.last_error.is_none();
     Ok(rows.iter().filter(|row| waits(row) && is_handled(row)).count())

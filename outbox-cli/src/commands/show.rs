@@ -8,8 +8,8 @@ use crate::{
     table::{Table, cell, optional, optional_time, time},
 };
 use outbox_core::{
-    OutboxOperator, RowId,
-    operate::{ListFilter, ListRequest, ListedRow, RowDetails},
+    MessageId, OutboxOperator, RowId,
+    operate::{ListFilter, ListPage, ListRequest, ListedRow, RowDetails},
 };
 
 pub(super) async fn run(context: &mut Context<'_>, args: &Show) -> Result<Exit, Failure> {
@@ -18,22 +18,33 @@ pub(super) async fn run(context: &mut Context<'_>, args: &Show) -> Result<Exit, 
         (None, message) => find(context, message.unwrap_or_default()).await?,
     };
     let details = context.target.store.show(id, args.payload).await?;
-    context.print(|| text(&details), || json::details(&details));
+    let mut deliveries = Vec::new();
+    if !id.is_delivery() {
+        deliveries = rows_of(context, details.row.message_id).await?.rows;
+        deliveries.retain(|row| row.id.is_delivery() && row.resolved_at.is_none());
+    }
+    context.print(|| text(&details, &deliveries), || json::details(&details, &deliveries));
     Ok(Exit::Success)
 }
 
-async fn find(context: &Context<'_>, message: uuid::Uuid) -> Result<RowId, Failure> {
+/// The rows of a message in the outbox, and then its deliveries.
+async fn rows_of(context: &Context<'_>, message: MessageId) -> Result<ListPage, Failure> {
     let mut filter = ListFilter::default();
-    filter.message_id = Some(message.into());
-    let newest = ListRequest { newest_first: true, limit: 1, ..ListRequest::new(&filter) };
-    let page = context.target.store.list(&newest).await?;
-    let unreadable = page.unreadable.first().map(|row| row.id);
-    page.rows.first().map(|row| row.id).or(unreadable).ok_or_else(|| {
+    filter.message_id = Some(message);
+    let request = ListRequest { limit: ListRequest::MAX_LIMIT, ..ListRequest::new(&filter) };
+    Ok(context.target.store.list(&request).await?)
+}
+
+/// The newest row of a message, or a delivery if the outbox has none.
+async fn find(context: &Context<'_>, message: uuid::Uuid) -> Result<RowId, Failure> {
+    let page = rows_of(context, message.into()).await?;
+    let ids = page.rows.iter().map(|row| row.id).chain(page.unreadable.iter().map(|row| row.id));
+    ids.max_by_key(|id| (!id.is_delivery(), id.0.unsigned_abs())).ok_or_else(|| {
         Failure::refused(format!("no outbox row found for message {message}; it may have been purged"))
     })
 }
 
-fn text(details: &RowDetails) -> String {
+fn text(details: &RowDetails, deliveries: &[ListedRow]) -> String {
     let mut lines = vec![row(&details.row)];
     if details.replay_chain.len() > 1 {
         let chain: Vec<_> = details.replay_chain.iter().map(ToString::to_string).collect();
@@ -64,6 +75,10 @@ fn text(details: &RowDetails) -> String {
         }
         lines.extend([String::new(), table.text()]);
     }
+    if !deliveries.is_empty() {
+        let title = "It was handed over to these handlers, which haven't finished it:";
+        lines.extend([String::new(), title.to_owned(), filter::table(deliveries).text()]);
+    }
     lines.join("\n")
 }
 
@@ -89,6 +104,7 @@ fn row(row: &ListedRow) -> String {
         ("row", Some(row.id.to_string())),
         ("message", Some(row.message_id.to_string())),
         ("event", Some(row.event_name())),
+        ("handler", row.handler.clone()),
         ("status", Some(filter::state(row))),
         ("attempts", Some(row.attempts.to_string())),
         ("claims", Some(row.claims.to_string())),

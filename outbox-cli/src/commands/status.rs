@@ -1,6 +1,6 @@
 //! `outbox status`.
 
-use super::Context;
+use super::{Context, handlers};
 use crate::{
     failure::{Exit, Failure},
     json,
@@ -8,7 +8,7 @@ use crate::{
 };
 use outbox_core::{
     OutboxOperator,
-    operate::{BlockCause, BlockedKey, Signals},
+    operate::{BlockCause, BlockedKey, HandlerSignals, Signals},
 };
 use std::cmp::Reverse;
 
@@ -26,11 +26,12 @@ pub(super) async fn run(context: &mut Context<'_>) -> Result<Exit, Failure> {
     keys.sort_by_key(|key| Reverse(key.followers));
     keys.truncate(LISTED_KEYS);
     let url = context.target.url.clone();
-    context.print(|| text(&url, &signals, &keys), || json::status(&signals, &keys));
+    let warnings = handlers::warnings(&signals, &context.target.store);
+    context.print(|| text(&url, &signals, &keys, warnings), || json::status(&signals, &keys));
     Ok(Exit::Success)
 }
 
-fn text(url: &str, signals: &Signals, keys: &[BlockedKey]) -> String {
+fn text(url: &str, signals: &Signals, keys: &[BlockedKey], warnings: Vec<String>) -> String {
     let relays: Vec<_> = signals.relays.iter().map(|relay| cell(&relay.name)).collect();
     let stopped: Vec<_> = signals.away.keys().map(|program| cell(program)).collect();
     let summary = format!(
@@ -41,13 +42,23 @@ fn text(url: &str, signals: &Signals, keys: &[BlockedKey]) -> String {
         span(signals.lag()),
     );
     let mut parts = vec![summary];
-    let tables =
-        [events(signals), failures(signals), dead_letters(signals), blocked(signals, keys), pauses(signals)];
-    parts.extend(tables.into_iter().flatten());
+    let tables = [
+        events(signals),
+        handlers::table(signals, needs_attention),
+        failures(signals),
+        dead_letters(signals),
+        blocked(signals, keys),
+        pauses(signals),
+    ];
+    parts.extend(tables.into_iter().flatten().chain(warnings));
     if signals.events.is_empty() {
         parts.insert(1, "no unfinished rows and no dead letters".to_owned());
     }
     parts.join("\n\n")
+}
+
+fn needs_attention(handler: &&HandlerSignals) -> bool {
+    handler.backlog() + handler.dead_letters() > 0 || (!handler.is_running && handler.retired_by.is_none())
 }
 
 fn events(signals: &Signals) -> Option<String> {

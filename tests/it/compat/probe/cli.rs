@@ -7,6 +7,8 @@ use std::io;
 
 pub(super) const BESIDE_A_RELAY: &[&str] = &[
     "events",
+    "handlers",
+    "catch-up --handler probe.handle --since 1d --by ann --dry-run",
     "pause --handler probe.other --by ann --reason test",
     "status",
     "doctor",
@@ -27,6 +29,7 @@ pub(super) const WITHOUT_A_RELAY: &[&str] = &[
     "list --limit 1",
     "show 2 --payload",
     "show 8",
+    "retire probe.all --by ann --yes",
     "forget probe",
     "purge --older-than 1d --dry-run",
     "purge --older-than 1d --yes",

@@ -1,5 +1,7 @@
 mod actions;
 mod connection;
+mod deliveries;
+mod handlers;
 mod inspect;
 mod large_ids;
 mod replay;

@@ -138,6 +138,7 @@ async fn publishing_again_needs_a_publication_and_a_confirmation(database: &Test
     assert_eq!(database.count("outbox WHERE status = 'dispatched'").await, 1);
     outbox(database, &with(&["--yes", "--reason", "the topic was lost"])).await.success();
     let shown = outbox(database, &["show", "1", "--json"]).await.success().json();
-    assert_eq!((&shown["row"]["status"], &shown["row"]["operated_by"]), (&json!("pending"), &json!("ann")));
-    assert_eq!(shown["row"]["operator_reason"], json!("the topic was lost"));
+    let delivery =
+        ["handler", "status", "operated_by", "operator_reason"].map(|key| &shown["deliveries"][0][key]);
+    assert_eq!(delivery, ["broker.orders", "pending", "ann", "the topic was lost"]);
 }

@@ -33,6 +33,8 @@ async fn a_viewer_reads_everything_and_changes_nothing(database: &TestDatabase) 
     for arguments in [
         &["status"][..],
         &["events"],
+        &["handlers"],
+        &["catch-up", "--handler", "broker.orders", "--since", "1d", "--dry-run"],
         &["list", "--payload"],
         &["show", &id, "--payload"],
         &["replay", "--all", "--dry-run"],
@@ -95,7 +97,10 @@ async fn an_operator_may_run_every_command(database: &TestDatabase) {
         &[&["publish-again", "--yes"], &SINCE[..]].concat(),
         &["pause", "--all", "--yes"],
         &["resume", "--all"],
+        &["retire", "search.index", "--yes"],
         &["forget", "worker"],
+        &["skip", "--handler", "broker.orders", "--live", "--yes"],
+        &["catch-up", "--handler", "mail.confirm-order", "--since", "1d", "--yes"],
     ] {
         outbox_at(&url, arguments).await.success();
     }

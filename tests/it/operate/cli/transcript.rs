@@ -11,8 +11,9 @@ use outbox_tests::{
 };
 use std::{fs, path::Path};
 
-const COMMANDS: [&[&str]; 13] = [
+const COMMANDS: [&[&str]; 16] = [
     &["status"],
+    &["handlers"],
     &["doctor"],
     &["list", "--replayable"],
     &["show", "1"],
@@ -24,6 +25,8 @@ const COMMANDS: [&[&str]; 13] = [
     &["release", "3", "--yes"],
     &["publish-again", "--publication", "broker.orders", "--since", SINCE, "--dry-run"],
     &["publish-again", "--publication", "broker.orders", "--since", SINCE, "--by", "ann", "--yes"],
+    &["catch-up", "--handler", "mail.confirm-order", "--since", SINCE],
+    &["list", "--handler", "broker.orders"],
     &["migrate", "status"],
 ];
 /// Before all events; shown as the time of the other examples.

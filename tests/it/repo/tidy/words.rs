@@ -101,7 +101,7 @@ fn the_application_clock_is_read_in_few_places() {
         found,
         [
             // An operator's "two hours ago".
-            "outbox-cli/src/args.rs",
+            "outbox-cli/src/values.rs",
             "outbox-core/src/consume/jump.rs",
             "outbox-core/src/observe/mod.rs",
             "outbox-core/src/raise/envelope.rs",

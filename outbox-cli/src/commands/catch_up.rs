@@ -1,0 +1,76 @@
+//! `outbox catch-up`.
+
+use super::{Context, operator_name};
+use crate::{
+    args,
+    failure::{Exit, Failure},
+    json,
+    table::{cell, count, time},
+};
+use outbox_core::{
+    OutboxOperator,
+    operate::{CatchUp, CatchUpReport},
+};
+
+/// Maximum number of busy keys in the text.
+const NAMED_KEYS: usize = 20;
+
+pub(super) async fn run(context: &mut Context<'_>, args: &args::CatchUp) -> Result<Exit, Failure> {
+    let (by, reason) = (operator_name(args.operator.by.as_deref())?, args.operator.reason.as_deref());
+    let handler = &*args.handler;
+    let mut request = CatchUp::new(handler, args.since.0);
+    (request.event, request.dry_run) = (args.event.as_deref(), true);
+    if args.dry_run || !args.yes {
+        let counted = context.target.store.catch_up(&request, &by, reason).await?;
+        if args.dry_run || counted.events == 0 {
+            context.print(|| summary(handler, "would get", &counted), || json::catch_up(&counted, true));
+            return Ok(Exit::Success);
+        }
+        context.console.confirm(&format!(
+            "In {}, {}.\nIt runs again for those that it has already handled, which repeats their effects, also with `Tx`.",
+            context.target.url,
+            summary(handler, "will get", &counted)
+        ))?;
+    }
+    request.dry_run = false;
+    let report = context.target.store.catch_up(&request, &by, reason).await?;
+    context.print(|| summary(handler, "gets", &report), || json::catch_up(&report, false));
+    check_keys(&report.busy_keys).map(|()| Exit::Success)
+}
+
+fn summary(handler: &str, verb: &str, report: &CatchUpReport) -> String {
+    let reach = match report.oldest {
+        Some(at) => {
+            format!("; the oldest was dispatched at {} UTC, and earlier ones may have been purged", time(at))
+        }
+        None if report.events == 0 => "; none of its events since then is kept".to_owned(),
+        None => String::new(),
+    };
+    format!("{handler} {verb} {}{reach}", count(report.events, "event"))
+}
+
+fn check_keys(busy: &[String]) -> Result<(), Failure> {
+    if busy.is_empty() {
+        return Ok(());
+    }
+    let named: Vec<_> = busy.iter().take(NAMED_KEYS).map(|key| cell(key)).collect();
+    Err(Failure::refused(format!(
+        "events of {} are missing, because relays were handling them for a minute: {}{}; repeat the command, if necessary after `outbox pause --all`",
+        count(busy.len() as u64, "ordering key"),
+        named.join(", "),
+        if busy.len() > NAMED_KEYS { " and more" } else { "" }
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_that_stayed_busy_fail_the_command() {
+        assert!(check_keys(&[]).is_ok());
+        let failure = check_keys(&["order/7".to_owned()]).unwrap_err();
+        assert_eq!(failure.exit(), Exit::Refused);
+        assert!(failure.to_string().contains("order/7; repeat the command"), "{failure}");
+    }
+}

@@ -1,0 +1,68 @@
+//! `outbox handlers`.
+
+use super::Context;
+use crate::{
+    failure::{Exit, Failure},
+    json,
+    table::{Table, cell, optional, optional_time, span},
+};
+use outbox_core::{
+    OutboxOperator,
+    operate::{HandlerSignals, Signals},
+};
+use outbox_seaorm::SeaOrmStore;
+use serde_json::json;
+
+pub(super) async fn run(context: &mut Context<'_>) -> Result<Exit, Failure> {
+    let signals = context.target.store.signals().await?;
+    let mut parts =
+        vec![table(&signals, |_| true).unwrap_or_else(|| "no relay has registered a handler".to_owned())];
+    parts.extend(warnings(&signals, &context.target.store));
+    context.print(|| parts.join("\n\n"), || json!({ "handlers": json::handlers(&signals) }));
+    Ok(Exit::Success)
+}
+
+/// `None` if no handler is chosen.
+pub(super) fn table(signals: &Signals, is_chosen: impl Fn(&&HandlerSignals) -> bool) -> Option<String> {
+    let mut table = Table::new(&[
+        "HANDLER",
+        "FORMERLY",
+        "STATE",
+        "INDEPENDENT",
+        "BACKLOG",
+        "LAG",
+        "DEAD",
+        "OLDEST (UTC)",
+        "LAST SEEN (UTC)",
+        "REGISTERED BY",
+    ]);
+    for handler in signals.handlers.iter().filter(is_chosen) {
+        let state = match &handler.retired_by {
+            _ if handler.is_running => "running".to_owned(),
+            Some(by) => format!("retired by {}", cell(by)),
+            None => "stopped".to_owned(),
+        };
+        table.add(vec![
+            cell(handler.name()),
+            optional(handler.former_id()),
+            state,
+            if handler.is_independent { "yes" } else { "no" }.to_owned(),
+            format!("{}{}", handler.backlog(), if handler.is_complete() { "" } else { "+" }),
+            span(signals.age(handler.ready_since())),
+            handler.dead_letters().to_string(),
+            optional_time(handler.oldest()),
+            optional_time(handler.seen_at),
+            optional(handler.registered_by.as_deref()),
+        ]);
+    }
+    (!table.is_empty()).then(|| table.without_empty("FORMERLY").text())
+}
+
+/// One for each handler for which events wait in vain.
+pub(super) fn warnings(signals: &Signals, store: &SeaOrmStore) -> Vec<String> {
+    let warning = |absence: outbox_core::operate::Absence<'_>| {
+        let fix = absence.fix(|arguments| store.command(arguments));
+        format!("warning: {}\n  fix: {}", cell(&absence.to_string()), cell(&fix))
+    };
+    signals.absences().map(warning).collect()
+}

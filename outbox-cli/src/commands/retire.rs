@@ -1,0 +1,81 @@
+//! `outbox retire` and `outbox forget`, which end subscriptions.
+
+use super::{Context, operator_name};
+use crate::{
+    args::Retire,
+    failure::{Exit, Failure},
+};
+use outbox_core::{
+    OutboxOperator, OutboxStore, StoreErrorKind,
+    operate::{EventSignals, OperateError, Signals},
+    spi::FENCE,
+};
+use serde_json::json;
+
+pub(super) async fn run(context: &mut Context<'_>, args: &Retire) -> Result<Exit, Failure> {
+    let (by, event) = (operator_name(args.by.as_deref())?, args.event.as_deref());
+    OperateError::check_texts(&by, None)?;
+    let control = context.target.store.control(None).await?;
+    let id = control.retirable(&args.handler, event)?;
+    let what = event.map_or_else(|| args.handler.clone(), |event| format!("{} for {event}", args.handler));
+    if !args.yes {
+        let signals = context.target.store.signals().await?;
+        let (_, open) = open_deliveries(&signals, &[id], event);
+        context.console.confirm(&format!(
+            "This retires {what} in {}: it deletes {open}, and no more events are kept for it.",
+            context.target.url
+        ))?;
+    }
+    let deleted = context.target.store.retire(id, event, &by).await?;
+    context.print(
+        || format!("{what} is retired; deleted {}", deliveries(deleted)),
+        || json!({ "retired": id, "event": event, "deleted": deleted }),
+    );
+    Ok(Exit::Success)
+}
+
+pub(super) async fn forget(context: &mut Context<'_>, program: &str, yes: bool) -> Result<Exit, Failure> {
+    let control = context.target.store.control(None).await?;
+    if control.relays.iter().any(|relay| relay.program == program) {
+        return Err(Failure::refused(format!("{program} is running; stop it first")));
+    }
+    let retired = control.retired_with(program);
+    let (n, open) = open_deliveries(&context.target.store.signals().await?, &retired, None);
+    if n > 0 && !yes {
+        let (ids, url) = (retired.join(", "), &context.target.url);
+        context.console.confirm(&format!("This retires {ids} in {url}, and deletes {open}."))?;
+    }
+    match context.target.store.forget_program(program).await {
+        Ok(true) => {}
+        Ok(false) => return Err(Failure::refused(format!("no relay of a program {program:?} has run"))),
+        // There are open deliveries.
+        Err(error) if program == FENCE && error.kind() == StoreErrorKind::Other => {
+            return Err(Failure::refused(error.to_string()));
+        }
+        Err(error) => return Err(error.into()),
+    }
+    let mut lines = vec![if program == FENCE {
+        "relays of older releases deliver again, until a newer one needs deliveries".to_owned()
+    } else {
+        format!("no event waits for the handlers of {program} any more, unless it runs again")
+    }];
+    if !retired.is_empty() {
+        lines.push(format!("retired {}; deleted {open}", retired.join(", ")));
+    }
+    context.print(|| lines.join("\n"), || json!({ "forgotten": program, "retired": retired }));
+    Ok(Exit::Success)
+}
+
+/// The number of unfinished and dead deliveries of some handlers, and the same in words.
+fn open_deliveries(signals: &Signals, ids: &[&str], name: Option<&str>) -> (u64, String) {
+    let handlers = signals.handlers.iter().filter(|handler| ids.contains(&&*handler.id));
+    let is_chosen = |event: &&EventSignals| name.is_none_or(|name| event.event_type == name);
+    let events: Vec<_> = handlers.flat_map(|handler| &handler.deliveries).filter(is_chosen).collect();
+    let n = events.iter().map(|event| event.unfinished() + event.dead_letters()).sum();
+    let at_least = if events.iter().all(|event| event.is_complete) { "" } else { "at least " };
+    (n, format!("{at_least}{}", deliveries(n)))
+}
+
+fn deliveries(n: u64) -> String {
+    if n == 1 { "1 delivery".to_owned() } else { format!("{n} deliveries") }
+}
