@@ -1,21 +1,16 @@
 //! Checks for rows that aren't delivered.
 
 use super::{
-    CheckFailed, CheckResult, Context, Diagnosis, Finding, Subject,
+    CheckResult, Context, Diagnosis, Finding, Subject, handlers, leases,
+    queue::Queue,
     text::{shell, time},
 };
-use crate::{
-    sql::{ago, template::Params},
-    store::convert::event_name,
-};
-use chrono::{DateTime, Utc};
 use outbox_core::{
-    ErrorClass, EventName, OutboxOperator, RowId,
+    ErrorClass, EventName, OutboxOperator,
     consume::Jump,
     operate::{BlockCause, BlockedKey, EventSignals, HandlerFailures, Signals},
-    spi::Pause,
 };
-use sea_orm::{ConnectionTrait, DbErr, QueryResult};
+use sea_orm::{ConnectionTrait, DbErr};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -24,12 +19,8 @@ use std::{
 /// Maximum number of blocked keys to read, and to name for each event.
 const MAX_KEYS: u32 = 1_000;
 const NAMED_KEYS: usize = 20;
-/// Maximum number of expired leases to read.
-const MAX_LEASES: i64 = 1_000;
 /// A handler whose last failure is older is not the reason why events wait.
 const FAILS_NOW: Duration = Duration::from_mins(2);
-/// Maximum number of ids in a command.
-const MAX_IDS: usize = 20;
 
 pub(super) async fn check(cx: &Context<'_>, diagnosis: &mut Diagnosis) {
     let mut uncertain = BTreeSet::new();
@@ -37,10 +28,12 @@ pub(super) async fn check(cx: &Context<'_>, diagnosis: &mut Diagnosis) {
         Ok(signals) => {
             diagnosis.add("rows that wait", waiting(cx, &signals).await);
             diagnosis.add("events that no relay reads", Ok(unroutable(cx, &signals)));
+            diagnosis.add("missing handlers", Ok(handlers::missing(cx, &signals)));
+            diagnosis.add("releases of the relays", Ok(handlers::old_relays(cx, &signals)));
             diagnosis.add("dead letters", Ok(dead_letters(cx, &signals)));
             diagnosis.add("failing events", Ok(failing(cx, &signals)));
             diagnosis.add("failing handlers", Ok(failing_handlers(cx, &signals)));
-            diagnosis.add("expired leases", leases(cx, &signals).await);
+            diagnosis.add("expired leases", leases::expired(cx, &signals).await);
             let is_uncertain = |event: &&EventSignals| event.dead.contains_key(&ErrorClass::Uncertain);
             uncertain.extend(signals.events.iter().filter(is_uncertain).map(EventSignals::event_name));
         }
@@ -60,10 +53,8 @@ fn preparation(is_uncertain: bool) -> &'static str {
 
 /// Why rows are late, and what to do.
 const NOT_CLAIMED: (&str, &str) = (
-    "the running relays claim none of them: a relay that had more handlers for this event may have stopped in the last ten \
-     minutes, and they leave the event to it until then",
-    "start that relay again. If its version was rolled back, restart the running relays: they then deliver the event, without \
-     its additional handlers. Otherwise check their logs",
+    "the running relays claim none of them: they may leave the event to a relay with more handlers, or hang",
+    "check the logs of the relays; the line \"is left to other relays\" has the reason",
 );
 const UNAVAILABLE: (&str, &str) = (
     "a handler or a publication needs something that is down",
@@ -90,31 +81,35 @@ async fn waiting(cx: &Context<'_>, signals: &Signals) -> CheckResult {
         };
         return Ok((waiting > 0).then(none).into_iter().collect());
     }
-    let is_unclaimed = |event: &EventSignals| {
-        let name = event.event_name();
+    let is_unclaimed = |queue: &Queue<'_>| {
+        let name = queue.event.event_name();
         // A handler that fails is called at least once a minute.
         let fails = |failures: &HandlerFailures| {
-            failures.event == name && signals.age(Some(failures.last)) < FAILS_NOW
+            failures.event == name
+                && queue.handler.is_none_or(|id| failures.handler == id)
+                && signals.age(Some(failures.last)) < FAILS_NOW
         };
-        event.claimed == 0 && !signals.failures.iter().any(fails)
+        queue.event.claimed == 0 && !signals.failures.iter().any(fails)
     };
-    let is_late = |event: &&EventSignals| {
-        let allowed = if is_unclaimed(event) { cx.options.late / 5 } else { cx.options.late };
-        event.is_routable == Some(true) && !is_paused(event, signals) && signals.lag_of(event) > allowed
+    let is_late = |queue: &Queue<'_>| {
+        let allowed = if is_unclaimed(queue) { cx.options.late / 5 } else { cx.options.late };
+        queue.event.is_routable == Some(true)
+            && !queue.is_paused(signals)
+            && signals.lag_of(queue.event) > allowed
     };
-    let late: Vec<_> = signals.events.iter().filter(is_late).collect();
+    let late: Vec<_> = Queue::all(signals).filter(is_late).collect();
     let mut findings = Vec::new();
-    for event in late {
-        let outage = outage(cx, event).await?;
+    for queue in late {
+        let (event, outage) = (queue.event, outage(cx, queue).await?);
         let (why, fix) = match outage {
             Some(_) => UNAVAILABLE,
-            None if is_unclaimed(event) => NOT_CLAIMED,
+            None if is_unclaimed(&queue) => NOT_CLAIMED,
             None => TOO_SLOW,
         };
         let waiting = if outage.is_some() { event.ready + event.retrying } else { event.ready };
         let what = format!(
             "rows of {} due since {}: {}; running relays: {}{}",
-            event.event_name(),
+            queue.title(),
             event.ready_since.map(time).unwrap_or_default(),
             waiting,
             signals.relays.len(),
@@ -126,27 +121,13 @@ async fn waiting(cx: &Context<'_>, signals: &Signals) -> CheckResult {
 }
 
 /// The error of a row that waits because something is down, such as the message broker. The history has no such errors.
-async fn outage(cx: &Context<'_>, event: &EventSignals) -> Result<Option<String>, DbErr> {
+async fn outage(cx: &Context<'_>, queue: Queue<'_>) -> Result<Option<String>, DbErr> {
     let sql = "SELECT f.last_error FROM {outbox} AS f
          WHERE {failing f} AND f.error_class = :class AND f.event_type = :event_type AND f.event_version = :event_version
          LIMIT 1";
-    let params = Params::default()
-        .with("class", ErrorClass::Unavailable.as_str())
-        .with("event_type", event.event_type.as_str())
-        .with("event_version", i32::from(event.event_version));
-    let row = cx.store.db.query_one_raw(cx.store.statement(sql, &params)).await?;
+    let params = queue.params().with("class", ErrorClass::Unavailable.as_str());
+    let row = cx.store.db.query_one_raw(cx.store.of(queue.table()).statement(sql, &params)).await?;
     row.map(|row| row.try_get("", "last_error")).transpose()
-}
-
-/// Whether an operator has paused everything, the event, or all of its handlers.
-fn is_paused(event: &EventSignals, signals: &Signals) -> bool {
-    let is = |pause: &Pause| signals.pauses.iter().any(|entry| entry.pause == *pause);
-    let sets = signals.relays.iter().filter_map(|relay| relay.handlers.get(&event.event_name()));
-    let mut handlers = sets.flatten().peekable();
-    let has_some = handlers.peek().is_some();
-    is(&Pause::All)
-        || is(&Pause::Event(event.event_type.clone()))
-        || (has_some && handlers.all(|id| is(&Pause::Handler(id.clone()))))
 }
 
 fn unroutable(cx: &Context<'_>, signals: &Signals) -> Vec<Finding> {
@@ -161,6 +142,12 @@ fn unroutable(cx: &Context<'_>, signals: &Signals) -> Vec<Finding> {
             let fix =
                 format!("start {program}, which also handles it; if it was removed for good, run `{forget}`");
             (format!("no running relay has all handlers of {name}"), fix)
+        } else if signals.relays.iter().any(|relay| relay.handlers.contains_key(&name)) {
+            let list = cx.commands.outbox("handlers");
+            let fix = format!(
+                "upgrade or stop relays of older releases; `{list}` shows which handlers are stopped"
+            );
+            (format!("no running relay has all handlers of {name}, or can hand it over"), fix)
         } else {
             let list = cx.commands.outbox(&format!("list --live --event {}", shell(&name.to_string())));
             let fix = format!("deploy a relay that handles or `.ignore`s {name}; list them with `{list}`");
@@ -174,7 +161,7 @@ fn unroutable(cx: &Context<'_>, signals: &Signals) -> Vec<Finding> {
         )
         .about(name)
     };
-    signals.events.iter().filter(|event| event.unroutable() > 0).map(of_event).collect()
+    signals.in_outbox.iter().filter(|event| event.unroutable() > 0).map(of_event).collect()
 }
 
 fn dead_letters(cx: &Context<'_>, signals: &Signals) -> Vec<Finding> {
@@ -289,7 +276,9 @@ async fn blocked(cx: &Context<'_>, uncertain: &BTreeSet<EventName>) -> CheckResu
     let is_complete = keys.len() < MAX_KEYS as usize;
     for key in keys {
         // Rows in backoff and replays unblock their keys without help. Those that hold up no other row have a finding already.
-        if key.followers > 0 && matches!(key.cause, BlockCause::Dead | BlockCause::Unroutable) {
+        // So has a delivery whose handler is missing.
+        let is_unroutable = key.cause == BlockCause::Unroutable && !key.head.is_delivery();
+        if key.followers > 0 && (key.cause == BlockCause::Dead || is_unroutable) {
             groups.entry((key.cause == BlockCause::Dead, key.event.clone())).or_default().push(key);
         }
     }
@@ -337,77 +326,4 @@ fn blocked_group(
         fix,
     )
     .about(Subject { rows: named.iter().map(|key| key.newest).collect(), ..event.clone().into() })
-}
-
-/// Finds rows that no relay has recovered long after their lease expired. They are among the oldest of their event.
-async fn leases(cx: &Context<'_>, signals: &Signals) -> CheckResult {
-    let sql = "SELECT id, event_type, event_version, claimed_by, lease_expires_at
-          FROM (SELECT id, event_type, event_version, claimed_by, lease_expires_at FROM {outbox} {live_index}
-                 WHERE finished_at IS NULL AND event_type = :event_type AND event_version = :event_version
-                 LIMIT :rows) AS oldest
-         WHERE lease_expires_at <= :before
-         LIMIT :limit";
-    let before = cx.store.dialect.time(ago(cx.at, cx.options.orphaned));
-    let mut findings = Vec::new();
-    // Relays recover nothing that is paused.
-    for event in signals.events.iter().filter(|event| event.expired > 0 && !is_paused(event, signals)) {
-        let params = Params::default()
-            .with("event_type", event.event_type.as_str())
-            .with("event_version", i32::from(event.event_version))
-            .with("rows", i64::from(EventSignals::MAX_COUNTED))
-            .with("before", before.clone())
-            .with("limit", MAX_LEASES);
-        let rows = cx.store.db.query_all_raw(cx.store.statement(sql, &params)).await?;
-        let orphans = rows.iter().map(Orphan::of).collect::<Result<Vec<_>, _>>()?;
-        if !orphans.is_empty() {
-            findings.push(orphaned(cx, orphans));
-        }
-    }
-    Ok(findings)
-}
-
-struct Orphan {
-    id: i64,
-    event: EventName,
-    relay: String,
-    expired: DateTime<Utc>,
-}
-
-impl Orphan {
-    fn of(row: &QueryResult) -> Result<Self, CheckFailed> {
-        Ok(Self {
-            id: row.try_get("", "id")?,
-            event: event_name(row)?,
-            relay: row.try_get("", "claimed_by")?,
-            expired: row.try_get("", "lease_expires_at")?,
-        })
-    }
-}
-
-fn orphaned(cx: &Context<'_>, mut orphans: Vec<Orphan>) -> Finding {
-    orphans.sort_by_key(|orphan| (orphan.expired, orphan.id));
-    let first = &orphans[0];
-    let ids: Vec<_> = orphans.iter().take(MAX_IDS).map(|orphan| orphan.id.to_string()).collect();
-    let again = || format!("; then run `{}` again for the others", cx.commands.outbox("doctor"));
-    let more = if orphans.len() > MAX_IDS { again() } else { String::new() };
-    Finding::error(
-        "orphan-leases",
-        format!(
-            "rows of {} with an expired lease: {}; the first was left by relay {} at {}",
-            first.event,
-            orphans.len(),
-            first.relay,
-            time(first.expired)
-        ),
-        "their relay has stopped, and no other relay recovers them",
-        format!(
-            "start a relay that handles {}, or run `{}`{more}",
-            first.event,
-            cx.commands.outbox(&format!("release {}", ids.join(" ")))
-        ),
-    )
-    .about(Subject {
-        rows: orphans.iter().take(MAX_IDS).map(|orphan| RowId(orphan.id)).collect(),
-        ..first.event.clone().into()
-    })
 }

@@ -1,8 +1,11 @@
 //! Finds sessions that hold rows of the outbox and do nothing, such as that of a relay whose machine has vanished.
 
 use super::{CheckResult, Context, Finding, Subject};
-use crate::sql::{Fault, doctor::Sessions, fault, template::Params};
-use outbox_core::RowId;
+use crate::{
+    sql::{Fault, doctor::Sessions, fault, template::Params},
+    store::SeaOrmStore,
+};
+use outbox_core::{RowId, spi::delivery::Table};
 use sea_orm::{ConnectionTrait, DbErr};
 use std::{collections::BTreeSet, time::Duration};
 
@@ -21,6 +24,7 @@ pub(super) async fn idle_sessions(cx: &Context<'_>, sql: &Sessions) -> CheckResu
     let names = &cx.store.names;
     let params = Params::default()
         .with("table", names.qualified("outbox"))
+        .with("deliveries", names.qualified("outbox_deliveries"))
         .with("lanes", names.qualified("outbox_lanes"));
     let sessions = cx.store.db.query_all_raw(cx.store.statement(sql.idle_with_locks, &params)).await?;
     if sessions.is_empty() {
@@ -51,32 +55,40 @@ pub(super) async fn idle_sessions(cx: &Context<'_>, sql: &Sessions) -> CheckResu
     Ok(findings)
 }
 
-/// Returns the rows and the lanes that stay locked.
+/// Returns the rows of both tables and the lanes that stay locked.
 async fn locked(cx: &Context<'_>) -> Result<(Ids, Ids), DbErr> {
-    let mut rows = select(cx, &cx.store.db, ROWS, &Ids::new()).await?;
+    let [outbox, deliveries] = Table::ALL.map(|table| cx.store.of(table));
+    let db = &cx.store.db;
+    let mut rows =
+        [select(&outbox, db, ROWS, &Ids::new()).await?, select(&deliveries, db, ROWS, &Ids::new()).await?];
     let mut lanes: Ids = (0..256).collect();
     for pause in [Duration::ZERO, PAUSE] {
         tokio::time::sleep(pause).await;
-        let tx = cx.store.begin().await?;
-        for (sql, ids) in [(FREE_ROWS, &mut rows), (FREE_LANES, &mut lanes)] {
+        let (tx, [events, queued]) = (cx.store.begin().await?, &mut rows);
+        for (store, sql, ids) in [
+            (&outbox, FREE_ROWS, events),
+            (&deliveries, FREE_ROWS, queued),
+            (&outbox, FREE_LANES, &mut lanes),
+        ] {
             if !ids.is_empty() {
-                *ids = &*ids - &select(cx, &tx, sql, ids).await?;
+                *ids = &*ids - &select(store, &tx, sql, ids).await?;
             }
         }
         tx.rollback().await?;
     }
-    // Others were deleted.
-    if !rows.is_empty() {
-        rows = select(cx, &cx.store.db, "SELECT id FROM {outbox} WHERE id {ids}", &rows).await?;
+    let mut held = Ids::new();
+    for (table, ids) in Table::ALL.into_iter().zip(rows) {
+        // Others were deleted.
+        if !ids.is_empty() {
+            let kept =
+                select(&cx.store.of(table), db, "SELECT id FROM {outbox} WHERE id {ids}", &ids).await?;
+            held.extend(kept.into_iter().map(|id| table.id(RowId(id)).0));
+        }
     }
-    Ok((rows, lanes))
+    Ok((held, lanes))
 }
 
-async fn select(cx: &Context<'_>, db: &impl ConnectionTrait, sql: &str, ids: &Ids) -> Result<Ids, DbErr> {
-    let params = Params::default().with("ids", cx.store.dialect.ids(ids.iter().copied()));
-    db.query_all_raw(cx.store.statement(sql, &params))
-        .await?
-        .iter()
-        .map(|row| row.try_get("", "id"))
-        .collect()
+async fn select(store: &SeaOrmStore, db: &impl ConnectionTrait, sql: &str, ids: &Ids) -> Result<Ids, DbErr> {
+    let params = Params::default().with("ids", store.dialect.ids(ids.iter().copied()));
+    db.query_all_raw(store.statement(sql, &params)).await?.iter().map(|row| row.try_get("", "id")).collect()
 }

@@ -16,7 +16,10 @@
 
 mod delivery;
 mod finding;
+mod handlers;
+mod leases;
 mod locks;
+mod queue;
 mod relays;
 mod server;
 mod setup;
@@ -99,6 +102,7 @@ pub async fn examine(store: &SeaOrmStore, options: &DoctorOptions) -> Result<Dia
     }
     relays::check(&cx, &mut diagnosis).await;
     delivery::check(&cx, &mut diagnosis).await;
+    diagnosis.add("deliveries of deleted events", handlers::erased(&cx).await);
     diagnosis.sort();
     Ok(diagnosis)
 }

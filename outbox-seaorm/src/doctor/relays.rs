@@ -35,7 +35,12 @@ fn differences(relays: &[LiveRelay]) -> Vec<Finding> {
                 None => groups.push((ids, vec![&relay.name])),
             }
         }
-        if groups.len() > 1 && !is_left_to_a_program(event, relays) {
+        // Programs differ on purpose.
+        let differs = |one: &LiveRelay| {
+            readers()
+                .any(|other| other.program == one.program && other.handlers[event] != one.handlers[event])
+        };
+        if readers().any(differs) {
             findings.push(handlers_differ(event, &groups));
         }
         let (proceed, block): (Vec<_>, Vec<_>) =
@@ -45,15 +50,6 @@ fn differences(relays: &[LiveRelay]) -> Vec<Finding> {
         }
     }
     findings
-}
-
-/// Whether one program has all handlers of an event, and the others lack some on purpose.
-fn is_left_to_a_program(event: &EventName, relays: &[LiveRelay]) -> bool {
-    let readers = || relays.iter().filter_map(|relay| Some((relay, relay.handlers.get(event)?)));
-    let all: BTreeSet<_> = readers().flat_map(|(_, ids)| ids).collect();
-    let (complete, others): (Vec<_>, Vec<_>) = readers().partition(|(_, ids)| ids.len() == all.len());
-    let programs: BTreeSet<_> = complete.iter().map(|(relay, _)| &relay.program).collect();
-    !programs.is_empty() && others.iter().all(|(relay, _)| !programs.contains(&relay.program))
 }
 
 fn handlers_differ(event: &EventName, groups: &[(&BTreeSet<String>, Vec<&str>)]) -> Finding {
@@ -68,24 +64,13 @@ fn handlers_differ(event: &EventName, groups: &[(&BTreeSet<String>, Vec<&str>)])
     let texts: Vec<_> = groups.iter().map(describe).collect();
     let all: BTreeSet<_> = groups.iter().flat_map(|(ids, _)| ids.iter()).collect();
     let has_complete = groups.iter().any(|(ids, _)| ids.len() == all.len());
-    let (code, message) =
-        ("handlers-differ", format!("{event} has different handlers: {}", texts.join(", ")));
-    let finding = if has_complete {
-        Finding::warning(
-            code,
-            message,
-            "the event is left to the relays that have all of them; this is normal during a deploy",
-            "stop the older relays".to_owned(),
-        )
+    let why = if has_complete {
+        "the event is left to the relays that have all of them; this is normal during a deploy"
     } else {
-        Finding::error(
-            code,
-            message,
-            "the event waits, because no relay has all of them",
-            format!("deploy the same handlers of {event} to all relays, or stop those that lack some"),
-        )
+        "each relay calls its own and hands the others over, so they can overtake each other; this is normal during a deploy"
     };
-    finding.about(event.clone())
+    let message = format!("{event} has different handlers: {}", texts.join(", "));
+    Finding::warning("handlers-differ", message, why, "stop the older relays".to_owned()).about(event.clone())
 }
 
 fn on_dead_differs(event: &EventName, proceeds: &LiveRelay, blocks: &LiveRelay) -> Finding {

@@ -21,8 +21,13 @@ use std::time::Duration;
 /// Maximum number of rows counted as waiting for the purge.
 const MAX_COUNTED: i64 = 10_000;
 /// The tables that grow: their names in our SQL templates and in the database.
-const GROWING: [(&str, &str); 3] =
-    [("outbox", "outbox"), ("attempts", "outbox_attempts"), ("inbox", "outbox_inbox")];
+const GROWING: [(&str, &str); 5] = [
+    ("outbox", "outbox"),
+    ("attempts", "outbox_attempts"),
+    ("inbox", "outbox_inbox"),
+    ("deliveries", "outbox_deliveries"),
+    ("delivery_attempts", "outbox_delivery_attempts"),
+];
 /// Index size per live row above which an index counts as bloated; an entry has about 80 bytes.
 const MAX_BYTES_PER_ROW: u64 = 2_000;
 
@@ -123,7 +128,9 @@ async fn indexes(cx: &Context<'_>) -> CheckResult {
     let mut findings: Vec<_> = expected.iter().filter_map(|index| compared(cx, index, &existing)).collect();
     let names = cx.store.names.names();
     let is_ours = |name: &str| expected.iter().any(|index| names.raw(&index.name).eq_ignore_ascii_case(name));
-    let foreign = existing.iter().filter(|index| index.table == "outbox" && !is_ours(&index.name));
+    let foreign = existing
+        .iter()
+        .filter(|index| matches!(index.table, "outbox" | "deliveries") && !is_ours(&index.name));
     findings.extend(foreign.filter_map(|index| prevents_hot(cx, index)));
     Ok(findings)
 }
@@ -279,7 +286,7 @@ async fn versions(cx: &Context<'_>, sql: &Postgres) -> CheckResult {
 
 async fn index_size(cx: &Context<'_>, sql: &Postgres) -> CheckResult {
     let mut findings = Vec::new();
-    for name in ["outbox_live", "outbox_live_key"] {
+    for name in ["outbox_live", "outbox_live_key", "outbox_deliveries_live", "outbox_deliveries_live_key"] {
         let index = cx.store.names.qualified(name);
         let params = Params::default().with("index", index.as_str());
         let statement = cx.store.statement(sql.index_size, &params);

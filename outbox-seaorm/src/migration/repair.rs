@@ -11,6 +11,7 @@ use crate::{
     setup::{Site, behind_sequences, lacks_rows},
     sql::{Fault, fault, is_read_only, names::TableNames},
 };
+use outbox_core::spi::delivery::Table;
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr};
 
 /// Moves the sequence of a table past its ids. `late` is the last id that it had returned.
@@ -47,12 +48,17 @@ pub(crate) async fn repair(
     }
     for table in checked(behind_sequences(&site).await)? {
         let quoted = tables.for_backend(target.backend).qualified(table);
-        let body = [ADVANCE, if table == "outbox" { RENUMBER } else { "" }, " END"].concat();
-        let body = tables.for_backend(target.backend).fill_with(&body, |placeholder| match placeholder {
-            "table" => Some(quoted.clone()),
-            "name" => Some(target.literal(&quoted)),
-            _ => None,
-        });
+        let rows = [("outbox", Table::Outbox), ("outbox_deliveries", Table::Deliveries)];
+        let rows = rows.into_iter().find(|(name, _)| *name == table).map(|(_, rows)| rows);
+        let body = [ADVANCE, if rows.is_some() { RENUMBER } else { "" }, " END"].concat();
+        let body =
+            tables.for_backend(target.backend).of(rows.unwrap_or_default()).fill_with(&body, |placeholder| {
+                match placeholder {
+                    "table" => Some(quoted.clone()),
+                    "name" => Some(target.literal(&quoted)),
+                    _ => None,
+                }
+            });
         let done = format!("the sequence of {quoted} was behind its ids, and continues after them");
         apply(db, target, vec![format!("DO {}", target.literal(&body))], &done).await?;
     }

@@ -7,7 +7,10 @@ use sea_orm::{ConnectionTrait, DbErr};
 /// Reports the logins from which policies can hide rows: this one, and with `of_all` others that could run a relay.
 pub(crate) async fn row_security(site: &Site<'_, impl ConnectionTrait>, of_all: bool) -> Problems {
     let mut problems = Vec::new();
-    for name in ["outbox", "outbox_lanes", "outbox_control"].into_iter().filter(|_| site.is_postgres()) {
+    for name in ["outbox", "outbox_deliveries", "outbox_lanes", "outbox_control"]
+        .into_iter()
+        .filter(|_| site.is_postgres())
+    {
         for row in site.query(sql::ROW_SECURITY, name).await? {
             let (login, is_own): (String, bool) = (row.try_get("", "login")?, row.try_get("", "is_own")?);
             if !is_own && !of_all {
@@ -38,7 +41,10 @@ pub(crate) async fn behind_sequences(
     site: &Site<'_, impl ConnectionTrait>,
 ) -> Result<Vec<&'static str>, DbErr> {
     let mut behind = Vec::new();
-    for table in ["outbox", "outbox_attempts"].into_iter().filter(|_| site.is_postgres()) {
+    for table in ["outbox", "outbox_attempts", "outbox_deliveries", "outbox_delivery_attempts"]
+        .into_iter()
+        .filter(|_| site.is_postgres())
+    {
         if is_behind(site, table).await? == Some(true) {
             behind.push(table);
         }
@@ -58,24 +64,31 @@ async fn is_behind(site: &Site<'_, impl ConnectionTrait>, table: &str) -> Result
 
 pub(crate) async fn sequences(site: &Site<'_, impl ConnectionTrait>) -> Problems {
     let mut problems = Vec::new();
-    if !site.is_postgres() {
-        return Ok(problems);
+    for table in ["outbox", "outbox_deliveries"].into_iter().filter(|_| site.is_postgres()) {
+        problems.append(&mut sequence(site, table).await?);
     }
-    let Some(row) = site.query(sql::SEQUENCE, "outbox").await?.pop() else { return Ok(problems) };
+    Ok(problems)
+}
+
+async fn sequence(site: &Site<'_, impl ConnectionTrait>, table: &str) -> Problems {
+    let mut problems = Vec::new();
+    let Some(row) = site.query(sql::SEQUENCE, table).await?.pop() else { return Ok(problems) };
     let (name, cache): (String, i64) = (row.try_get("", "name")?, row.try_get("", "cache")?);
     let why = "new events can be delivered before older ones of their key";
     let mut fix = "run `outbox migrate up` as the owner of the tables".to_owned();
-    let is_behind = if let Some(is_behind) = is_behind(site, "outbox").await? {
+    let is_behind = if let Some(is_behind) = is_behind(site, table).await? {
         is_behind
     } else {
         fix = format!(
             "{fix}. If only the server's clock was set back, run `GRANT SELECT ON {name} TO` this login"
         );
-        site.finds(sql::NEWER_ROWS_FIRST).await?
+        // Deliveries have the times of their events, so they leave no such traces.
+        table == "outbox" && site.finds(sql::NEWER_ROWS_FIRST).await?
     };
     if is_behind {
-        let what =
-            format!("the sequence {name} is behind the ids of the outbox, as after logical replication");
+        let what = format!(
+            "the sequence {name} is behind the ids of the {table} table, as after logical replication"
+        );
         problems.push(Problem { code: "sequence-behind", effect: Effect::Stops, what, why, fix });
     }
     if cache > 1 {

@@ -28,20 +28,25 @@ pub(crate) async fn lanes(site: &Site<'_, impl ConnectionTrait>) -> Problems {
 }
 
 pub(crate) async fn unique_index(site: &Site<'_, impl ConnectionTrait>) -> Problems {
-    let indexes = site.query(Dialect::of(site.db.get_database_backend())?.doctor.indexes, "outbox").await?;
-    let columns: Vec<Option<String>> =
-        indexes.iter().map(|index| index.try_get("", "columns")).collect::<Result<_, _>>()?;
-    // Without any, the login can't see them.
-    if columns.is_empty() || columns.contains(&Some("message_id, replay".to_owned())) {
-        return Ok(Vec::new());
+    let (sql, mut problems) = (Dialect::of(site.db.get_database_backend())?.doctor.indexes, Vec::new());
+    for (table, unique) in
+        [("outbox", "message_id, replay"), ("outbox_deliveries", "message_id, event_type, replay")]
+    {
+        let indexes = site.query(sql, table).await?;
+        let columns: Vec<Option<String>> =
+            indexes.iter().map(|index| index.try_get("", "columns")).collect::<Result<_, _>>()?;
+        // Without any, the login can't see them.
+        if !columns.is_empty() && !columns.contains(&Some(unique.to_owned())) {
+            problems.push(Problem {
+                code: "index-missing",
+                effect: Effect::Stops,
+                what: format!("{} has lost its unique index on ({unique})", site.quoted(table)),
+                why: "a message can be stored and handled twice",
+                fix: "create it with the statement that `outbox doctor` prints".to_owned(),
+            });
+        }
     }
-    Ok(vec![Problem {
-        code: "index-missing",
-        effect: Effect::Stops,
-        what: format!("{} has lost its unique index on (message_id, replay)", site.quoted("outbox")),
-        why: "a message can be stored and handled twice",
-        fix: "create it with the statement that `outbox doctor` prints".to_owned(),
-    }])
+    Ok(problems)
 }
 
 /// Tables that don't take part in transactions, or don't survive a crash.
@@ -56,7 +61,9 @@ pub(crate) async fn storage(site: &Site<'_, impl ConnectionTrait>) -> Problems {
         _ => return Ok(Vec::new()),
     };
     let mut problems = Vec::new();
-    for name in ["outbox", "outbox_inbox", "outbox_keys", "outbox_lanes", "outbox_control"] {
+    for name in
+        ["outbox", "outbox_deliveries", "outbox_inbox", "outbox_keys", "outbox_lanes", "outbox_control"]
+    {
         for row in site.query(sql, name).await? {
             let (table, kind) = (site.quoted(name), row.try_get_by_index::<String>(0)?);
             let (what, fix) =

@@ -9,6 +9,9 @@ mod interrupted;
 /// Connections that fall silent, and machines that vanish.
 mod silent;
 
+/// Setups and locks of the tables of deliveries.
+mod delivery_tables;
+
 /// Servers that crash, stop or become a standby.
 mod failover;
 

@@ -32,7 +32,7 @@ pub(crate) const DOCTOR: Doctor = Doctor {
               WHERE a.datname = current_database() AND a.state = 'idle in transaction' AND a.backend_xid IS NOT NULL
                 AND a.state_change <= statement_timestamp() - interval '1 second'
                 AND EXISTS (SELECT 1 FROM pg_locks AS l WHERE l.pid = a.pid AND l.mode <> 'AccessShareLock'
-                               AND l.relation IN (to_regclass(:table), to_regclass(:lanes)))
+                               AND l.relation IN (to_regclass(:table), to_regclass(:deliveries), to_regclass(:lanes)))
               ORDER BY a.state_change
               LIMIT 20",
             end_session: "SELECT pg_terminate_backend({})",

@@ -73,7 +73,7 @@ async fn rows_that_stay_due_despite_live_relays_are_reported(database: &TestData
         finding.what,
         "rows of orders.order-placed.v1 due since 2040-01-01 00:00:00 UTC: 2; running relays: 1"
     );
-    assert!(finding.fix.starts_with("start that relay again"), "no relay claims them: {finding:?}");
+    assert!(finding.fix.starts_with("check the logs of the relays"), "no relay claims them: {finding:?}");
     let (token, rows) = claim(&subject, 1, at(0)).await;
     let error = "no connection to the broker".to_owned();
     let handler = Some("orders.publish".to_owned());
@@ -109,7 +109,7 @@ async fn an_old_failure_is_not_the_reason_why_rows_wait(database: &TestDatabase)
     );
     let diagnosis = look(database, &minutes(120)).await;
     let late = of_code(&diagnosis, "late");
-    assert!(late[0].fix.starts_with("start that relay again"), "{late:?}");
+    assert!(late[0].fix.starts_with("check the logs of the relays"), "{late:?}");
 }
 
 async fn events_that_no_live_relay_reads_are_reported(database: &TestDatabase) {
@@ -142,7 +142,7 @@ async fn relays_with_different_handlers_for_one_event_are_reported(database: &Te
     );
     announce(database, "two", &["a.c"], &[]).await;
     let diagnosis = look(database, &pinned(0)).await;
-    assert_eq!(only(&diagnosis, "handlers-differ").severity, Severity::Error, "none has both");
+    assert!(only(&diagnosis, "handlers-differ").why.contains("hands the others over"), "none has both");
     announce(database, "two", &["a.b"], &[OrderPlaced::EVENT_TYPE]).await;
     let diagnosis = look(database, &pinned(0)).await;
     assert_eq!(

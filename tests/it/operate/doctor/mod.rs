@@ -1,4 +1,5 @@
 mod delivery;
+mod handlers;
 mod server;
 mod tables;
 

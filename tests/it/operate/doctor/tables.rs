@@ -186,7 +186,7 @@ async fn table_and_index_bloat_is_reported(database: &TestDatabase) {
     let mut strict = DoctorOptions::default();
     strict.bytes = 0;
     let diagnosis = look(database, &strict).await;
-    assert_eq!(codes(&diagnosis), ["index-grown", "index-grown"], "empty indexes still have pages");
+    assert_eq!(codes(&diagnosis), ["index-grown"; 4], "empty indexes still have pages");
     assert!(
         diagnosis.findings[0].fix.starts_with("REINDEX INDEX CONCURRENTLY \"outbox_live"),
         "{diagnosis:?}"

@@ -1,0 +1,99 @@
+//! Checks the handlers of the registry, and their deliveries.
+
+use super::{CheckResult, Context, Finding, Subject};
+use crate::sql::template::Params;
+use outbox_core::{
+    RowId,
+    operate::{Absence, Signals},
+};
+use sea_orm::ConnectionTrait;
+
+/// Maximum number of deliveries whose events are looked up, and of events in one finding.
+const MAX_READ: i64 = 200_000;
+const MAX_NAMED: i64 = 20;
+
+/// A purge deletes the oldest rows first. So it hasn't deleted an event that was stored after a kept one was dispatched.
+const ERASED: &str = "SELECT d.id,
+        CASE WHEN d.resolved_at IS NULL AND NOT EXISTS (SELECT 1 FROM {deliveries} AS r WHERE {open_replay d})
+             THEN d.id END AS open_id
+      FROM {deliveries} AS d JOIN (
+        SELECT DISTINCT f.message_id
+          FROM (SELECT message_id, replay, created_at FROM {deliveries} ORDER BY id LIMIT :read) AS f
+         WHERE f.replay = 0 AND NOT EXISTS (SELECT 1 FROM {outbox} AS o WHERE o.message_id = f.message_id)
+           AND f.created_at > (SELECT finished_at FROM {outbox} WHERE finished_at IS NOT NULL AND status = 'dispatched'
+                                ORDER BY finished_at LIMIT 1)
+         LIMIT :limit) AS gone ON gone.message_id = d.message_id
+     ORDER BY d.id";
+
+pub(super) fn missing(cx: &Context<'_>, signals: &Signals) -> Vec<Finding> {
+    let finding = |absence: Absence<'_>| {
+        let finding = if absence.is_lasting() { Finding::error } else { Finding::warning };
+        finding(
+            "handler-missing",
+            absence.to_string(),
+            "they are kept until it runs or is retired; this is normal only during a deploy",
+            absence.fix(|arguments| cx.commands.outbox(arguments)),
+        )
+        .about(Subject { event: absence.event, ..Subject::default() })
+    };
+    signals.absences().map(finding).collect()
+}
+
+/// Relays of a release without deliveries. They are no problem until a handler needs some.
+pub(super) fn old_relays(cx: &Context<'_>, signals: &Signals) -> Vec<Finding> {
+    let names = Vec::from_iter(signals.old_relays.iter().map(String::as_str)).join(", ");
+    if names.is_empty() {
+        return Vec::new();
+    }
+    let (code, what) =
+        ("old-relays", format!("relays of an older release of this library are running: {names}"));
+    if signals.has_queues {
+        let are_alone = signals.old_relays.len() == signals.relays.len();
+        let finding = if are_alone { Finding::error } else { Finding::warning };
+        let forget = cx.commands.outbox("forget newer-library");
+        return vec![finding(
+            code,
+            what,
+            "they deliver nothing, because they would overtake the deliveries of handlers",
+            format!(
+                "upgrade or stop them. To go back to that release, let newer relays finish the deliveries, stop those, and run `{forget}`"
+            ),
+        )];
+    }
+    let is_needed = signals.handlers.iter().any(|handler| {
+        let is_awaited = !handler.is_running && handler.shared.iter().any(|event| event.unroutable() > 0);
+        is_awaited || (handler.is_running && handler.is_independent)
+    });
+    let why = "no event is handed over, so events wait for missing handlers, and independent ones can hold up the others";
+    let has_new = signals.old_relays.len() < signals.relays.len();
+    Vec::from_iter(
+        (is_needed && has_new).then(|| Finding::warning(code, what, why, "upgrade or stop them".to_owned())),
+    )
+}
+
+/// Finds the copies of events that were deleted by hand, usually to erase personal data.
+pub(super) async fn erased(cx: &Context<'_>) -> CheckResult {
+    let params = Params::default().with("read", MAX_READ).with("limit", MAX_NAMED);
+    let (mut all, mut open) = (Vec::new(), Vec::new());
+    for row in cx.store.db.query_all_raw(cx.store.statement(ERASED, &params)).await? {
+        all.push(row.try_get::<i64>("", "id")?);
+        open.extend(row.try_get::<Option<i64>>("", "open_id")?.map(|id| (-id).to_string()));
+    }
+    if all.is_empty() {
+        return Ok(Vec::new());
+    }
+    let ids = Vec::from_iter(all.iter().map(i64::to_string)).join(", ");
+    let erase = cx.store.names.fill(&format!(
+        "DELETE FROM {{delivery_attempts}} WHERE outbox_id IN ({ids}); DELETE FROM {{deliveries}} WHERE id IN ({ids}) AND resolved_at IS NOT NULL"
+    ));
+    // Deleting an open delivery wouldn't give the next one of its key its turn.
+    let skip = cx.commands.outbox(&format!("skip {} --reason '…'", open.join(" ")));
+    let skip = if open.is_empty() { String::new() } else { format!("`{skip}`, and then ") };
+    let finding = Finding::warning(
+        "event-erased",
+        format!("deliveries whose events were deleted from the outbox, but not by a purge: {}", all.len()),
+        "each still has a copy of the payload, and its handler gets it unless you skip it",
+        format!("to erase them too, run {skip}`{erase}`. Examine again for more"),
+    );
+    Ok(vec![finding.about(Subject { rows: all.iter().map(|id| RowId(-id)).collect(), ..Subject::default() })])
+}

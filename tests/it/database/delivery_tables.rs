@@ -1,0 +1,86 @@
+use super::{accepting, execute, findings, refusal};
+use crate::operate::handed_over::{deliveries, handed_over};
+use outbox_tests::{
+    database::{Backend, TestDatabase},
+    for_each_database, for_each_server,
+    logins::Logins,
+    wait::until,
+};
+use sea_orm::TransactionTrait;
+
+for_each_database! {
+    missing_indexes_of_the_deliveries_are_reported,
+}
+
+for_each_server! {
+    a_relay_does_not_start_without_the_unique_index_of_the_deliveries,
+    deliveries_without_transactions_or_a_log_are_reported,
+    a_session_that_has_locked_a_delivery_is_reported,
+}
+
+async fn missing_indexes_of_the_deliveries_are_reported(database: &TestDatabase) {
+    let db = &database.db;
+    for (table, index) in [("outbox_deliveries", "live_key"), ("outbox_delivery_attempts", "at")] {
+        let on = if database.backend == Backend::MySql { format!(" ON {table}") } else { String::new() };
+        execute(db, &format!("DROP INDEX {table}_{index}{on}")).await;
+    }
+    let missing = findings(db, "index-missing").await;
+    assert_eq!(missing.len(), 2, "{missing:?}");
+    for finding in missing {
+        execute(db, &finding.fix).await;
+    }
+    assert_eq!(findings(db, "index-missing").await, []);
+}
+
+async fn a_relay_does_not_start_without_the_unique_index_of_the_deliveries(database: &TestDatabase) {
+    let (db, kind) = (&database.db, if database.backend == Backend::MySql { "INDEX" } else { "CONSTRAINT" });
+    execute(db, &format!("ALTER TABLE outbox_deliveries DROP {kind} outbox_deliveries_message_id")).await;
+    assert!(refusal(db).await.contains("has lost its unique index on (message_id, event_type, replay)"));
+    execute(db, &findings(db, "index-missing").await[0].fix).await;
+    accepting(db).pass().await.unwrap();
+}
+
+async fn deliveries_without_transactions_or_a_log_are_reported(database: &TestDatabase) {
+    let mysql = "DROP INDEX outbox_deliveries_message_id, DROP INDEX outbox_deliveries_live, \
+        DROP INDEX outbox_deliveries_live_key, DROP INDEX outbox_deliveries_problem, ENGINE = MyISAM";
+    let change = if database.backend == Backend::MySql { mysql } else { "SET UNLOGGED" };
+    execute(&database.db, &format!("ALTER TABLE outbox_deliveries {change}")).await;
+    let found = findings(&database.db, "table-unsafe").await;
+    assert!(found.len() == 1 && found[0].what.contains("outbox_deliveries"), "{found:?}");
+}
+
+async fn a_session_that_has_locked_a_delivery_is_reported(database: &TestDatabase) {
+    handed_over(database).await;
+    let (id, tx) = (deliveries(database, "fax.send").await.remove(0), database.db.begin().await.unwrap());
+    execute(&tx, &format!("SELECT id FROM outbox_deliveries WHERE id = {} FOR UPDATE", &id[1..])).await;
+    until("the doctor names the delivery", async || {
+        let found = findings(&database.db, "rows-locked").await;
+        found.iter().flat_map(|finding| &finding.subject.rows).any(|row| row.to_string() == id)
+    })
+    .await;
+    tx.rollback().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_sequence_of_the_deliveries_that_is_behind_is_repaired() {
+    let database = TestDatabase::ready(Backend::Postgres, "deliveries_behind").await;
+    let db = &database.db;
+    handed_over(&database).await;
+    execute(db, "ALTER TABLE outbox_deliveries ALTER COLUMN id RESTART WITH 1").await;
+    assert_eq!(findings(db, "sequence-behind").await.len(), 1);
+    accepting(db).pass().await.unwrap();
+    assert_eq!(findings(db, "sequence-behind").await, []);
+    database.drop().await;
+}
+
+#[tokio::test]
+async fn a_relay_does_not_start_if_a_policy_hides_the_deliveries() {
+    let database = TestDatabase::ready(Backend::Postgres, "deliveries_hidden").await;
+    let logins = Logins::create(&database).await;
+    let db = logins.connect("relay").await;
+    execute(&database.db, "ALTER TABLE outbox_deliveries ENABLE ROW LEVEL SECURITY").await;
+    assert!(refusal(&db).await.contains("row-level security hides rows of \"outbox_deliveries\""));
+    db.close().await.unwrap();
+    logins.drop().await;
+    database.drop().await;
+}
