@@ -35,6 +35,20 @@ groups:
         annotations:
           summary: "{{ $labels.job }} ({{ $labels.tables }}): {{ $labels.event }}: no running relay can read {{ $value }} rows"
           runbook_url: https://example.com/outbox/runbook#unroutable-rows
+      - alert: OutboxHandlerMissing
+        expr: max by (namespace, job, tables, handler) (outbox_handler_unroutable) > 0
+        for: 10m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.job }} ({{ $labels.tables }}): {{ $value }} events wait for {{ $labels.handler }}, which no running relay has for them"
+          runbook_url: https://example.com/outbox/runbook#a-handler-is-missing
+      - alert: OutboxHandlerLate
+        expr: max by (namespace, job, tables, handler) (max_over_time(outbox_handler_lag_seconds[1m])) > 900
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.job }} ({{ $labels.tables }}): {{ $labels.handler }} is {{ $value | humanizeDuration }} behind"
+          runbook_url: https://example.com/outbox/runbook#late
       - alert: OutboxNoRelay
         expr: max by (namespace, job, tables) (outbox_relays) == 0 and max by (namespace, job, tables) (outbox_rows{state!="scheduled"}) > 0
         for: 2m

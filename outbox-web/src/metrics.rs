@@ -2,7 +2,7 @@
 
 use crate::{context::Cx, failure::Failure};
 use axum::{Extension, http::header::CONTENT_TYPE, response::IntoResponse};
-use outbox_core::operate::{EventSignals, Signals};
+use outbox_core::operate::{EventSignals, HandlerSignals, Signals};
 use std::fmt::{Display, Write};
 
 pub(crate) async fn show(Extension(cx): Cx) -> Result<impl IntoResponse, Failure> {
@@ -46,6 +46,13 @@ fn text(signals: &Signals) -> String {
         text.add("outbox_blocked_keys", &[("cause", cause)], keys);
     }
     text.single("outbox_blocked_rows", blocked.followers);
+    text.handlers("outbox_handler_backlog", signals, HandlerSignals::backlog);
+    text.handlers("outbox_handler_lag_seconds", signals, |handler| {
+        signals.age(handler.ready_since()).as_secs_f64()
+    });
+    text.handlers("outbox_handler_dead_letters", signals, HandlerSignals::dead_letters);
+    text.handlers("outbox_handler_unroutable", signals, |handler| signals.unroutable_of(handler));
+    text.handlers("outbox_handler_running", signals, |handler| u8::from(handler.is_running));
     text.single("outbox_relays", signals.relays.len());
     text.single("outbox_pauses", signals.pauses.len());
     text.single("outbox_monitor_timestamp_seconds", signals.at.timestamp());
@@ -82,6 +89,18 @@ impl Text<'_> {
     fn single(&mut self, metric: &str, value: impl Display) {
         self.begin(metric);
         self.add(metric, &[], value);
+    }
+
+    fn handlers<T: Display>(
+        &mut self,
+        metric: &str,
+        signals: &Signals,
+        value: impl Fn(&HandlerSignals) -> T,
+    ) {
+        self.begin(metric);
+        for handler in &signals.handlers {
+            self.add(metric, &[("handler", &handler.id)], value(handler));
+        }
     }
 
     fn events<T: Display>(&mut self, metric: &str, signals: &Signals, value: impl Fn(&EventSignals) -> T) {

@@ -1,5 +1,6 @@
 #![allow(clippy::float_cmp)] // The values are small counts.
 
+use super::handed_over::{announce, handed_over};
 use axum::{body::Body, extract::Request};
 use opentelemetry::{KeyValue, metrics::MeterProvider};
 use opentelemetry_sdk::metrics::{InMemoryMetricExporter, SdkMeterProvider, data};
@@ -207,6 +208,27 @@ async fn gauges_return_to_zero() {
     assert_eq!(dead(), 0.0);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_handler_has_its_own_gauges() {
+    let database = TestDatabase::ready(Backend::Sqlite, "otel::handlers").await;
+    handed_over(&database).await;
+    let (collected, store) = (Collected::new(), SeaOrmStore::new(database.db.clone()));
+    let record = Metrics::new(&collected.provider.meter("outbox")).signals();
+    let gauges = |handler| {
+        let found = collected.metrics();
+        let of = |name| found[&format!("outbox.handler.{name}")].sum(Some(("handler", handler)));
+        (["backlog", "dead_letters", "unroutable", "running"].map(of), of("lag") > 0.0)
+    };
+    let mut signals = store.signals().await.unwrap();
+    record(&signals);
+    assert_eq!(gauges("fax.send"), ([3.0, 0.0, 3.0, 0.0], true));
+    assert_eq!(gauges("mail.old"), ([0.0, 2.0, 0.0, 1.0], false));
+    signals.handlers.clear();
+    record(&signals);
+    assert_eq!([gauges("fax.send"), gauges("mail.old")], [([0.0; 4], false); 2], "they are gone");
+    database.drop().await;
+}
+
 /// The metrics of an expression. Fails if one of them, or one of the labels, doesn't exist.
 fn metrics_of(expr: &str, known: &BTreeMap<String, BTreeSet<&str>>) -> BTreeSet<String> {
     let words = |text: &str| -> Vec<String> {
@@ -307,6 +329,7 @@ async fn the_console_serves_the_metrics_of_a_monitor() {
         Sql::new(&database).append(&[event]).await;
         Relay::new(store.clone(), mixed()).pass().await.unwrap();
     }
+    announce(&database, "shop-1", &["tests.handle"]).await;
     let collected = Collected::new();
     let metrics = Metrics::new(&collected.provider.meter("outbox"));
     metrics.signals()(&store.signals().await.unwrap());

@@ -4,7 +4,7 @@ use super::names::{self, MetricInfo};
 use crate::{
     compat::label_value,
     observe::{AttemptResult, Observed, written_events},
-    operate::{EventSignals, Signals},
+    operate::{EventSignals, HandlerSignals, Signals},
     row::ErrorClass,
 };
 use opentelemetry::{
@@ -44,6 +44,11 @@ struct Instruments {
     blocked_keys: Gauge<u64>,
     blocked_followers: Gauge<u64>,
     old_blocked_followers: Gauge<u64>,
+    handler_backlog: Gauge<u64>,
+    handler_lag: Gauge<f64>,
+    handler_dead: Gauge<u64>,
+    handler_unroutable: Gauge<u64>,
+    handler_running: Gauge<u64>,
     relays: Gauge<u64>,
     pauses: Gauge<u64>,
     signals_at: Gauge<f64>,
@@ -52,12 +57,13 @@ struct Instruments {
     seen: Mutex<BTreeMap<String, Seen>>,
 }
 
-/// Events and dead letters that were recorded before. Gauges keep their last value, so they are set to zero when these
+/// Events, dead letters and handlers that were recorded before. Gauges keep their last value, so they are set to zero when these
 /// are gone.
 #[derive(Debug, Default)]
 struct Seen {
     events: BTreeSet<String>,
     dead: BTreeSet<(String, &'static str)>,
+    handlers: BTreeSet<String>,
 }
 
 fn counter(meter: &Meter, info: MetricInfo) -> Counter<u64> {
@@ -109,6 +115,11 @@ impl Metrics {
             blocked_keys: gauge(meter, names::BLOCKED_KEYS),
             blocked_followers: gauge(meter, names::BLOCKED_FOLLOWERS),
             old_blocked_followers: gauge(meter, names::OLD_BLOCKED_FOLLOWERS),
+            handler_backlog: gauge(meter, names::HANDLER_BACKLOG),
+            handler_lag: seconds(meter, names::HANDLER_LAG),
+            handler_dead: gauge(meter, names::HANDLER_DEAD),
+            handler_unroutable: gauge(meter, names::HANDLER_UNROUTABLE),
+            handler_running: gauge(meter, names::HANDLER_RUNNING),
             relays: gauge(meter, names::RELAYS),
             pauses: gauge(meter, names::PAUSES),
             signals_at: seconds(meter, names::SIGNALS_AT),
@@ -233,6 +244,22 @@ impl Instruments {
         for (name, class) in dead_gone {
             self.dead(&tables, &name, class, 0);
         }
+        let current = signals.handlers.iter().map(|handler| handler.id.clone()).collect();
+        for id in std::mem::replace(&mut seen.handlers, current).difference(&seen.handlers) {
+            self.handler(&tables, id, &HandlerSignals::default(), signals);
+        }
+        for handler in &signals.handlers {
+            self.handler(&tables, &handler.id, handler, signals);
+        }
+    }
+
+    fn handler(&self, tables: &KeyValue, id: &str, handler: &HandlerSignals, signals: &Signals) {
+        let labels = [tables.clone(), KeyValue::new("handler", id.to_owned())];
+        self.handler_backlog.record(handler.backlog(), &labels);
+        self.handler_lag.record(signals.age(handler.ready_since()).as_secs_f64(), &labels);
+        self.handler_dead.record(handler.dead_letters(), &labels);
+        self.handler_unroutable.record(signals.unroutable_of(handler), &labels);
+        self.handler_running.record(handler.is_running.into(), &labels);
     }
 
     fn event(&self, tables: &KeyValue, name: &str, event: &EventSignals, lag: Duration) {

@@ -48,6 +48,11 @@ metrics! {
     DEAD_LETTERS = "outbox.dead_letters", "{row}", ["tables", "event", "class"], "dead letters that wait for an operator";
     BLOCKED_KEYS = "outbox.blocked_keys", "{key}", ["tables", "cause"], "blocked ordering keys by cause: dead, backoff, unroutable";
     BLOCKED_FOLLOWERS = "outbox.blocked_rows", "{row}", ["tables"], "rows that wait behind blocked keys";
+    HANDLER_BACKLOG = "outbox.handler.backlog", "{row}", ["tables", "handler"], "unfinished rows of a handler's events, and its unfinished deliveries";
+    HANDLER_LAG = "outbox.handler.lag", "s", ["tables", "handler"], "how long the oldest due row of that backlog has waited";
+    HANDLER_DEAD = "outbox.handler.dead_letters", "{row}", ["tables", "handler"], "dead deliveries of a handler; unless it is independent, also the dead letters of its events";
+    HANDLER_UNROUTABLE = "outbox.handler.unroutable", "{row}", ["tables", "handler"], "events that wait for a handler which no live relay has for them";
+    HANDLER_RUNNING = "outbox.handler.running", "{handler}", ["tables", "handler"], "1 if a live relay has the handler, otherwise 0";
     RELAYS = "outbox.relays", "{relay}", ["tables"], "live relays";
     PAUSES = "outbox.pauses", "{pause}", ["tables"], "active pauses";
     SIGNALS_AT = "outbox.monitor.timestamp", "s", ["tables"], "when the monitor last read the signals, in seconds since 1970 by the database's clock";
