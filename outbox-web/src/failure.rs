@@ -85,6 +85,11 @@ impl From<OperateError> for Failure {
     fn from(error: OperateError) -> Self {
         match error {
             OperateError::Store(error) => error.into(),
+            OperateError::NotFound(id) if id.is_delivery() => Self::new(
+                StatusCode::NOT_FOUND,
+                format!("Delivery {id} does not exist"),
+                "A delivery is deleted as soon as its handler has succeeded, or is retired.",
+            ),
             OperateError::NotFound(id) => Self::new(
                 StatusCode::NOT_FOUND,
                 format!("Event {id} does not exist"),

@@ -65,8 +65,9 @@ pub(crate) fn path_of(row: &ListedRow, now: DateTime<Utc>, base: &str) -> Markup
 }
 
 /// The other conditions. All texts must match exactly.
-const FIELDS: [&str; 10] = [
+const FIELDS: [&str; 11] = [
     "event",
+    "handler",
     "class",
     "key",
     "aggregate",

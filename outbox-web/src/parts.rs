@@ -53,6 +53,11 @@ pub(crate) fn event_name(event_type: &str, version: impl std::fmt::Display) -> M
     html! { span.event { (event_type) " " span.version { "v" (version.to_string()) } } }
 }
 
+/// The handler of a delivery, below its event.
+pub(crate) fn recipient(row: &ListedRow) -> Markup {
+    html! { @if let Some(handler) = &row.handler { span.second { "for " (handler) } } }
+}
+
 /// A colour that says how urgent something is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tone {
@@ -127,6 +132,21 @@ pub(crate) fn command(text: &str) -> Markup {
         div.command {
             code tabindex="0" { (text) }
             button.small type="button" data-copy=(text) { "Copy" }
+        }
+    }
+}
+
+/// Shows commands as code: what is in backticks, or the whole text if it is a single command.
+pub(crate) fn with_code(text: &str) -> Markup {
+    // Commands start with `outbox` or are SQL.
+    let is_command = text.starts_with("outbox ") || text.starts_with(|c: char| c.is_ascii_uppercase());
+    html! {
+        @if is_command {
+            code { (text) }
+        } @else {
+            @for (place, part) in text.split('`').enumerate() {
+                @if place % 2 == 1 { code { (part) } } @else { (part) }
+            }
         }
     }
 }

@@ -3,8 +3,8 @@
 use crate::{access::Action, failure::Failure, history::History};
 use chrono::{DateTime, TimeDelta, Utc};
 use outbox_core::{
-    OutboxOperator,
-    operate::{BlockedKey, EventSignals, ListPage, ListRequest, ListedRow, Pause, Signals},
+    MessageId, OutboxOperator,
+    operate::{BlockedKey, EventSignals, ListFilter, ListPage, ListRequest, ListedRow, Pause, Signals},
 };
 use outbox_seaorm::SeaOrmStore;
 use std::{
@@ -103,7 +103,9 @@ impl Snapshot {
         let is_own = |event: &&EventSignals| {
             event.event_type == row.event_type && i32::from(event.event_version) == row.event_version
         };
-        let event = self.signals.events.iter().find(is_own);
+        let handler = self.signals.handlers.iter().find(|handler| Some(&handler.id) == row.handler.as_ref());
+        let event =
+            handler.map_or(&self.signals.in_outbox, |handler| &handler.deliveries).iter().find(is_own);
         row.finished_at.is_none() && event.is_some_and(|event| event.is_routable == Some(false))
     }
 }
@@ -159,6 +161,17 @@ impl Shared {
             store.list(&ListRequest { filter, newest_first, after, limit, max_read, contents, now }).await
         })
         .await
+    }
+
+    /// The rows of a message: those of the outbox, the newest first, and then its deliveries.
+    pub(crate) async fn rows_of(&self, message: MessageId) -> Result<Vec<ListedRow>, Failure> {
+        let mut filter = ListFilter::default();
+        filter.message_id = Some(message);
+        let request =
+            ListRequest { newest_first: true, limit: ListRequest::MAX_LIMIT, ..ListRequest::new(&filter) };
+        let mut rows = self.list(&request).await?.rows;
+        rows.sort_by_key(|row| row.id.is_delivery());
+        Ok(rows)
     }
 
     /// Returns the last snapshot, or a new one if it is old. All viewers share it.

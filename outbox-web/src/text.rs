@@ -43,6 +43,12 @@ pub(crate) fn span(duration: Duration) -> String {
     }
 }
 
+/// Begins a sentence with a capital letter.
+pub(crate) fn capitalized(text: &str) -> String {
+    let mut letters = text.chars();
+    letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect()
+}
+
 /// A part of a URL's query.
 pub(crate) fn encode(text: &str) -> String {
     let mut encoded = String::with_capacity(text.len());

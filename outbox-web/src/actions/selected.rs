@@ -5,7 +5,7 @@ use crate::{
     failure::Failure,
     filter::path_of,
     layout::{Page, Tab},
-    parts::{ago, class, clock, event_name, hidden, reason_field, state},
+    parts::{ago, class, clock, event_name, hidden, reason_field, recipient, state},
     text::plural,
 };
 use axum::{
@@ -96,7 +96,7 @@ pub(super) fn check(
 fn row(row: &ListedRow, now: chrono::DateTime<chrono::Utc>) -> Markup {
     html! {
         tr {
-            td { a.id href={ "events/" (row.id) } { (row.id) } span.second { (event_name(&row.event_type, row.event_version)) } }
+            td { a.id href={ "events/" (row.id) } { (row.id) } span.second { (event_name(&row.event_type, row.event_version)) } (recipient(row)) }
             td { (state(row, now)) }
             td.error { @if let Some(own) = &row.error_class { (class(own)) " " } (row.last_error.as_deref().unwrap_or_default()) }
         }
@@ -112,7 +112,7 @@ pub(super) fn handlers(cx: &Context, events: &[&ListedRow]) -> Result<Markup, Fa
         let progress: serde_json::Value = serde_json::from_str(progress).unwrap_or_default();
         let sets = relays.iter().flat_map(|relay| &relay.handlers);
         let own = sets.filter(|(event, _)| event.to_string() == row.event_name()).flat_map(|(_, ids)| ids);
-        for id in own {
+        for id in own.filter(|id| row.handler.as_ref().is_none_or(|only| only == *id)) {
             let has_succeeded = progress[id.as_str()] == "done";
             if has_succeeded { &mut done } else { &mut run }.insert(id.as_str());
         }
@@ -169,9 +169,11 @@ pub(super) type Outcome = (RowId, Result<RowId, Failure>);
 /// Shows the event after an action on one, and a list after an action on several, the refused ones first.
 pub(super) fn outcome(cx: &Context, done: &str, mut outcomes: Vec<Outcome>) -> Result<Response, Failure> {
     if outcomes.len() == 1
-        && let Some((_, result)) = outcomes.pop()
+        && let Some((id, result)) = outcomes.pop()
     {
-        return result.map(|id| Redirect::to(&format!("events/{id}")).into_response());
+        // The replay of a delivery is deleted when it has succeeded, and its dead letter stays.
+        let shown = result.map(|new| if id.is_delivery() { id } else { new });
+        return shown.map(|id| Redirect::to(&format!("events/{id}")).into_response());
     }
     let n = outcomes.iter().filter(|(_, result)| result.is_ok()).count() as u64;
     let title = format!("{} {done}", plural(n, "event"));

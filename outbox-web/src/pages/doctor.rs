@@ -7,7 +7,7 @@ use crate::{
     failure::Failure,
     layout::{Page, Tab},
     params::link,
-    parts::clock,
+    parts::{clock, with_code},
     text::plural,
 };
 use axum::Extension;
@@ -48,21 +48,6 @@ fn finding(cx: &Context, finding: &Finding) -> Markup {
     }
 }
 
-/// Shows commands as code: what is in backticks, or the whole text if it is a single command.
-fn with_code(text: &str) -> Markup {
-    // Commands start with `outbox` or are SQL.
-    let is_command = text.starts_with("outbox ") || text.starts_with(|c: char| c.is_ascii_uppercase());
-    html! {
-        @if is_command {
-            code { (text) }
-        } @else {
-            @for (place, part) in text.split('`').enumerate() {
-                @if place % 2 == 1 { code { (part) } } @else { (part) }
-            }
-        }
-    }
-}
-
 /// The page on which the finding can be fixed, if there is one.
 fn button(cx: &Context, finding: &Finding) -> Option<(&'static str, String)> {
     let Subject { event, class, rows, pause, .. } = &finding.subject;
@@ -93,7 +78,8 @@ fn button(cx: &Context, finding: &Finding) -> Option<(&'static str, String)> {
             ("Resume…", link("resume", fields))
         }
         "purge-behind" if cx.may(Right::Purge) => ("Purge…", "purge".to_owned()),
-        "handlers-differ" | "on-dead-differs" => ("Show relays", "relays".to_owned()),
+        "handler-missing" => ("Show handlers", "relays".to_owned()),
+        "handlers-differ" | "on-dead-differs" | "old-relays" => ("Show relays", "relays".to_owned()),
         _ => return None,
     })
 }

@@ -18,7 +18,7 @@ use chrono::{DateTime, Utc};
 use maud::{Markup, html};
 use outbox_core::{
     OutboxOperator, RowId, Status,
-    operate::{ListFilter, ListRequest, ListedRow, RowDetails, RowState, parse_time},
+    operate::{ListedRow, RowDetails, RowState, parse_time},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,6 +35,7 @@ pub(crate) async fn show(Extension(cx): Cx, Path(id): Path<String>) -> Result<Ma
     let details = cx.shared.ask(|store| async move { store.show(id, with_payload).await }).await?;
     let cause = cause(&cx, &details.row).await?;
     let row = &details.row;
+    let relatives = cx.shared.rows_of(row.message_id).await?;
     let retried = cx.params.get("retried").and_then(|at| parse_time(at, snapshot.now()));
     let main = html! {
         @if let Some(at) = retried {
@@ -45,11 +46,11 @@ pub(crate) async fn show(Extension(cx): Cx, Path(id): Path<String>) -> Result<Ma
             div.columns {
                 div {
                     (timeline(&details, cause.as_ref(), snapshot))
-                    (handlers(&details, snapshot))
+                    (handlers(&details, &relatives, snapshot))
                     (payload(&cx, row))
                 }
                 div {
-                    (facts(row))
+                    (facts(row, &relatives))
                     (same_cause(row, snapshot))
                     (on_the_command_line(&cx, row, snapshot.now()))
                 }
@@ -65,10 +66,7 @@ pub(crate) async fn show(Extension(cx): Cx, Path(id): Path<String>) -> Result<Ma
 /// The newest row of the message that caused this one.
 async fn cause(cx: &Context, row: &ListedRow) -> Result<Option<ListedRow>, Failure> {
     let Some(message) = row.causation_id else { return Ok(None) };
-    let mut filter = ListFilter::default();
-    filter.message_id = Some(message);
-    let request = ListRequest { newest_first: true, limit: 1, ..ListRequest::new(&filter) };
-    Ok(cx.shared.list(&request).await?.rows.pop())
+    Ok(cx.shared.rows_of(message).await?.into_iter().next())
 }
 
 /// The state as far as actions depend on it. `None` if only a newer version knows the status.
@@ -91,7 +89,10 @@ fn heading(cx: &Context, row: &ListedRow, now: DateTime<Utc>) -> Markup {
         div.title {
             div {
                 h1 { (event_name(&row.event_type, row.event_version)) " " (state(row, now)) }
-                p.lead { "Event " code { (id) } " " (summary(row, now)) }
+                p.lead {
+                    @if let Some(handler) = &row.handler { "Delivery " code { (id) } " to " code { (handler) } } @else { "Event " code { (id) } }
+                    " " (summary(row, now))
+                }
             }
             div.buttons {
                 @if is(RowState::replay) { a.button.primary href=(link("../replay", [("id", &*id)])) { (icon(REPLAY)) " Replay…" } }
@@ -115,18 +116,25 @@ fn summary(row: &ListedRow, now: DateTime<Utc>) -> String {
     }
 }
 
-fn handlers(details: &RowDetails, snapshot: &Snapshot) -> Markup {
+/// `relatives` are all rows of the message.
+fn handlers(details: &RowDetails, relatives: &[ListedRow], snapshot: &Snapshot) -> Markup {
     let row = &details.row;
     let relays = &snapshot.signals.relays;
     let sets = relays.iter().flat_map(|relay| &relay.handlers);
     let of_event = sets
         .filter(|(event, _)| event.name == row.event_type && i32::from(event.version) == row.event_version);
-    let live: BTreeSet<&str> = of_event.flat_map(|(_, ids)| ids).map(String::as_str).collect();
+    let mut live: BTreeSet<&str> = of_event.flat_map(|(_, ids)| ids).map(String::as_str).collect();
+    live.retain(|id| row.handler.as_ref().is_none_or(|own| own == id));
+    // The oldest come first, so a replay replaces its dead letter.
+    let deliveries = relatives.iter().rev().filter(|_| !row.id.is_delivery());
+    let deliveries: BTreeMap<_, _> =
+        deliveries.filter_map(|other| Some((other.handler.as_deref()?, other))).collect();
     let progress = row.handler_progress.as_deref().and_then(|json| serde_json::from_str(json).ok());
     let progress: BTreeMap<String, String> = progress.unwrap_or_default();
     let mut ids = live.clone();
     ids.extend(progress.keys().map(String::as_str));
     ids.extend(details.attempts.iter().filter_map(|attempt| attempt.handler.as_deref()));
+    ids.extend(row.handler.as_deref().into_iter().chain(deliveries.keys().copied()));
     let is_done = row.known_status() == Some(Status::Dispatched);
     let next = if row.known_status() == Some(Status::Dead) { "On replay" } else { "Next attempt" };
     html! {
@@ -140,7 +148,11 @@ fn handlers(details: &RowDetails, snapshot: &Snapshot) -> Markup {
                         @let state = progress.get(id).map(String::as_str);
                         tr {
                             th scope="row" { code { (id) } }
-                            td data-title="State" { (handler_state(details, id, if is_done { Some("done") } else { state })) }
+                            td data-title="State" {
+                                @if let Some(delivery) = deliveries.get(id) {
+                                    "handed over as " a.id href=(delivery.id) { (delivery.id) } " " (crate::parts::state(delivery, snapshot.now()))
+                                } @else { (handler_state(details, id, if is_done { Some("done") } else { state })) }
+                            }
                             @if !is_done {
                                 td data-title=(next) {
                                     @if state == Some("done") { span.muted { "won’t run" } }
@@ -198,7 +210,7 @@ fn cut(payload: &str) -> (&str, bool) {
     }
 }
 
-fn facts(row: &ListedRow) -> Markup {
+fn facts(row: &ListedRow, relatives: &[ListedRow]) -> Markup {
     let status = match (row.resolved_at, row.replayed_as) {
         (Some(_), _) => format!("{}, resolved", row.status),
         (None, Some(_)) => format!("{}, replayed", row.status),
@@ -210,6 +222,9 @@ fn facts(row: &ListedRow) -> Markup {
         section.card {
             dl {
                 dt { "Status" } dd { (status) }
+                @if let Some(event) = relatives.first().filter(|event| row.id.is_delivery() && !event.id.is_delivery()) {
+                    dt { "Copy of" } dd { a.id href=(event.id) { "event " (event.id) } }
+                }
                 @if let Some(key) = &row.ordering_key { dt { "Key" } dd { a.id href=(link("../keys", [("key", &**key)])) { (key) } } }
                 @if let (Some(kind), Some(id)) = (&row.aggregate_type, &row.aggregate_id) {
                     @let aggregate = format!("{kind}/{id}");

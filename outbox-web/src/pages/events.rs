@@ -140,6 +140,7 @@ fn form(snapshot: &Snapshot, filter: &Filter) -> Markup {
     let exact = filter.get(field).filter(|value| spans.iter().all(|(span, _)| span != value));
     let exact = exact.map(|value| (value, "You opened the list"));
     let others = [
+        ("handler", "Deliveries of handler", "mail.send"),
         ("aggregate", "Aggregate", "order/48112"),
         ("correlation", "Conversation", ""),
         ("message", "Message id", ""),

@@ -5,7 +5,7 @@ use crate::{
     context::Context,
     filter::{DEAD, Filter, SKIPPED},
     params::link,
-    parts::{Tone, badge, class, event_name, state, when},
+    parts::{Tone, badge, class, event_name, recipient, state, when},
     shared::Snapshot,
     text::number,
 };
@@ -87,6 +87,7 @@ fn row(snapshot: &Snapshot, filter: &Filter, event: &ListedRow, is_selectable: b
                 @if filter.list.event_version.is_none() {
                     span.second { (event_name(&event.event_type, event.event_version)) }
                 }
+                (recipient(event))
             }
             td data-title="State" {
                 @if is_dead { (class(event.error_class.as_deref().unwrap_or_default())) }

@@ -5,7 +5,7 @@ use crate::{
     failure::Failure,
     layout::{Page, Tab},
     params::link,
-    parts::state,
+    parts::{recipient, state},
     shared::Snapshot,
 };
 use axum::{
@@ -27,14 +27,12 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<Response, Failure> {
     if let Ok(id) = text.parse().map(RowId) {
         return Ok(Redirect::to(&format!("events/{id}")).into_response());
     }
-    let mut filter = ListFilter::default();
-    if let Ok(message) = text.parse::<uuid::Uuid>() {
-        filter.message_id = Some(message.into());
-        if let Some(row) = newest(&cx, &filter).await?.first() {
-            return Ok(Redirect::to(&format!("events/{}", row.id)).into_response());
-        }
+    if let Ok(message) = text.parse::<uuid::Uuid>()
+        && let Some(row) = cx.shared.rows_of(message.into()).await?.first()
+    {
+        return Ok(Redirect::to(&format!("events/{}", row.id)).into_response());
     }
-    filter.message_id = None;
+    let mut filter = ListFilter::default();
     filter.ordering_key = Some(text.to_owned());
     let rows = newest(&cx, &filter).await?;
     let snapshot = cx.snapshot()?;
@@ -64,7 +62,7 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<Response, Failure> {
                 table.cards {
                     thead { tr { th { "Event" } th { "Name" } th { "State" } } }
                     tbody { @for row in &rows {
-                        tr { td { a.id href={ "events/" (row.id) } { (row.id) } } td { (row.event_name()) } td { (state(row, now)) } }
+                        tr { td { a.id href={ "events/" (row.id) } { (row.id) } } td { (row.event_name()) (recipient(row)) } td { (state(row, now)) } }
                     } }
                 }
             }

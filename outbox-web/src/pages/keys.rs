@@ -14,7 +14,10 @@ use crate::{
 };
 use axum::Extension;
 use maud::{Markup, html};
-use outbox_core::operate::{BlockCause, BlockedKey, ListFilter, ListRequest, ListedRow, StateFilter};
+use outbox_core::{
+    OutboxOperator, RowId,
+    operate::{BlockCause, BlockedKey, ListFilter, ListRequest, ListedRow, StateFilter},
+};
 
 /// Keys on the page, and events of an open key.
 const LIMIT: usize = 100;
@@ -29,15 +32,16 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
     if !chosen.is_empty() && blocked.by_cause().iter().all(|(name, _)| *name != chosen) {
         return Err(invalid("cause", chosen));
     }
-    let of_open = match open {
-        Some(key) => first_events(&cx, key).await?,
-        None => Vec::new(),
-    };
     let is_chosen = |key: &&BlockedKey| chosen.is_empty() || key.cause.as_str() == chosen;
     let mut keys: Vec<_> = snapshot.keys.iter().filter(is_chosen).take(LIMIT).collect();
     // An open key comes first, wherever it was.
     let own = open.and_then(|open| snapshot.keys.iter().find(|key| key.key == open));
-    keys.retain(|key| Some(&*key.key) != open);
+    let of_open = match open {
+        Some(key) => first_events(&cx, key, own.map(|key| key.head)).await?,
+        None => Vec::new(),
+    };
+    // Each handler with deliveries can block the same key.
+    keys.retain(|key| Some(*key) != own);
     keys.splice(0..0, own);
     let n = blocked.keys();
     let title = match n {
@@ -65,9 +69,14 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
     Ok(Page::fixed("Blocked keys", Tab::Blocked).show(&cx, &main))
 }
 
-/// The first unfinished events of a key, in their order.
-async fn first_events(cx: &Context, key: &str) -> Result<Vec<ListedRow>, Failure> {
+/// The first unfinished events of a key, in their order. If a delivery blocks it, those of its handler.
+async fn first_events(cx: &Context, key: &str, head: Option<RowId>) -> Result<Vec<ListedRow>, Failure> {
     let mut filter = ListFilter::default();
+    if let Some(head) = head.filter(|head| head.is_delivery()) {
+        // It may have been delivered since the snapshot.
+        let details = cx.shared.ask(|store| async move { store.show(head, false).await }).await;
+        filter.handler = details.ok().and_then(|details| details.row.handler);
+    }
     (filter.ordering_key, filter.state) = (Some(key.to_owned()), StateFilter::Live);
     let request = ListRequest { limit: EVENTS, ..ListRequest::new(&filter) };
     Ok(cx.shared.list(&request).await?.rows)
@@ -139,10 +148,10 @@ fn table(
                     th { span.unseen { "Actions" } }
                 } }
                 tbody { @for key in keys {
-                    @let is_open = open.is_some_and(|open| open.key == key.key);
+                    @let is_open = open == Some(*key);
                     (row(cx, snapshot, key, most, is_open))
                     @if is_open { tr.open { td colspan="6" {
-                        @let behind: Vec<_> = events.iter().filter(|event| event.id > key.head).collect();
+                        @let behind: Vec<_> = events.iter().filter(|event| is_behind(event.id, key.head)).collect();
                         p.chain {
                             a.badge.bad href={ "events/" (key.newest) } { (key.newest) " " (short(&key.event.name)) }
                             @if !behind.is_empty() { " → " }
@@ -154,6 +163,11 @@ fn table(
             }
         }
     }
+}
+
+/// Ids of deliveries are negative, and fall.
+fn is_behind(row: RowId, head: RowId) -> bool {
+    row.is_delivery() == head.is_delivery() && row.0.unsigned_abs() > head.0.unsigned_abs()
 }
 
 fn row(cx: &Context, snapshot: &Snapshot, key: &BlockedKey, most: u64, is_open: bool) -> Markup {
@@ -169,7 +183,7 @@ fn row(cx: &Context, snapshot: &Snapshot, key: &BlockedKey, most: u64, is_open: 
             }
             td data-title="Blocking event" {
                 a.id href={ "events/" (id) } { (id) }
-                span.second { (event_name(&key.event.name, key.event.version)) }
+                span.second { (event_name(&key.event.name, key.event.version)) @if key.head.is_delivery() { ", for one handler" } }
             }
             td.number data-title="Waiting events" {
                 strong { (at_least(key.followers, key.is_counted())) }

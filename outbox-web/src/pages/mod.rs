@@ -5,6 +5,7 @@ pub(crate) mod event;
 pub(crate) mod events;
 mod events_table;
 pub(crate) mod find;
+mod handlers_table;
 pub(crate) mod keys;
 pub(crate) mod overview;
 mod overview_findings;

@@ -8,11 +8,11 @@ use crate::{
     params::link,
     parts::{Tone, ago, paused_by, since},
     shared::Snapshot,
-    text::{at_least, counted},
+    text::{at_least, capitalized, counted},
 };
 use outbox_core::{
     consume::Jump,
-    operate::{BlockCause, EventSignals, HandlerFailures, Pause, PauseEntry},
+    operate::{Absence, BlockCause, EventSignals, HandlerFailures, Pause, PauseEntry},
 };
 use std::time::Duration;
 
@@ -40,19 +40,22 @@ pub(super) fn findings(cx: &Context, snapshot: &Snapshot) -> Vec<Attention> {
         );
         found.push(attention((PLUG, Tone::Bad), "No relay is running".to_owned(), text, None));
     }
+    found.extend(signals.absences().map(|absence| missing(&absence)));
     found.extend(signals.lasting_failures().map(|failures| failing_handler(failures, snapshot)));
     found.extend(
         signals.events.iter().filter(|event| !event.dead.is_empty()).map(|event| dead(event, snapshot)),
     );
     found.extend(
-        signals.events.iter().filter(|event| event.unroutable() > 0).map(|event| unread(event, snapshot)),
+        signals.in_outbox.iter().filter(|event| event.unroutable() > 0).map(|event| unread(event, snapshot)),
     );
     let is_named = |event: &EventSignals| {
         signals.lasting_failures().any(|failures| failures.event == event.event_name())
     };
     let others = signals.events.iter().filter(|event| event.failing > 0 && !is_named(event));
     found.extend(others.map(|event| failing(event, snapshot)));
-    if signals.lag() > LATE && signals.pauses.is_empty() && !signals.relays.is_empty() {
+    let is_explained =
+        signals.absences().any(|absence| signals.age(absence.handler.ready_since()) >= signals.lag());
+    if signals.lag() > LATE && !is_explained && signals.pauses.is_empty() && !signals.relays.is_empty() {
         let title = format!("Events have waited for {}", crate::text::span(signals.lag()));
         let text = "The relays don't keep up, or don't work.".to_owned();
         found.push(attention(
@@ -129,6 +132,12 @@ fn unread(event: &EventSignals, snapshot: &Snapshot) -> Attention {
     let link = link("events", [("state", "waiting"), ("event", &event.event_name().to_string())]);
     let title = format!("No relay handles {}", title_of(event));
     attention((PLUG, Tone::Bad), title, text.join(" "), Some(("Show events", link)))
+}
+
+fn missing(absence: &Absence<'_>) -> Attention {
+    let tone = if absence.is_lasting() { Tone::Bad } else { Tone::Warning };
+    let (title, text) = (format!("{} is missing", absence.handler.name()), capitalized(&absence.to_string()));
+    attention((PLUG, tone), title, text + ".", Some(("Show handlers", "relays".to_owned())))
 }
 
 fn failing_handler(failures: &HandlerFailures, snapshot: &Snapshot) -> Attention {

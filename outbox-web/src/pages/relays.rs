@@ -1,15 +1,15 @@
 //! Who is working? What is paused?
 
-use super::overview_findings::pause_title;
+use super::{handlers_table, overview_findings::pause_title};
 use crate::{
     access::Right,
     context::{Context, Cx},
     failure::Failure,
     layout::{Page, Tab},
     params::link,
-    parts::{Tone, badge, event_name, when},
+    parts::{Tone, badge, event_name, when, with_code},
     shared::Snapshot,
-    text::plural,
+    text::{capitalized, plural},
 };
 use axum::Extension;
 use maud::{Markup, html};
@@ -31,6 +31,8 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
                 }
             }
             (pauses(&cx, snapshot))
+            (missing(&cx, snapshot))
+            (handlers_table::table(&snapshot.signals))
             (events(&cx, snapshot))
             (list(relays))
         }
@@ -40,6 +42,19 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
 
 fn is_paused(snapshot: &Snapshot, pause: &Pause) -> bool {
     snapshot.signals.pauses.iter().any(|entry| entry.pause == *pause)
+}
+
+/// A warning for each handler for which events wait in vain.
+fn missing(cx: &Context, snapshot: &Snapshot) -> Markup {
+    html! {
+        @for absence in snapshot.signals.absences() {
+            section.card.text {
+                h2 { (absence.handler.name()) " is missing" }
+                p { (capitalized(&absence.to_string())) "." }
+                p { strong { "Fix: " } (with_code(&absence.fix(|arguments| cx.shared.store.command(arguments)))) }
+            }
+        }
+    }
 }
 
 fn pauses(cx: &Context, snapshot: &Snapshot) -> Markup {

@@ -86,7 +86,7 @@ fn end(row: &ListedRow, snapshot: &Snapshot) -> Markup {
     match row.known_status() {
         Some(Status::Dead) => dead(row, snapshot),
         Some(Status::Dispatched) => html! {
-            li.good { div { h3 { "Dispatched" } p { "All handlers have succeeded." } } @if let Some(at) = row.finished_at { (time(at, now)) } }
+            li.good { div { h3 { "Dispatched" } p { "Each handler has succeeded, or has a delivery." } } @if let Some(at) = row.finished_at { (time(at, now)) } }
         },
         Some(Status::Claimed) => html! {
             li.now {
@@ -104,18 +104,23 @@ fn end(row: &ListedRow, snapshot: &Snapshot) -> Markup {
 
 fn pending(row: &ListedRow, snapshot: &Snapshot) -> Markup {
     let now = snapshot.now();
-    let is_behind = |key: &&BlockedKey| Some(&key.key) == row.ordering_key.as_ref() && !key.waits_for(row.id);
+    // A blocked key doesn't name its handler, so only those of the outbox can be matched.
+    let is_behind = |key: &&BlockedKey| {
+        let is_event = !key.head.is_delivery() && !row.id.is_delivery();
+        is_event && Some(&key.key) == row.ordering_key.as_ref() && !key.waits_for(row.id)
+    };
     let ahead = snapshot.keys.iter().find(is_behind);
     html! {
         @if snapshot.is_unroutable(row) {
-            h3 { "No live relay handles this event" } p { "It waits until one runs that does." }
+            h3 { "No live relay handles this event" }
+            p { @if let Some(handler) = &row.handler { "It waits until one runs that has " (handler) " for it." } @else { "It waits until one runs that does." } }
         } @else if let Some(ahead) = ahead {
             h3 { "Waiting behind event " a.id href=(ahead.newest) { (ahead.newest) } }
             p { "Events of " (ahead.key) " are delivered in order." }
         } @else if row.available_at > now {
             h3 { "Next attempt " (ago(row.available_at, now)) } p { "Relays retry it automatically." }
         } @else {
-            h3 { "Waiting for a relay" } p { "It is due." }
+            h3 { "Waiting for a relay" } p { "It is due." @if row.id.is_delivery() && row.ordering_key.is_some() { " Earlier deliveries of its key come first." } }
         }
     }
 }

@@ -1,4 +1,5 @@
 use super::{INVOICE, Service, ann, browser::Browser, console, database, shop};
+use crate::operate::handed_over::handed_over;
 use chrono::{DateTime, TimeDelta};
 use fantoccini::Locator;
 use outbox_core::{OutboxOperator, RowId, operate::Signals};
@@ -74,12 +75,31 @@ async fn every_page_is_accessible_and_fits_on_a_phone() {
     let operator = ann().may_purge(true).may_see_payloads(true);
     let service = Service::start(console(&database), Some(operator)).await;
     let browser = Browser::open().await;
+    assert_usable(&browser, &service, &pages(&ids)).await;
+    let transferred = browser.run("return performance.getEntries().filter(e => e.name.startsWith('http') && new URL(e.name).host !== location.host).length").await;
+    assert_eq!(transferred, json!(0), "no other host is needed");
+    browser.close().await;
+    database.drop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn handlers_and_deliveries_are_accessible_and_fit_on_a_phone() {
+    let database = database("web::looks_of_deliveries").await;
+    handed_over(&database).await;
+    let (service, browser) = (Service::start(console(&database), Some(ann())).await, Browser::open().await);
+    let pages = ["relays", "events?state=all&handler=fax.send", "events/1", "events/-1"].map(str::to_owned);
+    assert_usable(&browser, &service, &pages).await;
+    browser.close().await;
+    database.drop().await;
+}
+
+async fn assert_usable(browser: &Browser, service: &Service, pages: &[String]) {
     let axe = include_str!("axe-core/axe.min.js");
     let mut problems = Vec::new();
     for (width, scheme) in [(1280, "light"), (360, "light"), (320, "dark")] {
-        size(&browser, width, 900, scheme).await;
-        for page in pages(&ids) {
-            browser.goto(&service.url(&page)).await;
+        size(browser, width, 900, scheme).await;
+        for page in pages {
+            browser.goto(&service.url(page)).await;
             let wide = browser.run("return document.documentElement.scrollWidth - innerWidth").await;
             if wide.as_i64() > Some(0) {
                 problems.push(format!("{page} at {width}: {wide} px too wide"));
@@ -107,10 +127,6 @@ async fn every_page_is_accessible_and_fits_on_a_phone() {
     }
     assert!(problems.is_empty(), "{}", problems.join("\n"));
     assert_eq!(browser.errors().await, Vec::<String>::new());
-    let transferred = browser.run("return performance.getEntries().filter(e => e.name.startsWith('http') && new URL(e.name).host !== location.host).length").await;
-    assert_eq!(transferred, json!(0), "no other host is needed");
-    browser.close().await;
-    database.drop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -8,6 +8,8 @@ mod actions;
 pub(crate) mod browser;
 /// The command `outbox web`.
 mod command;
+/// Handlers, and the events that were handed over to them.
+mod deliveries;
 /// The same actions without a mouse.
 mod keyboard;
 /// Sizes, colours, accessibility, times and the screenshots of the docs.

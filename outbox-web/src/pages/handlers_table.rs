@@ -1,0 +1,57 @@
+//! The handlers of the registry, with their backlogs.
+
+use crate::{
+    params::link,
+    parts::{Tone, badge, when},
+    text::{at_least, number, span},
+};
+use maud::{Markup, html};
+use outbox_core::operate::{HandlerSignals, Signals};
+
+pub(super) fn table(signals: &Signals) -> Markup {
+    html! {
+        @if !signals.handlers.is_empty() {
+            section.card #handlers {
+                div.head { h2 { "Handlers" } }
+                table.cards {
+                    thead { tr {
+                        th { "Handler" } th { "State" } th.number { "Backlog" } th.number { "Lag" } th.number { "Dead letters" }
+                        th { "Last seen" }
+                    } }
+                    tbody { @for handler in &signals.handlers { (row(signals, handler)) } }
+                }
+            }
+        }
+    }
+}
+
+fn row(signals: &Signals, handler: &HandlerSignals) -> Markup {
+    let state = match &handler.retired_by {
+        _ if handler.is_running => badge(Tone::Good, None, "running"),
+        Some(by) => html! { (badge(Tone::Plain, None, "retired")) span.second { "by " (by) } },
+        None => badge(if handler.backlog() > 0 { Tone::Bad } else { Tone::Warning }, None, "stopped"),
+    };
+    let (backlog, dead) = (handler.backlog(), handler.dead_letters());
+    html! {
+        tr {
+            th scope="row" {
+                code { (handler.name()) }
+                @if handler.is_independent { " " (badge(Tone::Plain, None, "independent")) }
+                @if let Some(id) = handler.former_id() { span.second { "formerly " (id) } }
+                @if handler.open_deliveries() > 0 {
+                    span.second {
+                        a href=(link("events", [("state", "all"), ("handler", &*handler.id)])) { "Show deliveries" span.unseen { " of " (handler.name()) } }
+                    }
+                }
+            }
+            td data-title="State" { (state) }
+            td.number.zero[backlog == 0] data-title="Backlog" { (at_least(backlog, handler.is_complete())) }
+            td.number data-title="Lag" { (span(signals.age(handler.ready_since()))) }
+            td.number.zero[dead == 0] data-title="Dead letters" { (number(dead)) }
+            td data-title="Last seen" {
+                @if let Some(at) = handler.seen_at { (when(at.min(signals.at), signals.at)) }
+                @if let Some(by) = &handler.registered_by { span.second { "registered by " (by) } }
+            }
+        }
+    }
+}
