@@ -23,7 +23,7 @@ pub(super) async fn run(context: &mut Context<'_>) -> Result<Exit, Failure> {
 }
 
 /// `None` if no handler is chosen.
-pub(super) fn table(signals: &Signals, is_chosen: impl Fn(&&HandlerSignals) -> bool) -> Option<String> {
+pub(super) fn table(signals: &Signals, is_chosen: impl Fn(&HandlerSignals) -> bool) -> Option<String> {
     let mut table = Table::new(&[
         "HANDLER",
         "FORMERLY",
@@ -36,7 +36,7 @@ pub(super) fn table(signals: &Signals, is_chosen: impl Fn(&&HandlerSignals) -> b
         "LAST SEEN (UTC)",
         "REGISTERED BY",
     ]);
-    for handler in signals.handlers.iter().filter(is_chosen) {
+    for handler in signals.handlers.iter().filter(|handler| is_chosen(handler)) {
         let state = match &handler.retired_by {
             _ if handler.is_running => "running".to_owned(),
             Some(by) => format!("retired by {}", cell(by)),

@@ -57,7 +57,7 @@ fn text(url: &str, signals: &Signals, keys: &[BlockedKey], warnings: Vec<String>
     parts.join("\n\n")
 }
 
-fn needs_attention(handler: &&HandlerSignals) -> bool {
+fn needs_attention(handler: &HandlerSignals) -> bool {
     handler.backlog() + handler.dead_letters() > 0 || (!handler.is_running && handler.retired_by.is_none())
 }
 

@@ -65,7 +65,11 @@ impl Router {
             let is_ordered = |entry: &&Entry| {
                 entry.events.iter().any(|event| event.event_type == route.name && event.ordering.is_ordered())
             };
-            let ordinary: Vec<_> = self.entries_for(Some(place)).filter(|entry| !entry.is_independent).filter(is_ordered).collect();
+            let ordinary: Vec<_> = self
+                .entries_for(Some(place))
+                .filter(|entry| !entry.is_independent)
+                .filter(is_ordered)
+                .collect();
             ids.extend(ordinary.iter().filter(|_| ordinary.len() > 1).map(|entry| entry.name()));
         }
         ids

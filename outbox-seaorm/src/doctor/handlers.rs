@@ -41,7 +41,7 @@ pub(super) fn missing(cx: &Context<'_>, signals: &Signals) -> Vec<Finding> {
 
 /// Relays of a release without deliveries. They are no problem until a handler needs some.
 pub(super) fn old_relays(cx: &Context<'_>, signals: &Signals) -> Vec<Finding> {
-    let names = Vec::from_iter(signals.old_relays.iter().map(String::as_str)).join(", ");
+    let names = signals.old_relays.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
     if names.is_empty() {
         return Vec::new();
     }
@@ -82,7 +82,7 @@ pub(super) async fn erased(cx: &Context<'_>) -> CheckResult {
     if all.is_empty() {
         return Ok(Vec::new());
     }
-    let ids = Vec::from_iter(all.iter().map(i64::to_string)).join(", ");
+    let ids = all.iter().map(i64::to_string).collect::<Vec<_>>().join(", ");
     let erase = cx.store.names.fill(&format!(
         "DELETE FROM {{delivery_attempts}} WHERE outbox_id IN ({ids}); DELETE FROM {{deliveries}} WHERE id IN ({ids}) AND resolved_at IS NOT NULL"
     ));

@@ -3,7 +3,8 @@ use super::{
     until_unfinished,
 };
 use outbox_core::{
-    ErrorClass, HandlerError, HealthStatus, MessageId, OutboxOperator, OutboxStore, Relay, RelayConfig, Router,
+    ErrorClass, HandlerError, HealthStatus, MessageId, OutboxOperator, OutboxStore, Relay, RelayConfig,
+    Router,
     operate::{ListFilter, ListRequest},
     spi::{AttemptOutcome, FailedAttempt, Pause, Transition},
 };
