@@ -12,6 +12,7 @@ mod publish;
 mod relay;
 mod repo;
 mod save;
+mod simulation;
 mod store;
 mod testing;
 mod upgrade;

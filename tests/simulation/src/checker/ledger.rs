@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     history::Process,
-    scenario::{Event, Handler, Side},
+    scenario::{Event, Handler, Kind, Side},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,8 +17,8 @@ pub(super) struct Ledger {
     pub(super) subscriptions: Subscriptions,
     /// Processes that crashed or met a fault of their store, so their results can be lost.
     pub(super) disturbed: BTreeSet<Process>,
-    /// The handlers of the catch-ups that are running.
-    repeating: Vec<Handler>,
+    /// The catch-ups that are running, by their places in the history: each with its handler, and the events that this has read.
+    repeating: BTreeMap<usize, (Handler, BTreeSet<usize>)>,
     /// The place of the event that a handler got last of a key.
     last: BTreeMap<(Handler, u8), usize>,
 }
@@ -50,6 +50,8 @@ pub(super) struct Effect {
     pub(super) process: Process,
     /// Whether the handler reported success.
     pub(super) is_certain: bool,
+    /// Whether the handler's build has it for each kind of event.
+    pub(super) kinds: [bool; Kind::ALL.len()],
 }
 
 impl Account {
@@ -84,7 +86,7 @@ impl Ledger {
             called: BTreeSet::new(),
             effects: BTreeMap::new(),
             ended: BTreeSet::new(),
-            repeated: self.repeating.iter().copied().collect(),
+            repeated: self.repeating.values().map(|(handler, _)| *handler).collect(),
             is_unwanted: owed.is_empty(),
             is_displaced: false,
             owed,
@@ -138,7 +140,9 @@ impl Ledger {
         let is_first = account.effects.insert(handler, effect).is_none() && is_in_turn;
         self.last.extend(account.key().map(|key| ((handler, key), place)));
         let [_, mut later] = self.neighbours(place);
-        match later.find(|later| is_first && later.effects.contains_key(&handler)) {
+        // A build without this event has passed it rightly. If its mark is lost, a build with the event repeats both.
+        let overtook = |effect: &Effect| effect.kinds[self.events[place].event.kind as usize];
+        match later.find(|later| is_first && later.effects.get(&handler).is_some_and(overtook)) {
             Some(Account { number: later, .. }) => {
                 let text = format!("gets event {number} for the first time after event {later}");
                 Err(self.violation(Broken::OutOfOrder, handler, &text))
@@ -162,20 +166,19 @@ impl Ledger {
         }
     }
 
-    pub(super) fn begin_repeat(&mut self, handler: Handler) {
-        self.repeating.push(handler);
+    pub(super) fn begin_repeat(&mut self, handler: Handler, began: usize) {
+        let read = self.events.iter().filter(|account| self.subscriptions.has_read(handler, account.event));
+        self.repeating.insert(began, (handler, read.map(|account| account.number).collect()));
         for account in &mut self.events {
             account.repeated.insert(handler);
         }
     }
 
     /// The handler is owed these events again, unless it has got them since the command began.
-    pub(super) fn end_repeat(&mut self, handler: Handler, began: usize, events: &[usize]) {
-        if let Some(place) = self.repeating.iter().position(|other| *other == handler) {
-            self.repeating.remove(place);
-        }
+    pub(super) fn end_repeat(&mut self, began: usize, events: &[usize]) {
+        let (handler, read) = self.repeating.remove(&began).expect("it has begun");
         for account in self.events.iter_mut().filter(|account| events.contains(&account.number)) {
-            if self.subscriptions.has_read(handler, account.event)
+            if read.contains(&account.number)
                 && !account.ended.contains(&handler)
                 && account.effects.get(&handler).is_none_or(|effect| effect.entry < began)
             {

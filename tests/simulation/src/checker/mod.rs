@@ -8,7 +8,7 @@ pub(crate) use progress::Calm;
 
 use crate::{
     history::{Entry, OpenRow, Process},
-    scenario::{Build, Event, Handler, Outcome, Side},
+    scenario::{Build, Event, Handler, Kind, Outcome, Side},
 };
 use ledger::{Effect, Ledger};
 use std::{collections::BTreeMap, fmt, time::Duration};
@@ -114,7 +114,10 @@ impl Checker {
             Entry::Failed(ref text) => return Err(Violation::new(Broken::Fails, text.clone())),
             Entry::Called(process, handler, number) => self.ledger_of(process).call(handler, number)?,
             Entry::Returned(process, handler, number, outcome) if outcome.takes_effect() => {
-                let effect = Effect { entry: self.read, process, is_certain: outcome != Outcome::Uncertain };
+                let kinds =
+                    Kind::ALL.map(|kind| self.builds[&process].handlers_of(kind).any(|own| own == handler));
+                let effect =
+                    Effect { entry: self.read, process, is_certain: outcome != Outcome::Uncertain, kinds };
                 self.ledger_of(process).deliver(handler, number, effect)?;
                 // For a consumer, an event is committed when the broker first has it.
                 if handler == Handler::Broker {
@@ -124,10 +127,10 @@ impl Checker {
             }
             Entry::Skipped(side, number, ref handlers) => self.ledger(side).skip(number, handlers),
             Entry::Retired(side, handler) => self.ledger(side).end(handler, Scope::All),
-            Entry::RepeatBegins(side, handler) => self.ledger(side).begin_repeat(handler),
-            Entry::RepeatEnds { side, handler, began, ref events } => {
-                self.ledger(side).end_repeat(handler, began, events);
+            Entry::RepeatBegins(side, handler) => {
+                self.ledgers[side as usize].begin_repeat(handler, self.read)
             }
+            Entry::RepeatEnds { side, began, ref events, .. } => self.ledger(side).end_repeat(began, events),
             Entry::Returned(..) | Entry::Note(_) => {}
         }
         Ok(())
