@@ -167,6 +167,9 @@ impl CatchUpStep<'_> {
     ) -> Vec<RowId> {
         // Replacing only some deliveries of a key would move them behind later ones.
         let is_part = self.request.event.is_some() || self.request.until.is_some();
+        // Earlier events would come behind a delivery that runs, and its row can be purged before the next round repeats it.
+        let running = rows.iter().filter(|row| delivery(row.id) == Some(PastDelivery::Leased));
+        let busy: BTreeSet<_> = running.filter_map(|row| row.key.as_ref()).chain(busy).collect();
         let mut chosen = Vec::new();
         let mut begun = self.begun.lock().unwrap_or_else(PoisonError::into_inner);
         for row in rows {
