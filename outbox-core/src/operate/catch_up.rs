@@ -240,6 +240,8 @@ pub(super) async fn catch_up<S: OutboxOperator + ?Sized>(
         step.after = busy.values().min().map(|first| RowId(first.0 - 1));
         step.only = Some(busy);
         sleep(PAUSE).await;
+        // A deploy can give the handler another event of these keys meanwhile.
+        step.events = events_of(&store.control(request.now).await?, &request)?;
     }
 }
 
