@@ -251,7 +251,7 @@ fn events_of(
     request: &CatchUp<'_>,
 ) -> Result<BTreeMap<String, BTreeSet<u16>>, OperateError> {
     let CatchUp { handler: id, event, .. } = *request;
-    let subscriptions = || control.registered(id).into_iter().flat_map(Registered::subscriptions);
+    let subscriptions = || control.registered(id).flat_map(Registered::subscriptions);
     let wanted = subscriptions().filter(|(name, _)| event.is_none_or(|event| *name == event));
     let events: BTreeMap<_, _> =
         wanted.map(|(name, subscription)| (name.clone(), subscription.declined().collect())).collect();

@@ -184,9 +184,9 @@ impl Control {
         self.registry.owed(names, version).chain(self.strays.owed(names, version)).collect()
     }
 
-    /// The subscriptions of a handler. A running one without a program has those that it announces.
-    pub(crate) fn registered(&self, id: &str) -> Option<&Registered> {
-        self.strays.handlers.get(id).or_else(|| self.registry.handlers.get(id))
+    /// The subscriptions of a handler: those that relays without a program announce, then the lasting ones.
+    pub(crate) fn registered(&self, id: &str) -> impl Iterator<Item = &Registered> {
+        self.strays.handlers.get(id).into_iter().chain(self.registry.handlers.get(id))
     }
 
     /// Whether a live relay has the handler for an event that fits.
