@@ -168,6 +168,9 @@ impl CatchUpStep<'_> {
     ) -> Vec<RowId> {
         // Replacing only some deliveries of a key would move them behind later ones.
         let is_part = self.request.event.is_some() || self.request.until.is_some();
+        // Earlier events would come behind a delivery that runs, and its row can be purged before the next round repeats it.
+        let running = rows.iter().filter(|row| delivery(row.id) == Some(PastDelivery::Leased));
+        let busy: BTreeSet<_> = running.filter_map(|row| row.key.as_ref()).chain(busy).collect();
         let mut chosen = Vec::new();
         let mut begun = self.begun.lock().unwrap_or_else(PoisonError::into_inner);
         for row in rows {
@@ -238,6 +241,8 @@ pub(super) async fn catch_up<S: OutboxOperator + ?Sized>(
         step.after = busy.values().min().map(|first| RowId(first.0 - 1));
         step.only = Some(busy);
         sleep(PAUSE).await;
+        // A deploy can give the handler another event of these keys meanwhile.
+        step.events = events_of(&store.control(request.now).await?, &request)?;
     }
 }
 
@@ -247,7 +252,7 @@ fn events_of(
     request: &CatchUp<'_>,
 ) -> Result<BTreeMap<String, BTreeSet<u16>>, OperateError> {
     let CatchUp { handler: id, event, .. } = *request;
-    let subscriptions = || control.registered(id).into_iter().flat_map(Registered::subscriptions);
+    let subscriptions = || control.registered(id).flat_map(Registered::subscriptions);
     let wanted = subscriptions().filter(|(name, _)| event.is_none_or(|event| *name == event));
     let events: BTreeMap<_, _> =
         wanted.map(|(name, subscription)| (name.clone(), subscription.declined().collect())).collect();
