@@ -183,13 +183,8 @@ impl RelayConfig {
         ]
     }
 
-    /// Checks all fields.
-    ///
-    /// # Errors
-    ///
-    /// All problems at once.
-    pub fn validate(&self) -> Result<(), ConfigError> {
-        let rules = [
+    fn size_rules(&self) -> [(bool, String); 4] {
+        [
             (
                 (1..=1_000).contains(&self.batch_size),
                 format!("batch_size must be 1 to 1000, it is {}", self.batch_size),
@@ -206,6 +201,16 @@ impl RelayConfig {
                 (2..=1_000).contains(&self.max_crashes),
                 format!("max_crashes must be 2 to 1000, it is {}", self.max_crashes),
             ),
+        ]
+    }
+
+    /// Checks all fields.
+    ///
+    /// # Errors
+    ///
+    /// All problems at once.
+    pub fn validate(&self) -> Result<(), ConfigError> {
+        let rules = [
             (
                 (Duration::from_millis(100)..=DAY).contains(&self.lease),
                 format!("lease must be 100 ms to 24 h, it is {:?}", self.lease),
@@ -248,6 +253,7 @@ impl RelayConfig {
         let broken = self
             .name_rules()
             .into_iter()
+            .chain(self.size_rules())
             .chain(rules)
             .filter(|(holds, _)| !holds)
             .map(|(_, problem)| problem);
