@@ -1,7 +1,7 @@
 //! Handlers for which events wait, although no running relay has them. All tools describe them with the same words.
 
 use super::{EventSignals, HandlerSignals, Signals};
-use crate::{event::EventName, store::LINGER};
+use crate::{event::EventName, tuning::LINGER};
 use std::{fmt, time::Duration};
 
 /// Events that wait for a handler which no running relay has, at least not for them.
