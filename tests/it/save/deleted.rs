@@ -7,16 +7,21 @@ use outbox_tests::{
     database::{Backend, TestDatabase, connect},
     entities::Order,
     events::OrderPlaced,
-    for_each_database,
+    for_each_database, for_each_server,
+    logins::Logins,
     proxy::Proxy,
     wait::until,
 };
-use sea_orm::TransactionTrait;
+use sea_orm::{ConnectionTrait, TransactionTrait};
 use std::time::Duration;
 
 for_each_database! {
     a_committed_save_whose_events_are_deleted_is_not_reported_as_rolled_back,
     a_purge_makes_only_earlier_saves_unknown,
+}
+
+for_each_server! {
+    a_producer_that_may_not_read_the_deletions_takes_a_missing_event_for_a_rollback,
 }
 
 async fn deliver(database: &TestDatabase, dispatched: Option<Duration>) {
@@ -59,7 +64,31 @@ async fn a_purge_makes_only_earlier_saves_unknown(database: &TestDatabase) {
     assert!(matches!(error, SaveError::RolledBack { .. }), "{error}");
 }
 
-/// The key of the order is generated, so a second save would store it twice.
+/// It has the rights that an earlier release granted.
+async fn a_producer_that_may_not_read_the_deletions_takes_a_missing_event_for_a_rollback(
+    database: &TestDatabase,
+) {
+    let logins = Logins::create(database).await;
+    let login = logins.login("producer");
+    let mut order = saved(database, "A-1", true).await;
+    deliver(database, Some(Duration::ZERO)).await;
+    let mut save = async || {
+        let db = logins.connect("producer").await;
+        let error = order.save(&db).await.unwrap_err();
+        db.close().await.unwrap();
+        error
+    };
+    let error = save().await;
+    assert!(matches!(error, SaveError::LastSaveUnknown { .. }), "{error}");
+    let role = login.trim_end_matches("_login");
+    let revoke = format!("REVOKE SELECT (kind, name, updated_at) ON outbox_control FROM {role}");
+    database.db.execute_unprepared(&revoke).await.unwrap();
+    let error = save().await;
+    assert!(matches!(error, SaveError::RolledBack { .. }), "{error}");
+    logins.drop().await;
+}
+
+/// A second save would try to store the order again.
 #[tokio::test]
 async fn a_save_without_an_answer_is_not_repeated_after_its_events_are_deleted() {
     let database = TestDatabase::ready(Backend::Postgres, "without_an_answer").await;
