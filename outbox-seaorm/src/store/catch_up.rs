@@ -11,7 +11,10 @@ use crate::{connection::GuardedTransaction, sql::template::Params};
 use outbox_core::{
     RowId, StoreError,
     operate::{CatchUpStep, PastDelivery, PastRow},
-    spi::delivery::{Table, queue_name},
+    spi::{
+        StoreErrorKind,
+        delivery::{Table, queue_name},
+    },
 };
 use sea_orm::{ConnectionTrait, DbBackend, DbErr, QueryResult};
 use std::{
@@ -52,6 +55,8 @@ const DELIVERIES: &str = "SELECT o.id, d.id AS delivery, d.lease_token IS NOT NU
      WHERE o.id {ids} ORDER BY d.replay";
 
 const DELETE: &str = "{delete outbox} FROM {with_ids outbox} AND lease_token IS NULL";
+
+const KEPT: &str = "SELECT id FROM {outbox} WHERE id {ids}";
 
 pub(super) async fn step(store: &SeaOrmStore, step: &mut CatchUpStep<'_>) -> Result<bool, StoreError> {
     let Some(after) = (match step.after {
@@ -117,20 +122,36 @@ async fn add_deliveries<'a>(
         sleep(MAX_WAIT / 50).await;
     };
     let chosen = step.choose(&rows, &busy, |id| known.get(&id).map(|(state, _)| *state));
-    let written = async {
-        let replaced: Vec<_> =
-            chosen.iter().filter_map(|id| known.get(id)).flat_map(|(_, rows)| rows).copied().collect();
-        if !replaced.is_empty() && !is_dry {
-            let params = Params::default().with("ids", store.dialect.ids(replaced.into_iter()));
-            store.of(Table::Deliveries).execute(&tx, DELETE, &params).await?;
-        }
-        if !is_dry {
-            hand_over(store, &tx, &handler, &chosen, Some((step.by, step.reason))).await?;
-        }
-        tx.commit().await
-    };
-    written.await.map_err(failed)?;
+    if !is_dry && !replace(store, &tx, &step, &chosen, &known).await.map_err(failed)? {
+        tx.rollback().await.map_err(failed)?;
+        let text = "cannot catch up, because a purge keeps deleting the events; choose a later start";
+        return Err(StoreError::new(StoreErrorKind::Conflict, text));
+    }
+    tx.commit().await.map_err(failed)?;
     Ok((step, rows))
+}
+
+/// Gives the chosen events new deliveries in place of those that they have. Returns `false` if such an event was purged
+/// meanwhile, which leaves it without any.
+async fn replace(
+    store: &SeaOrmStore,
+    tx: &GuardedTransaction,
+    step: &CatchUpStep<'_>,
+    chosen: &[RowId],
+    known: &BTreeMap<RowId, (PastDelivery, Vec<i64>)>,
+) -> Result<bool, DbErr> {
+    let events: Vec<_> = chosen.iter().filter(|id| known.contains_key(id)).collect();
+    if !events.is_empty() {
+        let rows = events.iter().flat_map(|id| &known[id].1).copied();
+        let params = Params::default().with("ids", store.dialect.ids(rows));
+        store.of(Table::Deliveries).execute(tx, DELETE, &params).await?;
+    }
+    hand_over(store, tx, step.request.handler, chosen, Some((step.by, step.reason))).await?;
+    if events.is_empty() {
+        return Ok(true);
+    }
+    let params = Params::default().with("ids", store.dialect.ids(events.iter().map(|id| id.0)));
+    Ok(tx.query_all_raw(store.statement(KEPT, &params)).await?.len() == events.len())
 }
 
 async fn leased_keys(

@@ -1,5 +1,8 @@
 use super::{accepting, execute, findings, refusal};
 use crate::operate::handed_over::{deliveries, handed_over};
+use chrono::DateTime;
+use outbox_core::{OutboxOperator, operate::CatchUp};
+use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
     database::{Backend, TestDatabase},
     for_each_database, for_each_server,
@@ -10,6 +13,7 @@ use sea_orm::TransactionTrait;
 
 for_each_database! {
     missing_indexes_of_the_deliveries_are_reported,
+    a_catch_up_keeps_a_delivery_whose_event_is_purged_meanwhile,
 }
 
 for_each_server! {
@@ -30,6 +34,26 @@ async fn missing_indexes_of_the_deliveries_are_reported(database: &TestDatabase)
         execute(db, &finding.fix).await;
     }
     assert_eq!(findings(db, "index-missing").await, []);
+}
+
+async fn a_catch_up_keeps_a_delivery_whose_event_is_purged_meanwhile(database: &TestDatabase) {
+    handed_over(database).await;
+    let (db, before) = (&database.db, deliveries(database, "fax.send").await);
+    // The trigger purges at the worst moment: after the old deliveries are deleted, and before the events are copied.
+    let purge = "BEGIN DELETE FROM outbox WHERE id = 2;";
+    let action = if database.backend == Backend::Postgres {
+        let function = "CREATE FUNCTION purge() RETURNS trigger LANGUAGE plpgsql";
+        execute(db, &format!("{function} AS '{purge} RETURN NULL; END'")).await;
+        "EXECUTE FUNCTION purge()".to_owned()
+    } else {
+        format!("{purge} END")
+    };
+    execute(db, &format!("CREATE TRIGGER purges AFTER DELETE ON outbox_deliveries FOR EACH ROW {action}"))
+        .await;
+    let request = CatchUp::new("fax.send", DateTime::UNIX_EPOCH);
+    let error = SeaOrmStore::new(db.clone()).catch_up(&request, "ann", None).await.unwrap_err();
+    assert!(error.to_string().contains("a purge keeps deleting the events"), "{error}");
+    assert_eq!((before.len(), deliveries(database, "fax.send").await), (3, before));
 }
 
 async fn a_relay_does_not_start_without_the_unique_index_of_the_deliveries(database: &TestDatabase) {
