@@ -85,7 +85,10 @@ impl Ledger {
             event,
             called: BTreeSet::new(),
             effects: BTreeMap::new(),
-            ended: BTreeSet::new(),
+            ended: Handler::ALL
+                .into_iter()
+                .filter(|handler| self.subscriptions.ignores(*handler, event))
+                .collect(),
             repeated: self.repeating.values().map(|(handler, _)| *handler).collect(),
             is_unwanted: owed.is_empty(),
             is_displaced: false,

@@ -72,8 +72,11 @@ impl Subscriptions {
     }
 
     pub(super) fn is_owed(&self, handler: Handler, event: Event) -> bool {
-        self.subscribed.contains(&(handler, event.kind))
-            && !(event.is_v2 && self.ignore_v2.contains(&handler))
+        self.subscribed.contains(&(handler, event.kind)) && !self.ignores(handler, event)
+    }
+
+    pub(super) fn ignores(&self, handler: Handler, event: Event) -> bool {
+        event.is_v2 && self.ignore_v2.contains(&handler)
     }
 
     /// Whether some build of the handler has read this version.
