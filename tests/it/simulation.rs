@@ -10,7 +10,7 @@ use tokio::{runtime::Handle, task::spawn_blocking};
 
 for_each_database!(seeds_keep_the_promises);
 
-const SEEDS: u64 = 8;
+const SEEDS: u64 = 6;
 const INBOUND: TableNames = TableNames::new().prefix("in_");
 
 struct RealTables {

@@ -43,7 +43,7 @@ impl<D: Database> Tables<D> {
         match result {
             Ok(()) => self.stage.note(|| format!("{:?}: {command:?} is done", self.side)),
             Err(OperateError::Store(error)) => {
-                self.stage.record(Entry::Failed(format!("{command:?}: {error}")))
+                self.stage.record(Entry::Failed(format!("{command:?}: {error}")));
             }
             Err(error) => self.stage.note(|| format!("{:?}: {command:?} is refused: {error}", self.side)),
         }

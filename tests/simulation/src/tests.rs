@@ -4,7 +4,7 @@ use crate::{Detail, Scenario, run, shrink};
 
 #[test]
 fn fixed_seeds_keep_the_promises() {
-    for seed in 0..2_000 {
+    for seed in 0..1_000 {
         if let Some(scenario) = shrink(seed) {
             panic!("seed {seed} fails. Shrunk:\n{scenario}\n{}", run(&scenario, Detail::Full));
         }

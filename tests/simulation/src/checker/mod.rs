@@ -128,7 +128,7 @@ impl Checker {
             Entry::Skipped(side, number, ref handlers) => self.ledger(side).skip(number, handlers),
             Entry::Retired(side, handler) => self.ledger(side).end(handler, Scope::All),
             Entry::RepeatBegins(side, handler) => {
-                self.ledgers[side as usize].begin_repeat(handler, self.read)
+                self.ledgers[side as usize].begin_repeat(handler, self.read);
             }
             Entry::RepeatEnds { side, began, ref events, .. } => self.ledger(side).end_repeat(began, events),
             Entry::Returned(..) | Entry::Note(_) => {}
