@@ -33,7 +33,7 @@ pub(super) fn register(control: &mut Control, router: &Router, config: &RelayCon
     decline_ignored(control, router);
 }
 
-/// An event that a router ignores is no longer owed to its own handlers, once their builds that read it are gone.
+/// Ends the subscriptions of a router's handlers to ignored events, after the builds that read them have stopped.
 fn decline_ignored(control: &mut Control, router: &Router) {
     for (event, subscriber) in
         router.ignored().iter().flat_map(|event| router.subscribers().map(move |s| (event, s)))

@@ -48,7 +48,7 @@ pub(crate) struct Subscription {
     pub(crate) retired: bool,
 }
 
-/// Deliveries that their handler is no longer owed.
+/// Deliveries that their handler must not get any more.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ended {
     /// Their first and last stored event name.
