@@ -67,7 +67,7 @@ impl Outgoing {
     }
 
     /// The id for a broker that drops duplicates. A retry has the same one. Another publication or destination, a replay and
-    /// each attempt of `outbox publish-again` have another one, because the broker has to store these messages too.
+    /// each delivery, as of `outbox publish-again`, have another one, because the broker has to store these messages too.
     pub fn deduplication_id(&self) -> MessageId {
         MessageId::from_name(&format!("{} {} {}", self.message_id, self.send_id, self.destination))
     }

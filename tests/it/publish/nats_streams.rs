@@ -62,7 +62,10 @@ async fn only_a_retry_counts_as_a_duplicate() {
     store.append_envelopes(&[numbered(1)]).unwrap();
     let relay = start_relay(&store, &url(), "tests-again").await;
     for stored in 3..6 {
-        until("it is published", async || store.rows()[0].status == Status::Dispatched).await;
+        until("it is published", async || {
+            store.rows()[0].status == Status::Dispatched && store.deliveries().is_empty()
+        })
+        .await;
         assert_eq!(last_sequence(&context, "tests-again").await, stored);
         let again = PublishAgain::new("tests.publish", chrono::DateTime::UNIX_EPOCH);
         assert_eq!(store.publish_again(&again, "ann", None).await.unwrap(), 1);

@@ -45,7 +45,9 @@ async fn publishing_again_sends_the_same_messages_and_calls_no_handler() {
     let router = Router::builder().publish(publication).on("tests.handle", handler).build().unwrap();
     store.append_envelopes(&placed_many(3)).unwrap();
     let running = Running::start(Relay::new(store.clone(), router));
-    let all_are_dispatched = || async { store.rows().iter().all(|row| row.status == Status::Dispatched) };
+    let all_are_dispatched = async || {
+        store.deliveries().is_empty() && store.rows().iter().all(|row| row.status == Status::Dispatched)
+    };
     until("all are dispatched", all_are_dispatched).await;
     let request =
         PublishAgain { limit: 3, ..PublishAgain::new("tests.broker", chrono::DateTime::UNIX_EPOCH) };
