@@ -171,11 +171,11 @@ impl Router {
         handlers.into_iter()
     }
 
-    /// A copy of the router whose handlers are replaced by `make`.
+    /// A copy of the router whose handlers are replaced by `make`. It is for a test, so it may lack linked handlers.
     #[cfg(feature = "testing")]
     pub(crate) fn with_handlers(&self, make: impl Fn(Arc<ErasedHandler>) -> Arc<ErasedHandler>) -> Self {
         let entry = |entry: &Entry| Entry { run: make(entry.run.clone()), ..entry.clone() };
-        Self { entries: self.entries.iter().map(entry).collect(), ..self.clone() }
+        Self { entries: self.entries.iter().map(entry).collect(), has_discovered: true, ..self.clone() }
     }
 
     /// Adds a handler for an event that has no Rust type.

@@ -99,7 +99,12 @@ async fn a_relay_does_not_start_if_a_handler_was_forgotten() {
         let text = format!("\n  - router-tests.ping-sent.v3: \"router-tests.{id}\" (");
         assert!(error.contains(&text), "{error}");
     }
+    let pass = Relay::new(MemoryStore::default(), publishing().build().unwrap()).pass().await;
+    assert_eq!(pass.unwrap_err().to_string(), error);
     // Each of these is a decision.
+    let mut of_a_test =
+        outbox_core::testing::TestRelay::new(MemoryStore::default(), publishing().build().unwrap());
+    of_a_test.drain().await.assert_all_dispatched();
     assert_eq!(run(publishing().discover()).await, Ok(()));
     assert_eq!(run(publishing().discover_only([])).await, Ok(()));
     assert_eq!(run(Router::builder().on("mail.confirm-order", accept)).await, Ok(()), "another event");
