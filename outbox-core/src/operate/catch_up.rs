@@ -89,19 +89,20 @@ pub enum PastDelivery {
     Leased,
     /// An operator has skipped it, so it stays as it is.
     Skipped,
-    /// It is replaced, so that it comes after the earlier events.
-    Other,
+    /// It waits, or is a dead letter. A catch-up of all events replaces it, so that it comes after the earlier ones.
+    Open,
+    /// It was given up, or its replay has succeeded. Any catch-up replaces it.
+    Ended,
 }
 
 impl PastDelivery {
     /// Classifies the newest row of a delivery.
-    pub fn of(is_leased: bool, is_resolved_by_operator: bool, class: Option<ErrorClass>) -> Self {
-        if is_leased {
-            Self::Leased
-        } else if is_resolved_by_operator && class != Some(ErrorClass::TooLate) {
-            Self::Skipped
-        } else {
-            Self::Other
+    pub fn of(is_leased: bool, is_resolved: bool, is_operated: bool, class: Option<ErrorClass>) -> Self {
+        match (is_leased, is_resolved) {
+            (true, _) => Self::Leased,
+            (false, false) => Self::Open,
+            (false, true) if is_operated && class != Some(ErrorClass::TooLate) => Self::Skipped,
+            (false, true) => Self::Ended,
         }
     }
 }
@@ -188,7 +189,8 @@ impl CatchUpStep<'_> {
                 Some(key) if !self.request.dry_run && (is_leased || busy.contains(key)) => {
                     self.put_off.insert(key.clone(), row.id);
                 }
-                _ if delivery == Some(PastDelivery::Skipped) || (delivery.is_some() && is_part) => {}
+                _ if delivery == Some(PastDelivery::Skipped) => {}
+                _ if delivery == Some(PastDelivery::Open) && is_part => {}
                 None if is_leased => {}
                 _ => {
                     chosen.push(row.id);

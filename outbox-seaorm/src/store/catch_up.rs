@@ -28,9 +28,10 @@ const MAX_WAIT: Duration = Duration::from_secs(1);
 
 /// The first row that can be selected. With `id + 0`, the indexes of the times are used, and not the primary key.
 const FIRST: &str = "SELECT MIN(id) AS id FROM (
-        SELECT MIN(id + 0) AS id FROM {outbox} WHERE finished_at >= :since
+        SELECT MIN(id + 0) AS id FROM {outbox} {live_index} WHERE finished_at >= :since
          UNION ALL SELECT MIN(id + 0) FROM {outbox} WHERE resolved_at >= :since
-         UNION ALL SELECT MIN(id + 0) FROM {outbox} WHERE finished_at IS NULL AND (claims > 0 OR handler_progress IS NOT NULL)) AS firsts";
+         UNION ALL SELECT MIN(id + 0) FROM {outbox} {live_index}
+                    WHERE finished_at IS NULL AND (claims > 0 OR handler_progress IS NOT NULL)) AS firsts";
 
 /// The first rows of the next messages, each with the state of its newest row.
 const ROWS: &str = "SELECT o.id, o.event_type, o.event_version, o.ordering_key, o.lease_token IS NOT NULL AS leased,
@@ -50,7 +51,7 @@ const LEASED: &str = "SELECT {bigint r.n} AS n, (
 
 /// The deliveries that the handler has of some events.
 const DELIVERIES: &str = "SELECT o.id, d.id AS delivery, d.lease_token IS NOT NULL AS leased, d.error_class,
-        d.resolved_at IS NOT NULL AND d.operated_by IS NOT NULL AS operated
+        d.resolved_at IS NOT NULL AS resolved, d.operated_by IS NOT NULL AS operated
       FROM {outbox} AS o JOIN {deliveries} AS d ON d.message_id = o.message_id AND d.event_type = {queue_name o.event_type}
      WHERE o.id {ids} ORDER BY d.replay";
 
@@ -180,7 +181,8 @@ async fn deliveries_of(
     let params = Params::default().with("ids", ids).with("queue", queue_name(handler, ""));
     for row in tx.query_all_raw(store.statement(DELIVERIES, &params)).await? {
         let class = row.try_get::<Option<String>>("", "error_class")?.and_then(|class| class.parse().ok());
-        let newest = PastDelivery::of(row.try_get("", "leased")?, row.try_get("", "operated")?, class);
+        let is = |column| row.try_get("", column);
+        let newest = PastDelivery::of(is("leased")?, is("resolved")?, is("operated")?, class);
         let (state, rows) = known.entry(RowId(row.try_get("", "id")?)).or_insert((newest, Vec::new()));
         *state = newest;
         rows.push(row.try_get("", "delivery")?);

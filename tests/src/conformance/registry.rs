@@ -81,3 +81,20 @@ pub async fn a_catch_up_keeps_the_order_and_what_was_skipped(subject: &impl Subj
     assert_eq!(orders(&claim_queue(subject, MAIL, 5).await.1), [1, 3, 4, 5]);
     assert_eq!(orders(&claim_queue(subject, SMS, 5).await.1), [1, 2, 3, 4]);
 }
+
+pub async fn a_catch_up_of_one_event_leaves_only_open_deliveries_out(subject: &impl Subject) {
+    handed_over(subject, &[1, 2, 3].map(of_key)).await;
+    let store = subject.store();
+    let mut request = CatchUp::new(MAIL, DateTime::UNIX_EPOCH);
+    // The deliveries of a catch-up name its operator, as skipped ones do.
+    store.catch_up(&request, "ann", None).await.unwrap();
+    store.replay(reject_first(subject, MAIL, 1).await, "ann", None).await.unwrap();
+    let (token, rows) = claim_queue(subject, MAIL, 2).await;
+    mark(subject, token, &rows, &Transition::Deleted, at(2)).await;
+    let (token, rows) = claim_queue(subject, MAIL, 3).await;
+    mark(subject, token, &rows[..1], &Transition::TooLate, at(3)).await;
+    mark(subject, token, &rows[1..], &Transition::Release, at(3)).await;
+    request.event = Some(OrderPlaced::EVENT_TYPE);
+    assert_eq!(store.catch_up(&request, "ann", None).await.unwrap().events, 2);
+    assert_eq!(orders(&claim_queue(subject, MAIL, 4).await.1), [3, 1, 2]);
+}

@@ -53,10 +53,10 @@ impl MemoryStore {
         };
         let delivery = |id| {
             let newest = deliveries.rows.values().rfind(|copy| is_copy(copy, &outbox.rows[&id]))?;
-            let is_skipped = newest.resolved_at.is_some() && newest.operated.is_some();
             Some(PastDelivery::of(
                 newest.lease.is_some(),
-                is_skipped,
+                newest.resolved_at.is_some(),
+                newest.operated.is_some(),
                 newest.last_error.as_ref().map(|(class, _)| *class),
             ))
         };
