@@ -47,7 +47,11 @@ pub(super) async fn forget(context: &mut Context<'_>, program: &str, yes: bool) 
     }
     match context.target.store.forget_program(program).await {
         Ok(true) => {}
-        Ok(false) => return Err(Failure::refused(format!("no relay of a program {program:?} has run"))),
+        Ok(false) => {
+            let hint = control.nearest_program(program).map(|near| format!("; did you mean {near:?}?"));
+            let hint = hint.unwrap_or_default();
+            return Err(Failure::refused(format!("no relay of a program {program:?} has run{hint}")));
+        }
         // There are open deliveries.
         Err(error) if program == FENCE && error.kind() == StoreErrorKind::Other => {
             return Err(Failure::refused(error.to_string()));

@@ -351,7 +351,7 @@ impl<S: OutboxStore> Relay<S> {
             checked => drop(maintenance.context.record(CHECK_SETUP, checked)),
         }
         let control = maintenance.context.control().await?;
-        let problems = registration::rename_problems(&control, &self.router);
+        let problems = registration::rename_problems(&control, &self.router, &self.config.program);
         if problems.is_empty() { Ok((maintenance, control)) } else { Err(RelayError::Renamed(problems)) }
     }
 }

@@ -53,7 +53,7 @@ fn decline_ignored(control: &mut Control, router: &Router) {
 }
 
 /// Describes the renames of a router that contradict the registry. Each would give a handler its events twice, or not at all.
-pub(super) fn rename_problems(control: &Control, router: &Router) -> Vec<String> {
+pub(super) fn rename_problems(control: &Control, router: &Router, program: &str) -> Vec<String> {
     let is_owed = |id: &str, handler: &Registered| {
         handler.subscriptions().next().is_some() && !router.retired().contains(id)
     };
@@ -66,10 +66,21 @@ pub(super) fn rename_problems(control: &Control, router: &Router) -> Vec<String>
     let mut problems = Vec::new();
     for subscriber in router.subscribers() {
         let (id, name) = (subscriber.id, subscriber.name.unwrap_or(subscriber.id));
-        let is_typo = |near: &&str| strsim::damerau_levenshtein(id, near) <= 2;
-        if let Some(first) = first_id(id).filter(|first| lacking().any(|other| other == *first)) {
+        // An unknown id alone is no error, because each new database has them.
+        let may_be_meant = |other: &&str| {
+            let handler = &control.registry.handlers[*other];
+            let mut events =
+                router.routes().iter().filter(|route| router.readers(route).any(|own| own == id));
+            strsim::damerau_levenshtein(id, other) <= 2
+                || (handler.programs.contains(program)
+                    && events.any(|event| handler.events.contains_key(&*event.name)))
+        };
+        let is_lacking = |first: &&String| lacking().any(|other| other == *first);
+        if let Some((known, first)) =
+            [id, name].into_iter().find_map(|known| Some((known, first_id(known).filter(is_lacking)?)))
+        {
             problems.push(format!(
-                "{id:?} is stored as {first:?}; write `.formerly({name:?}, {first:?})`, or `.retired({first:?})` if it is another handler"
+                "{known:?} is stored as {first:?}; write `.formerly({name:?}, {first:?})`, or `.retired({first:?})` if it is another handler"
             ));
         } else if name != id && is_registered(name) {
             problems.push(format!(
@@ -77,10 +88,10 @@ pub(super) fn rename_problems(control: &Control, router: &Router) -> Vec<String>
             ));
         } else if name != id
             && !is_registered(id)
-            && let Some(near) = suggestion(id, lacking()).filter(is_typo)
+            && let Some(near) = suggestion(id, lacking().filter(may_be_meant))
         {
             problems.push(format!(
-                "no handler {id:?} was ever registered; did you mean `.formerly({name:?}, {near:?})`?"
+                "no handler {id:?} was ever registered; did you mean `.formerly({name:?}, {near:?})`? If that handler is gone, add `.retired({near:?})`"
             ));
         }
     }

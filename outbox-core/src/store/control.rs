@@ -2,7 +2,7 @@
 
 use super::{
     delivery::split_queue_name,
-    registry::{Ended, Evidence, Registered, Registry},
+    registry::{Ended, Evidence, Registered, Registry, suggestion},
 };
 use crate::{
     event::EventName,
@@ -270,6 +270,12 @@ impl Control {
     pub fn has_program(&self, program: &str) -> bool {
         let mut handlers = self.registry.handlers.values();
         self.programs.contains_key(program) || handlers.any(|handler| handler.programs.contains(program))
+    }
+
+    /// The known program whose name is most like this one.
+    pub fn nearest_program(&self, program: &str) -> Option<&str> {
+        let registered = self.registry.handlers.values().flat_map(|handler| &handler.programs);
+        suggestion(program, self.programs.keys().chain(registered).map(String::as_str))
     }
 
     /// Retires the handlers that only this program has registered, and that don't run. With [`FENCE`], lets all empty

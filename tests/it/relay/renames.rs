@@ -43,12 +43,18 @@ async fn a_rename_that_contradicts_the_registry_does_not_start() {
     };
     pass(log.router(&["billing.book", "mail.send"])).await.unwrap();
     let renamed = |id, first| log.router(&[id]).formerly(id, first);
-    let typo = refusal(renamed("ledger.book", "biling.book")).await;
-    assert!(typo.ends_with(r#"did you mean `.formerly("ledger.book", "billing.book")`?"#), "{typo}");
+    for unknown in ["biling.book", "accounts.book"] {
+        let typo = refusal(renamed("ledger.book", unknown)).await;
+        assert!(typo.contains(r#"did you mean `.formerly("ledger.book", "billing.book")`?"#), "{typo}");
+    }
     let both = refusal(renamed("mail.send", "billing.book")).await;
     assert!(both.ends_with(r#"add `.retired("billing.book")`"#), "{both}");
     pass(renamed("ledger.book", "billing.book")).await.unwrap();
-    for router in [log.router(&["ledger.book"]), renamed("books.book", "ledger.book")] {
+    for router in [
+        log.router(&["ledger.book"]),
+        renamed("books.book", "ledger.book"),
+        renamed("ledger.book", "mail.send"),
+    ] {
         let stored = refusal(router).await;
         assert!(stored.starts_with(r#""ledger.book" is stored as "billing.book""#), "{stored}");
     }

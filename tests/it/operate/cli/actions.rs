@@ -221,6 +221,7 @@ async fn a_program_that_was_removed_is_forgotten(database: &TestDatabase) {
     let subject = Sql::new(database);
     run_program(subject.store(), "worker", "search.index").await;
     assert_eq!(subject.store().control(None).await.unwrap().away().count(), 1);
+    outbox(database, &["forget", "wroker"]).await.failed(1, "did you mean \"worker\"?");
     outbox(database, &["forget", "worker"]).await.success();
     assert_eq!(subject.store().control(None).await.unwrap().away().count(), 0);
     outbox(database, &["forget", "worker"]).await.failed(1, "no relay of a program \"worker\" has run");
