@@ -14,7 +14,7 @@ const MAX_NAMED: i64 = 20;
 
 /// A purge deletes the oldest rows first. So it hasn't deleted an event that was stored after a kept one was dispatched.
 const ERASED: &str = "SELECT d.id,
-        CASE WHEN d.resolved_at IS NULL AND NOT EXISTS (SELECT 1 FROM {deliveries} AS r WHERE {open_replay d})
+        CASE WHEN d.resolved_at IS NULL AND (SELECT 1 FROM {deliveries} AS r WHERE {open_replay d}) IS NULL
              THEN d.id END AS open_id
       FROM {deliveries} AS d JOIN (
         SELECT DISTINCT f.message_id

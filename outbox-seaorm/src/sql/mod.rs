@@ -111,9 +111,10 @@ pub(crate) struct Dialect {
 /// Fragments that are the same for all backends.
 const SHARED_FRAGMENTS: &[(&str, &str)] = &[(
     // Row `r` replays a dead letter, and is unfinished or unresolved. The deliveries of a message differ in their names.
+    // Don't use it with NOT EXISTS: PostgreSQL would read the whole table.
     "open_replay",
     "r.message_id = @.message_id AND r.event_type = @.event_type AND r.replay > @.replay \
-     AND r.resolved_at IS NULL AND r.status <> 'dispatched'",
+     AND r.resolved_at IS NULL AND r.status <> 'dispatched' LIMIT 1",
 )];
 
 /// Selects the newest row of a message: its last replay, if there is one.

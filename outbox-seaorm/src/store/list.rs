@@ -283,7 +283,7 @@ fn of_state(
         StateFilter::Skipped => Some(("o.resolved_at IS NOT NULL AND o.operated_by IS NOT NULL", none())),
         _ => waits(state).map(|waits| (waits, none().with("now", store.dialect.time(at)))),
     };
-    let has_no_replay = "NOT EXISTS (SELECT 1 FROM {outbox} AS r WHERE {open_replay o})";
+    let has_no_replay = "(SELECT 1 FROM {outbox} AS r WHERE {open_replay o}) IS NULL";
     condition.into_iter().chain((state == StateFilter::Replayable).then(|| (has_no_replay, none())))
 }
 

@@ -91,7 +91,7 @@ const DEAD_LETTERS: &str =
         MAX(finished_at) AS latest
       FROM (SELECT d.event_type, d.event_version, d.error_class, d.finished_at
               FROM {outbox} AS d
-             WHERE {unresolved d} AND NOT EXISTS (SELECT 1 FROM {outbox} AS r WHERE {open_replay d})
+             WHERE {unresolved d} AND (SELECT 1 FROM {outbox} AS r WHERE {open_replay d}) IS NULL
              LIMIT :limit) AS dead
      GROUP BY event_type, event_version, error_class";
 

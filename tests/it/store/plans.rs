@@ -20,7 +20,8 @@ for_each_database! {
 }
 
 /// Tables that grow.
-const LARGE: [&str; 3] = ["outbox", "outbox_attempts", "outbox_keys"];
+const LARGE: [&str; 5] =
+    ["outbox", "outbox_attempts", "outbox_keys", "outbox_deliveries", "outbox_delivery_attempts"];
 
 /// Explains all statements of the conformance suite in a database whose tables were analysed when they were empty.
 async fn no_statement_scans_a_table_with_statistics_of_an_empty_one(database: &TestDatabase) {
@@ -34,8 +35,9 @@ async fn no_statement_scans_a_table_with_statistics_of_an_empty_one(database: &T
     let mut walks = Vec::new();
     for sql in sent.iter().filter(|sql| is_explained(sql)) {
         let mut steps = plan_walks(database, sql, false).await;
-        // Many ids and the last failures are looked up only in transactions that switch off scans.
+        // Many ids, the last failures and the start of a catch-up are looked up only in transactions that switch off scans.
         let is_of_search = sql.starts_with("SELECT a.handler_id")
+            || sql.ends_with("AS firsts")
             || (sql.starts_with("SELECT message_id") && sql.matches(',').count() > 20);
         if !is_of_search {
             steps.extend(plan_walks(database, sql, true).await);
@@ -102,9 +104,7 @@ async fn a_backlog_is_not_scanned_with_plans_for_an_empty_table(database: &TestD
 }
 
 pub(super) async fn empty(database: &TestDatabase) {
-    for table in
-        ["outbox", "outbox_attempts", "outbox_keys", "outbox_control WHERE kind NOT IN ('lock', 'version')"]
-    {
+    for table in LARGE.into_iter().chain(["outbox_control WHERE kind NOT IN ('lock', 'version')"]) {
         database.db.execute_unprepared(&format!("DELETE FROM {table}")).await.unwrap();
     }
 }
@@ -131,7 +131,7 @@ async fn freeze_statistics(database: &TestDatabase) {
     }
 }
 
-/// Stores finished rows with and without ordering keys.
+/// Stores finished rows with and without ordering keys, in both tables.
 async fn fill(database: &TestDatabase, subject: &Sql) {
     for n in 0..4 {
         let mut rows = placed_many(1_000);
@@ -147,6 +147,10 @@ async fn fill(database: &TestDatabase, subject: &Sql) {
     let finish =
         "UPDATE outbox SET status = 'dispatched', attempts = 1, claims = 1, finished_at = created_at";
     database.db.execute_unprepared(finish).await.unwrap();
+    let columns = "message_id, event_type, event_version, ordering_key, ordered, occurred_at, created_at, payload_bytes, headers,
+        payload, available_at, turn_at, status, finished_at";
+    let copy = format!("INSERT INTO outbox_deliveries ({columns}) SELECT {columns} FROM outbox");
+    database.db.execute_unprepared(&copy).await.unwrap();
 }
 
 /// Leaves out lists and histories, whose costs are tested in cost.rs, and the purge, which has to read all rows here
@@ -155,7 +159,9 @@ fn is_explained(sql: &str) -> bool {
     let is_list = sql.starts_with("SELECT o.id, o.message_id")
         || sql.starts_with("SELECT 1 AS one")
         || sql.contains("ORDER BY id DESC")
-        || sql.contains("AS last_read");
+        || sql.contains("AS last_read")
+        // `Inspect::all_deliveries`
+        || sql.replace(['"', '`'], "").ends_with("FROM outbox_deliveries ORDER BY id");
     let is_purge = sql.contains("ORDER BY finished_at");
     let words = ["SELECT", "WITH", "UPDATE", "DELETE", "INSERT"];
     let is_insert_of_values = sql.starts_with("INSERT") && !sql.contains("SELECT");
@@ -206,7 +212,9 @@ async fn plan_walks(database: &TestDatabase, sql: &str, bitmaps: bool) -> Vec<St
                 step.strip_prefix("SCAN ").map(|rest| rest.split(' ').next().map(str::to_owned))
             };
             // This index contains only live rows.
-            let is_large = |step: &String| !step.contains("INDEX outbox_live");
+            let is_large = |step: &String| {
+                !step.contains("INDEX outbox_live") && !step.contains("INDEX outbox_deliveries_live")
+            };
             all.filter(is_large)
                 .filter(|step| scanned(step).flatten().is_some_and(|name| names.contains(&name)))
                 .collect()

@@ -3,10 +3,14 @@ use outbox_core::{
     Envelope, EventName, HandlerError, MessageId, OutboxOperator, OutboxRow, OutboxStore, Relay, Router,
     RowId, StoreError,
     consume::{InboundStore, PositionChange, Positions},
-    operate::{BlockedKey, ListPage, ListRequest, OperateError, PublishAgain, RowDetails, Signals},
+    operate::{
+        BlockedKey, CatchUp, CatchUpReport, ListPage, ListRequest, OperateError, PublishAgain, RowDetails,
+        Signals,
+    },
     spi::{
         Announcement, ClaimRequest, Claimed, Control, Mark, MarkReport, Pause, Purge, PurgeReport,
-        PurgeTarget, Recovery, Renewal, RenewalReport, RetryFailing, RetryReport, StoreErrorKind,
+        PurgeTarget, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
+        StoreErrorKind,
     },
     testing::{HistoryEntry, Inspect},
 };
@@ -64,6 +68,8 @@ impl OutboxStore for ByRole {
         relay: announce(announcement: &Announcement<'_>) -> Result<(), StoreError>;
         relay: withdraw(relay: &str) -> Result<(), StoreError>;
         relay: control(now: Option<Time>) -> Result<Control, StoreError>;
+        relay: update_registry(update: &RegistryUpdate<'_>) -> Result<u64, StoreError>;
+        relay: open_queue_keys(keys: &BTreeSet<String>) -> Result<BTreeSet<String>, StoreError>;
         relay: unfinished_events() -> Result<BTreeSet<EventName>, StoreError>;
         relay: find(id: MessageId) -> Result<Option<OutboxRow>, StoreError>;
     }
@@ -74,6 +80,8 @@ impl OutboxOperator for ByRole {
         operator: replay(id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError>;
         operator: process_again(id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError>;
         operator: publish_again(request: &PublishAgain<'_>, by: &str, reason: Option<&str>) -> Result<u64, OperateError>;
+        operator: catch_up(request: &CatchUp<'_>, by: &str, reason: Option<&str>) -> Result<CatchUpReport, OperateError>;
+        operator: retire(handler: &str, event: Option<&str>, by: &str) -> Result<u64, OperateError>;
         operator: skip_at(id: RowId, by: &str, reason: Option<&str>, now: Option<Time>) -> Result<(), OperateError>;
         operator: retry_now_at(id: RowId, now: Option<Time>) -> Result<(), OperateError>;
         operator: release_at(id: RowId, now: Option<Time>) -> Result<(), OperateError>;
@@ -95,7 +103,10 @@ impl InboundStore for ByRole {
 }
 
 impl Inspect for ByRole {
-    with_role! { viewer: all_rows() -> Result<Vec<OutboxRow>, StoreError>; }
+    with_role! {
+        viewer: all_rows() -> Result<Vec<OutboxRow>, StoreError>;
+        viewer: all_deliveries() -> Result<Vec<OutboxRow>, StoreError>;
+    }
 }
 
 struct LeastRights {
