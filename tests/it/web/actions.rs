@@ -1,5 +1,6 @@
 use super::{HANDLER, INVOICE, Service, ann, another_dies, browser::Browser, console, database, shop};
 use fantoccini::Locator;
+use outbox_tests::wait::until;
 use sea_orm::ConnectionTrait;
 use serde_json::json;
 use std::sync::{Arc, Mutex};
@@ -42,6 +43,9 @@ async fn acts(browser: &Browser, service: &Service, [replayed, skipped]: [String
     browser.sees(&paused).await;
     browser.goto(&service.url(&format!("resume?handler={HANDLER}"))).await;
     browser.click("Resume handler").await;
+    // Leaving the page earlier could cancel the request.
+    let has_left = async || browser.0.current_url().await.is_ok_and(|url| !url.path().ends_with("/resume"));
+    until("the form is sent", has_left).await;
     browser.goto(&service.address).await;
     browser.sees("things need attention").await;
     browser.lacks(&paused).await;

@@ -2,7 +2,7 @@ use fantoccini::{
     Client, ClientBuilder, Locator, elements::Element, error::CmdError, wd::WebDriverCompatibleCommand,
 };
 use hyper_util::client::legacy::connect::HttpConnector;
-use outbox_tests::wait::until;
+use outbox_tests::wait::{TIMEOUT, until};
 use serde_json::{Value, json};
 use std::cell::RefCell;
 use url::{ParseError, Url};
@@ -95,10 +95,10 @@ impl Browser {
         self.0.find(Locator::Css(css)).await.unwrap_or_else(|error| panic!("{css}: {error}"))
     }
 
-    /// The first link or button with this text.
+    /// Waits for the first link or button with this text.
     pub(crate) async fn button(&self, text: &str) -> Element {
         let path = format!("//main//*[self::a or self::button][contains(normalize-space(.), '{text}')]");
-        let found = self.0.find(Locator::XPath(&path)).await;
+        let found = self.0.wait().at_most(TIMEOUT).for_element(Locator::XPath(&path)).await;
         match found {
             Ok(found) => found,
             Err(error) => panic!("no button {text:?}: {error}\n{}", self.text().await),
