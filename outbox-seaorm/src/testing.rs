@@ -29,7 +29,9 @@ impl Inspect for SeaOrmStore {
 
     async fn all_deliveries(&self) -> Result<Vec<OutboxRow>, StoreError> {
         let mut rows = self.of(Table::Deliveries).all_rows().await?;
-        rows.iter_mut().for_each(|row| row.id = Table::Deliveries.id(row.id));
+        for row in &mut rows {
+            row.id = Table::Deliveries.id(row.id);
+        }
         Ok(rows)
     }
 }

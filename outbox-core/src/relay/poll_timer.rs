@@ -114,7 +114,9 @@ mod tests {
         let config = RelayConfig { poll_max: Duration::from_hours(1), ..RelayConfig::default() };
         let mut timers = [PollTimer::new(&config), PollTimer::new(&config)];
         for _ in 0..20 {
-            timers.iter_mut().for_each(|timer| timer.claimed(ClaimResult::Empty));
+            for timer in &mut timers {
+                timer.claimed(ClaimResult::Empty);
+            }
         }
         let mut commits = Commits::subscribe();
         let started = Instant::now();

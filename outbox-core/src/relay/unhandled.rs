@@ -3,7 +3,10 @@
 use super::context::RelayContext;
 use crate::{
     event::EventName,
-    store::{Control, OutboxStore, STORE_TIMEOUT, StoreError, delivery::split_queue_name, with_time_limit},
+    store::{
+        Control, OutboxStore, Registered, STORE_TIMEOUT, StoreError, delivery::split_queue_name,
+        with_time_limit,
+    },
     tuning::{HEARTBEAT_EXPIRY, LINGER},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -72,7 +75,7 @@ fn problems(
         problems.insert(id.to_owned(), problem);
     }
     for id in needed.iter().filter(|id| !control.runs(id, |_| true)) {
-        let seen_at = control.registry.handlers.get(id).and_then(|handler| handler.seen_at());
+        let seen_at = control.registry.handlers.get(id).and_then(Registered::seen_at);
         if seen_at.is_some_and(|at| control.age(at) >= HEARTBEAT_EXPIRY) {
             problems.insert(id.clone(), absent(control, id));
         }

@@ -73,12 +73,12 @@ impl Subscriptions {
                 errors.push(unknown(pattern, location));
             }
         }
-        let unusable = |id: &str, location, entries: &[Entry]| match check_id(id) {
-            Err(reason) => Some(RouterError::InvalidId { id: id.to_owned(), location, reason }),
-            Ok(()) => {
-                let is_used = entries.iter().any(|entry| *entry.id == *id || entry.name() == id);
-                is_used.then(|| RouterError::IdInUse { id: id.to_owned(), location })
+        let unusable = |id: &str, location, entries: &[Entry]| {
+            if let Err(reason) = check_id(id) {
+                return Some(RouterError::InvalidId { id: id.to_owned(), location, reason });
             }
+            let is_used = entries.iter().any(|entry| *entry.id == *id || entry.name() == id);
+            is_used.then(|| RouterError::IdInUse { id: id.to_owned(), location })
         };
         for (id, first_id, location) in self.renamed {
             errors.extend(unusable(&first_id, location, entries));

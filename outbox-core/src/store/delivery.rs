@@ -43,7 +43,7 @@ impl Table {
 
     /// Converts a stored id into the public one, or back.
     pub fn id(self, id: RowId) -> RowId {
-        if self == Self::Deliveries { RowId(id.0.saturating_neg()) } else { id }
+        if self == Self::Deliveries { RowId(id.0.wrapping_neg()) } else { id }
     }
 
     /// Gives the rows of a claim their public ids.

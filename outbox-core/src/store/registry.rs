@@ -26,6 +26,7 @@ pub(crate) struct Registered {
     pub(crate) independent: bool,
     pub(crate) programs: BTreeSet<String>,
     /// The program and the relay that registered it last.
+    #[allow(clippy::struct_field_names)] // It is the stored name, and that of the JSON output.
     pub(crate) registered_by: String,
     /// When a relay or a command last needed its queue.
     pub(crate) needed_at: Option<Time>,

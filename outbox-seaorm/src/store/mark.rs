@@ -100,7 +100,7 @@ async fn mark_free(store: &SeaOrmStore, left: &mut Left) -> Result<(), DbErr> {
         let free: Vec<_> = left.marks.iter().filter(|mark| !held.contains(&mark.id)).cloned().collect();
         match mark_all(store, &free, left).await {
             Err(error) if is_lock_conflict(&error) && tries < MAX_TRIES => {
-                held = held_rows(store, &left.marks).await?
+                held = held_rows(store, &left.marks).await?;
             }
             result => return result,
         }
@@ -157,7 +157,9 @@ fn params_of(store: &SeaOrmStore, marks: &[&Mark]) -> Params {
 /// Writes marks, which are in the order of their ids. All transactions lock rows in that order, which avoids deadlocks.
 async fn mark_all(store: &SeaOrmStore, marks: &[Mark], left: &mut Left) -> Result<(), DbErr> {
     let mut claims: BTreeMap<LeaseToken, Vec<&Mark>> = BTreeMap::new();
-    marks.iter().for_each(|mark| claims.entry(mark.token).or_default().push(mark));
+    for mark in marks {
+        claims.entry(mark.token).or_default().push(mark);
+    }
     for marks in claims.into_values() {
         let is_finished =
             |mark: &Mark| matches!(mark.transition.of_row(), Transition::Dispatched | Transition::Deleted);
@@ -236,7 +238,9 @@ async fn mark_locked(store: &SeaOrmStore, marks: &[&Mark]) -> Result<u64, DbErr>
     let written = retried(|| write_locked(store, marks)).await;
     let Some(rejected) = written.as_ref().err().and_then(rejected_text) else { return written };
     let mut fitted: Vec<_> = marks.iter().map(|mark| (*mark).clone()).collect();
-    fitted.iter_mut().for_each(|mark| fit_errors(&mut mark.transition, rejected));
+    for mark in &mut fitted {
+        fit_errors(&mut mark.transition, rejected);
+    }
     let fitted: Vec<_> = fitted.iter().collect();
     retried(|| write_locked(store, &fitted)).await
 }

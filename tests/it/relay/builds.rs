@@ -50,9 +50,11 @@ pub(super) enum Behaviour {
     Reject(u32),
 }
 
-/// How each handler behaves, and the numbers of its successful calls.
+/// How a handler behaves, and the numbers of its successful calls.
+type Handled = (Behaviour, Vec<u32>);
+
 #[derive(Clone, Debug, Default)]
-pub(super) struct Log(Arc<Mutex<BTreeMap<&'static str, (Behaviour, Vec<u32>)>>>);
+pub(super) struct Log(Arc<Mutex<BTreeMap<&'static str, Handled>>>);
 
 impl Log {
     pub(super) fn set(&self, id: &'static str, behaviour: Behaviour) {
@@ -70,7 +72,7 @@ impl Log {
     /// Asserts that a handler got each of these [`steps`] once, in the order of its key.
     #[track_caller]
     pub(super) fn assert_in_order(&self, id: &'static str, numbers: Range<u32>, keys: u32) {
-        let (mut calls, mut expected) = (self.calls(id), Vec::from_iter(numbers));
+        let (mut calls, mut expected) = (self.calls(id), numbers.collect::<Vec<_>>());
         for numbers in [&mut calls, &mut expected] {
             numbers.sort_by_key(|number| number % keys);
         }

@@ -8,7 +8,7 @@ use crate::{
 };
 use outbox_core::{
     Envelope, ErrorClass, EventName, OutboxEvent, OutboxOperator, OutboxStore, RowId, Status,
-    operate::{BlockCause, EventSignals, ListFilter, ListRequest, OperateError, StateFilter},
+    operate::{BlockCause, EventSignals, HandlerSignals, ListFilter, ListRequest, OperateError, StateFilter},
     spi::{
         AttemptOutcome, ClaimRequest, ClaimedRow, Control, FailedAttempt, LeaseToken, Progress, Purge,
         PurgeTarget, RegistryUpdate, Renewal, Transition,
@@ -139,7 +139,7 @@ pub async fn rows_behind_a_lost_mark_are_released(subject: &impl Subject) {
         let report = mark(subject, token, &rows, &Transition::Dispatched, at(round * 100 + 62)).await;
         assert_eq!((report.marked, report.lost), (2, ids.len() as u64 - 2));
         let (token, rows) = claim_events(subject, 99, round * 100 + 63).await;
-        assert_eq!(orders(&rows), Vec::from_iter(2..=count));
+        assert_eq!(orders(&rows), (2..=count).collect::<Vec<_>>());
         mark(subject, token, &rows, &Transition::Dispatched, at(round * 100 + 64)).await;
     }
 }
@@ -157,7 +157,7 @@ pub async fn each_handler_has_its_own_order_and_dead_letters(subject: &impl Subj
     assert_eq!(blocked[0].key, of_key(1).ordering_key.unwrap());
     let signals = store.signals_at(at(2)).await.unwrap();
     assert_eq!((signals.total(EventSignals::dead_letters), signals.total(EventSignals::unfinished)), (2, 4));
-    assert_eq!(signals.handlers.iter().map(|handler| handler.dead_letters()).collect::<Vec<_>>(), [1, 1]);
+    assert_eq!(signals.handlers.iter().map(HandlerSignals::dead_letters).collect::<Vec<_>>(), [1, 1]);
     assert!(matches!(store.process_again(mail, "ann", None).await, Err(OperateError::State { .. })));
 
     let replay = store.replay(mail, "ann", None).await.unwrap();

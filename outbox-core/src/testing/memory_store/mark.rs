@@ -14,7 +14,9 @@ use std::collections::BTreeMap;
 impl MemoryStore {
     pub(super) fn write_marks(&self, table: Table, marks: &[Mark], now: DateTime<Utc>) -> MarkReport {
         let mut claims: BTreeMap<LeaseToken, Vec<&Mark>> = BTreeMap::new();
-        marks.iter().for_each(|mark| claims.entry(mark.token).or_default().push(mark));
+        for mark in marks {
+            claims.entry(mark.token).or_default().push(mark);
+        }
         let queues = self.lock().queues.clone();
         let (mut tables, mut lost) = (self.table(table), 0);
         for (token, marks) in claims {
