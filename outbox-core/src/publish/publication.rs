@@ -177,7 +177,7 @@ impl<P: Publisher> Publication<P> {
         // A row doesn't count how often it was published again, so each of these attempts is a send of its own.
         let is_again = row.progress.values().any(|state| *state == HandlerState::Again);
         // Each catch-up makes a new delivery. Their ids are negative, so they differ from the claims.
-        let round = if is_again { i64::from(row.claims) } else { row.id.0.min(0) };
+        let round = if is_again { row.claims } else { row.id.0.min(0) };
         // Two outboxes can have the same message id, if it comes from a name.
         let raised = cx.occurred_at().timestamp_micros();
         xxh3_64(format!("{} {raised} {} {round}", self.id, row.replay).as_bytes())
