@@ -10,7 +10,10 @@ pub use crate::event::{
 pub use crate::raise::Raisable;
 pub use crate::router::RouterBuilder;
 pub use crate::{
-    handler::{Call, FromMessage, Handler, HandlerError, HandlerFuture, HandlerOutput, Requirement},
+    handler::{
+        Call, EventSet, FromMessage, HandlerError, HandlerFn, HandlerFuture, HandlerOutput, Requirement,
+        SetVariant,
+    },
     router::{CodeLocation, HandlerDescriptor},
 };
 pub use inventory;

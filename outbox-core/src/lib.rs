@@ -87,7 +87,8 @@ pub use event::{
     OrderingPolicy, OutboxEvent, Payload, PayloadSchemas, Unordered, Upcast, registered_events, sensitive,
 };
 pub use handler::{
-    Call, EventHandler, FromMessage, Handler, HandlerError, MessageContext, Requirement, ResultExt, State,
+    Call, EventHandler, EventSet, FromMessage, Handler, HandlerError, HandlerFn, MessageContext, Requirement,
+    ResultExt, State,
 };
 #[cfg(feature = "opentelemetry")]
 pub use observe::otel;
@@ -97,8 +98,8 @@ pub use raise::{
     DueTime, Envelope, EventBuffer, EventMetadata, Raisable, Scheduled, buffer::dropped_events, trace,
 };
 pub use relay::{
-    ConfigError, DestinationErrors, HealthStatus, PassReport, Relay, RelayConfig, RelayError, RelayHealth,
-    Retention,
+    ConfigError, DestinationErrors, HealthStatus, PassReport, Relay, RelayConfig, RelayError, RelayHandle,
+    RelayHealth, Retention,
 };
 #[cfg(feature = "tower")]
 pub use router::{CallError, HandlerService};
@@ -153,3 +154,36 @@ pub use outbox_derive::OutboxEvent;
 ///
 #[doc = __handler_arguments!()]
 pub use outbox_derive::handler;
+
+/// Lets one handler get several events: an enum with one variant for each.
+///
+/// ```
+/// # use outbox_core as outbox_seaorm;
+/// # use outbox_seaorm::OutboxEvent;
+/// # use schemars::JsonSchema;
+/// # use serde::{Deserialize, Serialize};
+/// # #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
+/// # #[outbox(name = "users.registered", version = 1)]
+/// # struct Registered {}
+/// # #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
+/// # #[outbox(name = "users.renamed", version = 1)]
+/// # struct Renamed {}
+/// use outbox_seaorm::{EventSet, HandlerError, handler};
+///
+/// #[derive(EventSet)]
+/// enum UserEvent {
+///     Registered(Registered),
+///     Renamed(Renamed),
+/// }
+///
+/// #[handler(id = "search.index")]
+/// async fn index(event: UserEvent) -> Result<(), HandlerError> {
+///     match event {
+///         UserEvent::Registered(_) | UserEvent::Renamed(_) => Ok(()),
+///     }
+/// }
+/// # fn main() {}
+/// ```
+///
+/// The enum is never stored, and has no name of its own. Each event is converted from its older versions as usual.
+pub use outbox_derive::EventSet;

@@ -5,11 +5,11 @@
 //!
 //! # Layout
 //!
-//! Each macro has a folder with the same steps: `attr` parses the attributes, `check` applies the rules that involve
+//! Each larger macro has a folder with the same steps: `attr` parses the attributes, `check` applies the rules that involve
 //! several settings, and `expand` generates the code and can't fail. After a mistake, the macro still generates enough
 //! code to avoid follow-up errors, so users see only their actual mistakes.
 //!
-//! Two macros exist twice, because the generated code must name a crate that the user depends on: `outbox_core` or
+//! Three macros exist twice, because the generated code must name a crate that the user depends on: `outbox_core` or
 //! `outbox_seaorm`.
 
 use proc_macro::TokenStream;
@@ -17,8 +17,10 @@ use syn::{DeriveInput, parse_macro_input, parse_quote};
 
 mod aggregate;
 mod event;
+mod event_set;
 mod handler;
 mod internals;
+mod on_save;
 #[cfg(test)]
 mod tests;
 
@@ -50,4 +52,22 @@ pub fn seaorm_handler(arguments: TokenStream, item: TokenStream) -> TokenStream 
 #[proc_macro_derive(Aggregate, attributes(aggregate))]
 pub fn derive_aggregate(input: TokenStream) -> TokenStream {
     aggregate::derive(&parse_macro_input!(input as DeriveInput)).into()
+}
+
+/// Implements `EventSet`; documented in `outbox-core`.
+#[proc_macro_derive(EventSet)]
+pub fn derive_event_set(input: TokenStream) -> TokenStream {
+    event_set::derive(&parse_macro_input!(input as DeriveInput), &parse_quote!(::outbox_core)).into()
+}
+
+/// `EventSet` for users of `outbox-seaorm`.
+#[proc_macro_derive(SeaOrmEventSet)]
+pub fn derive_seaorm_event_set(input: TokenStream) -> TokenStream {
+    event_set::derive(&parse_macro_input!(input as DeriveInput), &parse_quote!(::outbox_seaorm)).into()
+}
+
+/// Raises events on each save of an entity; documented in `outbox-seaorm`.
+#[proc_macro_attribute]
+pub fn on_save(arguments: TokenStream, item: TokenStream) -> TokenStream {
+    on_save::attribute(arguments.into(), &item.into()).into()
 }

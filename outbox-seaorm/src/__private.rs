@@ -1,11 +1,17 @@
-//! Items used by the code that `#[derive(Aggregate)]` generates. Not part of the public API.
+//! Items used by the code that `#[derive(Aggregate)]` and `#[on_save]` generate. Not part of the public API.
 
 pub use crate::{
-    save::{Aggregate, CloneableAggregate, Operation, SaveError, require_deleted, save, version_number},
+    save::{
+        Aggregate, CloneableAggregate, Hooks, Operation, OwnHooks, SaveError, Settings, WithoutEntity,
+        atomically, is_changed, require_deleted, save, version_number,
+    },
     sql::names::TableNames,
 };
 pub use outbox_core::{__private::*, EventBuffer};
-pub use sea_orm::{ConnectionTrait, IntoActiveModel, TransactionTrait};
+pub use sea_orm::{
+    ActiveModelTrait, ConnectionTrait, DbErr, DeleteResult, IntoActiveModel, ModelTrait, TransactionTrait,
+    TryIntoModel, UpdateResult, prelude::async_trait::async_trait,
+};
 pub use std::{
     convert::From,
     default::Default,

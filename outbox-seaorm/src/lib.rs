@@ -121,25 +121,26 @@ pub use migration::{
     MigrationState, migrate, migrate_for, migration_sql, migration_states, migrations, migrations_for,
 };
 #[doc(inline)]
-pub use outbox_core::__private::OutboxEvent;
+pub use outbox_core::__private::{EventSet, OutboxEvent};
 #[cfg(feature = "opentelemetry")]
 pub use outbox_core::otel;
 pub use outbox_core::{
     Appendable, Call, CircuitPolicy, CodeLocation, ConfigError, DeadLetter, DecodeError, DestinationErrors,
     DueTime, Envelope, ErrorClass, EventBuffer, EventDescriptor, EventError, EventMetadata, EventName,
-    FromMessage, Handler, HandlerError, HealthStatus, InvalidEventName, Lag, MessageContext, MessageId,
-    Monitor, OrderingPolicy, OutboxOperator, OutboxRow, OutboxStore, PassReport, Payload, PayloadSchemas,
-    Raisable, Relay, RelayConfig, RelayError, RelayHealth, Requirement, ResultExt, Retention, RetryPolicy,
-    Router, RouterBuilder, RouterError, RouterErrors, RowId, Scheduled, State, Status, StoreError,
-    StoreErrorKind, UnknownValue, Unordered, Upcast, consume, dropped_events, observe, operate,
+    FromMessage, Handler, HandlerError, HandlerFn, HealthStatus, InvalidEventName, Lag, MessageContext,
+    MessageId, Monitor, OrderingPolicy, OutboxOperator, OutboxRow, OutboxStore, PassReport, Payload,
+    PayloadSchemas, Raisable, Relay, RelayConfig, RelayError, RelayHandle, RelayHealth, Requirement,
+    ResultExt, Retention, RetryPolicy, Router, RouterBuilder, RouterError, RouterErrors, RowId, Scheduled,
+    State, Status, StoreError, StoreErrorKind, UnknownValue, Unordered, Upcast, consume, dropped_events,
+    observe, operate,
     publish::{self, Publication},
     registered_events, sensitive, stop_signal, trace, wake_relays,
 };
 #[cfg(feature = "tower")]
 pub use outbox_core::{CallError, HandlerService};
 pub use save::{
-    Aggregate, Appended, Outbox, OutboxTransaction, SaveError, Transaction, UnitOfWork, append, hooks,
-    save_all,
+    Aggregate, Appended, Change, Outbox, OutboxEntity, OutboxTransaction, Raise, Raising, SaveError,
+    ScheduleChange, Transaction, UnitOfWork, append, append_for, hooks, save_all,
 };
 pub use sql::names::TableNames;
 pub use store::SeaOrmStore;
@@ -263,3 +264,73 @@ pub use outbox_derive::seaorm_handler as handler;
 /// | `#[aggregate(root)]` | on the field with the `ActiveModel` or `ActiveModelEx` | required |
 /// | `#[aggregate(events)]` | on the field written `EventBuffer<your::Model>` (`ModelEx` for an `ActiveModelEx`) | required |
 pub use outbox_derive::Aggregate;
+
+/// Lets one handler get several events: an enum with one variant for each.
+///
+/// ```
+/// # use outbox_seaorm::OutboxEvent;
+/// # use schemars::JsonSchema;
+/// # use serde::{Deserialize, Serialize};
+/// # #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
+/// # #[outbox(name = "users.registered", version = 1)]
+/// # struct Registered {}
+/// # #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
+/// # #[outbox(name = "users.renamed", version = 1)]
+/// # struct Renamed {}
+/// use outbox_seaorm::{EventSet, HandlerError, handler};
+///
+/// #[derive(EventSet)]
+/// enum UserEvent {
+///     Registered(Registered),
+///     Renamed(Renamed),
+/// }
+///
+/// #[handler(id = "search.index")]
+/// async fn index(event: UserEvent) -> Result<(), HandlerError> {
+///     match event {
+///         UserEvent::Registered(_) | UserEvent::Renamed(_) => Ok(()),
+///     }
+/// }
+/// # fn main() {}
+/// ```
+///
+/// The enum is never stored, and has no name of its own. Each event is converted from its older versions as usual.
+pub use outbox_derive::SeaOrmEventSet as EventSet;
+
+/// Raises events on each save of an entity, with its callers unchanged.
+///
+/// Put it on the `impl ActiveModelBehavior` of an [`OutboxEntity`], and name a function that gets the [`Change`]:
+///
+/// ```
+/// # #[derive(Debug, serde::Serialize, serde::Deserialize, schemars::JsonSchema, outbox_seaorm::OutboxEvent)]
+/// # #[outbox(name = "users.registered", version = 1)]
+/// # struct Registered { id: i32 }
+/// # #[sea_orm::model]
+/// # #[derive(Clone, Debug, PartialEq, DeriveEntityModel)]
+/// # #[sea_orm(table_name = "users")]
+/// # pub struct Model { #[sea_orm(primary_key)] pub id: i32, pub email: String }
+/// use outbox_seaorm::{Change, EventBuffer, OutboxEntity, on_save};
+/// use sea_orm::entity::prelude::*;
+///
+/// impl OutboxEntity for Entity {
+///     const NAME: &str = "user";
+/// }
+///
+/// #[on_save(user_events)]
+/// impl ActiveModelBehavior for ActiveModel {}
+///
+/// fn user_events(change: Change<'_, Model>, events: &mut EventBuffer<Model>) {
+///     if let Change::Inserted(user) = change {
+///         events.raise(Registered { id: user.id });
+///     }
+/// }
+/// # fn main() {}
+/// ```
+///
+/// Hooks in the block stay as they are. The attribute adds the methods `insert`, `update`, `update_without_returning`, `save`
+/// and `delete` to `ActiveModel`, and `delete` to `Model`. They hide SeaORM's, and run them in a transaction or a savepoint.
+/// Generic code that calls SeaORM's traits needs a transaction; on a pool, it gets an error before anything is written.
+///
+/// **`Entity::insert`, `update_many`, `delete_by_id`, the like and SQL run no hook, so they raise nothing.** Follow them with
+/// [`append_for`].
+pub use outbox_derive::on_save;

@@ -1,7 +1,7 @@
 //! Sample entities and aggregates with integer, UUID, string and composite keys, with and without children.
 
 use crate::events::{NoteTaken, OrderNumbered, OrderPlaced, OrderShipped};
-use outbox_seaorm::{Aggregate, EventBuffer};
+use outbox_seaorm::{Aggregate, EventBuffer, OutboxEntity};
 use sea_orm::{ActiveModelBehavior, DatabaseConnection, DbErr, Set};
 
 /// Orders with lines.
@@ -111,6 +111,14 @@ impl ActiveModelBehavior for lines::ActiveModel {}
 impl ActiveModelBehavior for parcels::ActiveModel {}
 impl ActiveModelBehavior for seats::ActiveModel {}
 impl ActiveModelBehavior for notes::ActiveModel {}
+
+impl OutboxEntity for orders::Entity {
+    const NAME: &str = "order";
+}
+
+impl OutboxEntity for seats::Entity {
+    const NAME: &str = "seat";
+}
 
 /// An order without its lines.
 #[derive(Debug, Aggregate)]

@@ -131,7 +131,7 @@ pub trait Unordered {}
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is ordered by its aggregate, so it can't be appended without one",
     label = "needs an aggregate",
-    note = "raise it on the aggregate, use `append_ordered`, or declare `ordering = none` or `ordering = key(field)`"
+    note = "raise it on the aggregate or with `raising`, use `append_for(tx, &model, event)`, or declare `ordering = none` or `ordering = key(field)`"
 )]
 pub trait Appendable {}
 

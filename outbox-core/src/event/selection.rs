@@ -26,12 +26,6 @@ impl EventSelection {
     }
 }
 
-impl From<EventInfo> for EventSelection {
-    fn from(event: EventInfo) -> Self {
-        Self { events: vec![event], unmatched: Vec::new() }
-    }
-}
-
 /// Whether a name matches a pattern, in which `*` stands for any characters.
 pub(crate) fn matches(pattern: &str, name: &str) -> bool {
     let Some((start, rest)) = pattern.split_once('*') else { return pattern == name };

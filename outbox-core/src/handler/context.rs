@@ -44,9 +44,9 @@ pub(crate) struct ActiveLease {
 }
 
 impl MessageContext {
-    pub(crate) fn new(row: Arc<ClaimedRow>, lease: ActiveLease) -> Self {
+    pub(crate) fn new(row: Arc<ClaimedRow>, lease: ActiveLease, inherited: &[String]) -> Self {
         let (deadline, event) = (crate::clock::now(), row.envelope.event_name());
-        let cause = Arc::new(row.envelope.cause());
+        let cause = Arc::new(row.envelope.cause(inherited));
         Self { row, event, lease, deadline, cause }
     }
 

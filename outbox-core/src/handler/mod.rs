@@ -5,6 +5,7 @@ mod error;
 mod extract;
 mod finish;
 mod guard;
+mod set;
 
 #[doc(hidden)]
 pub use crate::compat::handler::*;
@@ -12,6 +13,7 @@ pub use context::MessageContext;
 pub use error::{HandlerError, ResultExt};
 pub use extract::{Call, FromMessage, Requirement, State, States};
 pub use finish::{Finish, HandledRow};
+pub use set::{EventSet, SetVariant};
 
 pub(crate) use context::ActiveLease;
 pub(crate) use finish::call_and_finish;
@@ -31,7 +33,8 @@ pub type HandlerFuture = Pin<Box<dyn Future<Output = Result<(), HandlerError>> +
     message = "`{Self}` is not a handler of an outbox event",
     label = "not a handler",
     note = "a handler is `async fn(Event, ...) -> Result<(), E>`: the first argument is the event by value (it derives OutboxEvent), the others are `MessageContext`, `State<T>` (not that of axum), `Tx` of outbox-seaorm or your own `FromMessage` type, `E` is any error, and the future is Send",
-    note = "`.on` passes all arguments by value, also to a function with `#[handler]`: write `MessageContext` and `Tx`, not `&MessageContext` and `&Tx`; if something else does not fit, put `#[handler(id = \"...\")]` on the function to learn what"
+    note = "`.on` passes all arguments by value, also to a function with `#[handler]`: write `MessageContext` and `Tx`, not `&MessageContext` and `&Tx`; if something else does not fit, put `#[handler(id = \"...\")]` on the function to learn what",
+    note = "for an enum whose variants hold events, write `#[derive(EventSet)]` and use `.on_set`"
 )]
 pub trait Handler<Args>: Send + Sync + 'static {
     /// The event type that it handles.
@@ -43,6 +46,27 @@ pub trait Handler<Args>: Send + Sync + 'static {
     ///
     /// If an argument cannot be built.
     fn call(&self, event: Self::Event, call: &Call) -> Result<HandlerFuture, HandlerError>;
+
+    /// The state that the arguments need. Checked when the router is built.
+    #[doc(hidden)]
+    fn requires() -> Vec<Requirement> {
+        Vec::new()
+    }
+}
+
+/// A function like a [`Handler`], whose first argument needn't be a single event.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not a handler whose first argument is `{First}`",
+    label = "not a handler",
+    note = "a handler is `async fn(First, ...) -> Result<(), E>`: the other arguments are `MessageContext`, `State<T>` (not that of axum), `Tx` of outbox-seaorm or your own `FromMessage` type, all by value; `E` is any error, and the future is Send"
+)]
+pub trait HandlerFn<First, Args>: Send + Sync + 'static {
+    /// Builds the other arguments and starts the call.
+    ///
+    /// # Errors
+    ///
+    /// If an argument cannot be built.
+    fn call(&self, first: First, call: &Call) -> Result<HandlerFuture, HandlerError>;
 
     /// The state that the arguments need. Checked when the router is built.
     #[doc(hidden)]
@@ -106,10 +130,27 @@ macro_rules! functions {
         {
             type Event = Event;
 
-            #[allow(non_snake_case, unused_variables)]
             fn call(&self, event: Event, call: &Call) -> Result<HandlerFuture, HandlerError> {
+                <F as HandlerFn<Event, ($($arg,)*)>>::call(self, event, call)
+            }
+
+            fn requires() -> Vec<Requirement> {
+                <F as HandlerFn<Event, ($($arg,)*)>>::requires()
+            }
+        }
+
+        #[diagnostic::do_not_recommend]
+        impl<F, Fut, Err, First, $($arg),*> HandlerFn<First, ($($arg,)*)> for F
+        where
+            F: Fn(First, $($arg),*) -> Fut + Send + Sync + 'static,
+            Fut: Future<Output = Result<(), Err>> + Send + 'static,
+            Err: Into<HandlerError>,
+            $($arg: FromMessage,)*
+        {
+            #[allow(non_snake_case, unused_variables)]
+            fn call(&self, first: First, call: &Call) -> Result<HandlerFuture, HandlerError> {
                 $(let $arg = $arg::from_message(call)?;)*
-                let future = self(event, $($arg),*);
+                let future = self(first, $($arg),*);
                 Ok(Box::pin(async move { future.await.map_err(Into::into) }))
             }
 

@@ -193,13 +193,14 @@ impl Envelope {
     }
 
     /// The parts of this message that events caused by it need.
-    pub(crate) fn cause(&self) -> Cause {
+    pub(crate) fn cause(&self, inherited: &[String]) -> Cause {
+        let header = |name: &String| Some((name.clone(), self.headers.get(name)?.clone()));
         let correlation_id = self.correlation_id.clone().unwrap_or_else(|| self.message_id.to_string());
         Cause {
             message_id: Some(self.message_id),
             correlation_id: Some(correlation_id),
             trace: self.trace(),
-            headers: BTreeMap::new(),
+            headers: inherited.iter().filter_map(header).collect(),
         }
     }
 

@@ -4,8 +4,8 @@ use crate::event::{OutboxEvent, Unordered};
 use chrono::{DateTime, Utc};
 use std::time::Duration;
 
-/// The end of the year 9999, because not every database stores later times.
-const LATEST: DateTime<Utc> = match DateTime::from_timestamp(253_402_300_799, 0) {
+/// The year 9000. Not every database stores times after 9999, and `give_up_after` is added to this one.
+const LATEST: DateTime<Utc> = match DateTime::from_timestamp(221_845_392_000, 0) {
     Some(time) => time,
     None => DateTime::UNIX_EPOCH,
 };
@@ -17,8 +17,20 @@ const LONGEST: Duration = Duration::from_hours(24 * 365 * 1_000);
 pub enum DueTime {
     /// At this time, or at once if that has passed.
     At(DateTime<Utc>),
-    /// This long after it was stored.
+    /// This long after it was stored or moved.
     After(Duration),
+}
+
+impl DueTime {
+    /// The same within the times that all databases can store.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn storable(self) -> Self {
+        match self {
+            Self::At(time) => Self::At(time.clamp(DateTime::UNIX_EPOCH, LATEST)),
+            Self::After(delay) => Self::After(delay.min(LONGEST)),
+        }
+    }
 }
 
 /// An event that isn't delivered before a time. Raise or append it like any other event.
@@ -52,12 +64,12 @@ pub struct Scheduled<E> {
 impl<E: OutboxEvent + Unordered> Scheduled<E> {
     /// The event is due at this time, or at once if that has passed.
     pub fn at(time: DateTime<Utc>, event: E) -> Self {
-        Self { due: DueTime::At(time.min(LATEST)), event }
+        Self { due: DueTime::At(time).storable(), event }
     }
 
     /// The event is due this long after it was stored.
     pub fn after(delay: Duration, event: E) -> Self {
-        Self { due: DueTime::After(delay.min(LONGEST)), event }
+        Self { due: DueTime::After(delay).storable(), event }
     }
 }
 

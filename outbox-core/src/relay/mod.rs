@@ -27,6 +27,7 @@ mod registration;
 mod report;
 mod run_order;
 mod shutdown;
+mod spawned;
 mod take;
 mod unhandled;
 
@@ -35,6 +36,7 @@ pub use config::{ConfigError, RelayConfig, Retention};
 pub use destinations::DestinationErrors;
 pub use health::{HealthStatus, RelayHealth};
 pub use report::PassReport;
+pub use spawned::RelayHandle;
 
 use crate::{
     observe::{AttemptResult, Observed, Observers},
@@ -72,11 +74,9 @@ use tokio::sync::watch;
 /// use outbox_seaorm::{Relay, Router};
 ///
 /// let router = Router::builder().discover().build()?;
-/// let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
-/// let relay = tokio::spawn(Relay::new(store, router).run(async { drop(stopped.await) }));
+/// let relay = Relay::new(store, router).spawn().await?;
 /// // … when the service stops:
-/// drop(stop);
-/// relay.await??;
+/// relay.shutdown().await?;
 /// # Ok(())
 /// # }
 /// ```
@@ -88,7 +88,7 @@ pub struct Relay<S> {
     observers: Observers,
 }
 
-/// A relay couldn't start, or a single pass failed.
+/// A relay couldn't start or was aborted, or a single pass failed.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum RelayError {
@@ -116,6 +116,9 @@ pub enum RelayError {
     /// The ids of renamed handlers don't fit those that earlier builds have registered.
     #[error("handlers were renamed in a way that would repeat or miss events:\n  - {}", .0.join("\n  - "))]
     Renamed(Vec<String>),
+    /// The task of a [spawned](Relay::spawn) relay has ended without a graceful stop.
+    #[error("the relay's task has panicked or was cancelled, so it delivers nothing; restart the service")]
+    Aborted,
 }
 
 /// The same as `Display`, because `main` prints a returned error with `Debug`.

@@ -2,18 +2,14 @@
 
 use super::{Entry, Router, RouterError, RouterErrors, names, subscriptions::Subscriptions};
 use crate::{
-    event::{EventInfo, EventName, EventSelection, OutboxEvent, registered_events},
-    handler::{
-        ByStruct, ErasedHandler, EventHandler, Handler, HandlerError, MessageContext, Requirement, States,
-    },
-    publish::{AnyPublication, CHECK_TIMEOUT, PUBLISH_TIMEOUT, Publication, Publisher},
+    event::{EventInfo, EventName, OutboxEvent, registered_events},
+    handler::{Requirement, States},
     router::{CodeLocation, HandlerDescriptor, discovered},
     row::RetryPolicy,
 };
 use std::{
     any::type_name,
     collections::{BTreeMap, BTreeSet, HashMap},
-    future::Future,
     sync::Arc,
     time::Duration,
 };
@@ -29,7 +25,8 @@ pub struct RouterBuilder {
     limits: Vec<(String, usize)>,
     timeouts: Vec<(String, Duration, CodeLocation)>,
     retries: Vec<(EventInfo, RetryPolicy, CodeLocation)>,
-    errors: Vec<RouterError>,
+    pub(super) errors: Vec<RouterError>,
+    inherited: Vec<String>,
     ignored: BTreeMap<EventName, CodeLocation>,
     /// The functions with `#[handler]` that are registered.
     discovered: Vec<&'static HandlerDescriptor>,
@@ -50,72 +47,6 @@ impl RouterBuilder {
                 location: CodeLocation::caller(),
             });
         }
-        self
-    }
-
-    /// Registers a function with a stable id.
-    #[track_caller]
-    pub fn on<Args, H: Handler<Args>>(mut self, id: &str, handler: H) -> Self {
-        self.install(id, CodeLocation::caller(), handler);
-        self
-    }
-
-    /// Registers a struct with a stable id.
-    #[doc(hidden)]
-    #[track_caller]
-    pub fn on_struct<E: OutboxEvent, H: EventHandler<E>>(self, id: &str, handler: H) -> Self {
-        self.on::<ByStruct<E>, _>(id, Arc::new(handler))
-    }
-
-    /// Registers a function for all events whose name matches. `*` stands for any characters.
-    ///
-    /// The function gets the message as it is stored: name, version, payload, headers and ordering key. Use it for
-    /// targets that take any event, such as webhooks or an audit log.
-    ///
-    /// ```
-    /// # use outbox_core as outbox_seaorm;
-    /// # use outbox_core::OutboxEvent;
-    /// # use schemars::JsonSchema;
-    /// # use serde::{Deserialize, Serialize};
-    /// # #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
-    /// # #[outbox(name = "orders.order-placed", version = 1, ordering = none)]
-    /// # struct OrderPlaced { order_id: i32 }
-    /// use outbox_seaorm::{HandlerError, MessageContext, Router};
-    ///
-    /// async fn call_webhook(message: MessageContext) -> Result<(), HandlerError> {
-    ///     let (id, name, body) = (message.message_id(), message.event_name(), message.payload());
-    ///     // … POST the body, with the id as the idempotency key …
-    ///     # let _ = (id, name, body);
-    ///     Ok(())
-    /// }
-    ///
-    /// let router = Router::builder().on_events("webhooks.orders", "orders.*", call_webhook).build()?;
-    /// # let _ = router;
-    /// # Ok::<(), outbox_core::RouterErrors>(())
-    /// ```
-    #[track_caller]
-    pub fn on_events<F, Fut, E>(mut self, id: &str, pattern: &str, handler: F) -> Self
-    where
-        F: Fn(MessageContext) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Result<(), E>> + Send + 'static,
-        E: Into<HandlerError>,
-    {
-        let run: Box<ErasedHandler> = Box::new(move |call| {
-            let result = handler(call.context().clone());
-            Ok(Box::pin(async move { result.await.map_err(Into::into) }))
-        });
-        let mut selection = EventSelection::default();
-        selection.add_matching(pattern);
-        self.push(id, CodeLocation::caller(), selection, run, Vec::new(), None);
-        self
-    }
-
-    /// Publishes events to a message broker; see [`Publication`]. A row is published before its handlers run.
-    #[track_caller]
-    pub fn publish<P: Publisher>(mut self, publication: Publication<P>) -> Self {
-        let (id, events) = (publication.id.clone(), publication.events.clone());
-        let (run, check) = publication.into_parts();
-        self.push(&id, CodeLocation::caller(), events, run, Vec::new(), Some(check));
         self
     }
 
@@ -205,35 +136,11 @@ impl RouterBuilder {
         self
     }
 
-    #[doc(hidden)]
-    pub fn install<Args, H: Handler<Args>>(&mut self, id: &str, location: CodeLocation, handler: H) {
-        // Only this closure is compiled for each handler.
-        let run: Box<ErasedHandler> = Box::new(move |call| {
-            let envelope = &call.context().row().envelope;
-            let event =
-                H::Event::decode(envelope.event_version, &envelope.payload).map_err(HandlerError::decode)?;
-            handler.call(event, call)
-        });
-        self.push(id, location, EventInfo::of::<H::Event>().into(), run, H::requires(), None);
-    }
-
-    fn push(
-        &mut self,
-        id: &str,
-        location: CodeLocation,
-        selection: EventSelection,
-        handler: Box<ErasedHandler>,
-        requires: Vec<Requirement>,
-        publication: Option<Arc<dyn AnyPublication>>,
-    ) {
-        let EventSelection { events, unmatched } = selection;
-        if events.is_empty() || !unmatched.is_empty() {
-            self.errors.push(RouterError::NoEvents { id: id.to_owned(), location, patterns: unmatched });
-        }
-        // A publisher ends by itself, so that it can discard the message.
-        let timeout = publication.is_some().then_some(PUBLISH_TIMEOUT * 2 + CHECK_TIMEOUT);
-        let entry = Entry { timeout, publication, ..Entry::new(id, location, events, handler) };
-        self.entries.push((entry, requires));
+    /// Passes these headers of a handled event on to the events that its handlers raise, for example `["tenant"]`. Other
+    /// headers aren't, because they can be private. A header that the handler sets itself wins.
+    pub fn inherit_headers<const N: usize>(mut self, names: [&str; N]) -> Self {
+        self.inherited.extend(names.map(str::to_owned));
+        self
     }
 
     /// Checks the configuration and builds the router.
@@ -250,7 +157,7 @@ impl RouterBuilder {
     /// * time limits that are invalid, or for publications
     /// * events that are both ignored and handled
     /// * retry policies that are invalid, or for events without a handler
-    /// * patterns that match no event
+    /// * patterns that match no event, and enums with two variants for one event
     /// * unknown ids in `independent` and `formerly`, and former or retired ids that are in use
     pub fn build(self) -> Result<Router, RouterErrors> {
         let Self {
@@ -264,17 +171,12 @@ impl RouterBuilder {
             ignored,
             has_discovered,
             subscriptions,
+            inherited,
             ..
         } = self.layered();
         errors.extend(timeouts.iter().filter_map(|timeout| timeout_error(&entries, timeout)));
         for (entry, _) in &mut entries {
-            let limit = limits.iter().rfind(|(id, _)| **id == *entry.id);
-            entry.running = limit.map(|(_, calls)| {
-                let calls = (*calls).min(Semaphore::MAX_PERMITS);
-                (calls, Arc::new(Semaphore::new(calls)))
-            });
-            let timeout = timeouts.iter().rfind(|(id, ..)| **id == *entry.id);
-            entry.timeout = timeout.map(|(_, limit, _)| *limit).or(entry.timeout);
+            set_limits(entry, &limits, &timeouts);
         }
         let events = registered_events();
         errors.extend(names::errors(&events));
@@ -314,6 +216,7 @@ impl RouterBuilder {
             readers: readers.into_values().map(|indexes| indexes.into_iter().collect()).collect(),
             ignored: Arc::new(ignored),
             has_discovered,
+            inherited: inherited.into(),
             retired: Arc::new(retired),
             proceed: proceed.into_iter().collect(),
         })
@@ -340,6 +243,17 @@ impl RouterBuilder {
         }
         self
     }
+}
+
+/// The last limit of each kind counts.
+fn set_limits(entry: &mut Entry, limits: &[(String, usize)], timeouts: &[(String, Duration, CodeLocation)]) {
+    let limit = limits.iter().rfind(|(id, _)| **id == *entry.id);
+    entry.running = limit.map(|(_, calls)| {
+        let calls = (*calls).min(Semaphore::MAX_PERMITS);
+        (calls, Arc::new(Semaphore::new(calls)))
+    });
+    let timeout = timeouts.iter().rfind(|(id, ..)| **id == *entry.id);
+    entry.timeout = timeout.map(|(_, limit, _)| *limit).or(entry.timeout);
 }
 
 /// Handlers of an event that is also ignored.

@@ -140,6 +140,15 @@ pub enum RouterError {
         /// Where it is called former or retired.
         location: CodeLocation,
     },
+    /// Two variants of a handler's enum read the same stored event.
+    AmbiguousVariant {
+        /// The id of the handler.
+        id: String,
+        /// Where the handler is registered.
+        location: CodeLocation,
+        /// The stored event.
+        event: EventName,
+    },
 }
 
 impl RouterError {
@@ -207,12 +216,20 @@ impl fmt::Display for RouterError {
             ),
             Self::UpcastGap { event, declared, missing } => upcast_gap(f, event, declared, missing),
             Self::UnknownHandler { id, location, nearest } => unknown(f, id, *location, nearest.as_deref()),
+            Self::AmbiguousVariant { id, location, event } => ambiguous(f, id, *location, event),
             Self::IdInUse { id, location } => write!(
                 f,
                 "{id:?} is called a former or retired id at {location}, but this router uses it; remove that line, or the handler"
             ),
         }
     }
+}
+
+fn ambiguous(f: &mut fmt::Formatter<'_>, id: &str, location: CodeLocation, event: &EventName) -> fmt::Result {
+    write!(
+        f,
+        "two variants of the enum of handler {id:?} ({location}) read {event}, so one would never get it; keep only the newest version"
+    )
 }
 
 fn upcast_gap(

@@ -9,6 +9,7 @@ mod gates;
 mod layers;
 mod names;
 mod queues;
+mod register;
 mod registry;
 mod start_limit;
 mod subscriptions;
@@ -64,6 +65,8 @@ pub struct Router {
     retries: Arc<BTreeMap<&'static str, RetryPolicy>>,
     /// The ids of handlers that are gone for good.
     retired: Arc<BTreeSet<String>>,
+    /// The headers that new events take over from the handled one.
+    inherited: Arc<[String]>,
 }
 
 /// One registered handler or publication.
@@ -76,6 +79,8 @@ pub(crate) struct Entry {
     is_independent: bool,
     location: CodeLocation,
     events: Vec<EventInfo>,
+    /// Whether it gets its events as Rust types, and not as they are stored.
+    is_typed: bool,
     run: Arc<ErasedHandler>,
     /// How many calls may run at once, and a permit for each.
     running: Option<(usize, Arc<Semaphore>)>,
@@ -93,6 +98,7 @@ impl Entry {
             is_independent: false,
             location,
             events,
+            is_typed: false,
             run: Arc::new(move |call: &Call| call_and_finish(&*handler, call)),
             running: None,
             timeout: None,
@@ -110,12 +116,16 @@ impl Entry {
         self.events.iter().flat_map(|event| event.readable())
     }
 
-    /// The event that a call receives. A handler reads one type of event; a publication sends all of them as stored.
+    /// The event that a call receives.
     fn event(&self, row: &ClaimedRow) -> EventName {
-        match &*self.events {
-            [event] if self.publication.is_none() => event.event_name(),
-            _ => row.envelope.event_name(),
-        }
+        let Envelope { event_type, event_version, .. } = &row.envelope;
+        let reads = |event: &&EventInfo| {
+            event.names().any(|name| name == event_type)
+                && *event_version <= event.event_version
+                && (event.reads)(*event_version)
+        };
+        let typed = if self.is_typed { self.events.iter().find(reads) } else { None };
+        typed.map_or_else(|| row.envelope.event_name(), |event| event.event_name())
     }
 
     /// The tracing span of one call, linked to the trace of the event.
@@ -272,7 +282,7 @@ impl Router {
         limit: &StartLimit,
         slot: impl Future<Output = Option<T>>,
     ) {
-        let context = MessageContext::new(row, lease);
+        let context = MessageContext::new(row, lease, &self.inherited);
         let row = context.row();
         if self.entries_for(route).next().is_none() {
             return reports.push(self.without_handlers(&row.envelope.event_name()));

@@ -14,12 +14,22 @@ pub(super) fn expand(aggregate: &Aggregate<'_>) -> TokenStream {
     let new = new(aggregate);
     let events = events(aggregate);
     let save = save::methods(aggregate);
+    let agrees = quote_spanned! {generated_at(ident.span())=>
+        #[allow(unused_imports)]
+        use __o::WithoutEntity as _;
+
+        ::core::assert!(
+            __o::Settings::<#ident>::AGREE,
+            "the aggregate and the `OutboxEntity` of its root differ in name, tables or version column, so their events would lose their order; make them equal"
+        );
+    };
     quote! {
         #[allow(deprecated)]
         const _: () = {
             use #krate::__private as __o;
 
             #traits
+            #agrees
 
             // Few aggregates use all methods.
             #[allow(dead_code)]

@@ -8,7 +8,7 @@ use syn::spanned::Spanned as _;
 use super::check::{Argument, Handler, Passed};
 use crate::internals::span::{generated_at, generated_ident, line_of};
 
-/// The unchanged function, and an implementation of `Handler` that calls it.
+/// The unchanged function, and an implementation of `HandlerFn` that calls it.
 ///
 /// The blanket implementation for functions would work too, but it reports every mistake as "not a handler". Here the
 /// compiler checks each argument separately and reports errors at its type.
@@ -17,6 +17,8 @@ pub(super) fn expand(item: &TokenStream, handler: &Handler<'_>) -> TokenStream {
     let call = call(handler);
     let requires = (!arguments.is_empty()).then(|| requires(arguments));
     let line = line_of(function);
+    let install =
+        quote_spanned!(generated_at(event.span())=> __o::RouterBuilder::install_set::<#event, _, _>);
     quote! {
         #item
 
@@ -26,9 +28,7 @@ pub(super) fn expand(item: &TokenStream, handler: &Handler<'_>) -> TokenStream {
 
             struct __Handler;
 
-            impl __o::Handler<()> for __Handler {
-                type Event = #event;
-
+            impl __o::HandlerFn<#event, ()> for __Handler {
                 #call
                 #requires
             }
@@ -39,7 +39,7 @@ pub(super) fn expand(item: &TokenStream, handler: &Handler<'_>) -> TokenStream {
                     module: ::core::module_path!(),
                     file: ::core::file!(),
                     line: #line,
-                    install: |builder| builder.install(#id, __o::CodeLocation::new(::core::file!(), #line), __Handler),
+                    install: |builder| #install(builder, #id, __o::CodeLocation::new(::core::file!(), #line), __Handler),
                 }
             }
         };

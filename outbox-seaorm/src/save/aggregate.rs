@@ -58,6 +58,6 @@ pub trait Aggregate {
 #[diagnostic::on_unimplemented(
     message = "an aggregate cannot be cloned: its raised events would be lost or sent twice",
     label = "cannot be cloned",
-    note = "to copy only the root, dereference first: `(*aggregate).clone()`"
+    note = "`save` takes the aggregate by reference and returns the model; to save a plain `ActiveModel` with events, write `model.raising(event).update(db)`"
 )]
 pub trait CloneableAggregate<'a> {}

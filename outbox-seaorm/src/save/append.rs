@@ -4,16 +4,13 @@ use crate::{
     save::{
         SaveError,
         insert::{KeyLocks, insert, insert_guarded, insert_once, is_split},
-        transaction::{OutboxTransaction, has_ended},
+        savepoint::{self, require_open},
     },
     sql::{Dialect, fails_check, is_unknown_variable, names::TableNames},
 };
 use outbox_core::{Appendable, Envelope, MessageId, OutboxEvent, Raisable, RowId};
-use sea_orm::{ConnectionTrait, DbBackend, DbErr, TransactionSession};
-use std::{
-    any::TypeId,
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
-};
+use sea_orm::{ConnectionTrait, DbBackend, TransactionSession};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 /// A connection that is certainly a transaction, unlike a pool. Outside a transaction, an event could be stored without its
 /// change, or the change without its event.
@@ -76,7 +73,7 @@ pub struct Appended {
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Outbox {
-    tables: TableNames,
+    pub(super) tables: TableNames,
 }
 
 impl Outbox {
@@ -135,8 +132,8 @@ impl Outbox {
     /// Appends several events at once, or events with an aggregate, headers, a correlation id and so on.
     ///
     /// Locks the ordering keys of the events until the transaction ends. A save of an aggregate locks the aggregate's own row
-    /// instead. So for an aggregate that is also saved, change or lock its row in this transaction before you append, or
-    /// raise the event on the aggregate.
+    /// instead. So for an aggregate that is also saved, use [`append_for`](crate::append_for), or change or lock its row in this
+    /// transaction before you append.
     ///
     /// # Errors
     ///
@@ -180,18 +177,8 @@ pub(super) async fn append_all(
     if tx.get_database_backend() == DbBackend::Postgres || !is_split(envelopes) {
         return insert_if_open(tx, tables, envelopes).await;
     }
-    require_open(tx).await?;
-    tx.execute_unprepared("SAVEPOINT outbox_append").await?;
-    if let Err(error) = insert(tx, tables, envelopes, KeyLocks::All).await {
-        // This fails only if everything is rolled back already.
-        drop(
-            tx.execute_unprepared("ROLLBACK TO SAVEPOINT outbox_append; RELEASE SAVEPOINT outbox_append")
-                .await,
-        );
-        return Err(error);
-    }
-    tx.execute_unprepared("RELEASE SAVEPOINT outbox_append").await?;
-    Ok(())
+    savepoint::begin(tx).await?;
+    savepoint::end(tx, insert(tx, tables, envelopes, KeyLocks::All).await).await
 }
 
 /// Whether this process has met a server that lacks the guard of its dialect. Until then, an append needs no second request.
@@ -216,16 +203,4 @@ async fn insert_if_open(
     }
     require_open(tx).await?;
     insert(tx, tables, envelopes, KeyLocks::All).await
-}
-
-/// Rejects a transaction that the database has rolled back: the event would be stored without its change. An
-/// [`OutboxTransaction`] notices that by itself.
-async fn require_open<T: ConnectionTrait>(tx: &T) -> Result<(), DbErr> {
-    if typeid::of::<T>() == TypeId::of::<OutboxTransaction>() || !has_ended(tx).await {
-        return Ok(());
-    }
-    Err(DbErr::Custom(
-        "the database rolled back this transaction after an earlier error, so the event wasn't stored; roll back and start again"
-            .to_owned(),
-    ))
 }

@@ -78,6 +78,14 @@ pub enum SaveError {
         /// Type of the unsupported part.
         reason: String,
     },
+    /// An event with an ordering key can't be cancelled or moved.
+    #[error(
+        "message {message_id} is delivered in order, so it can't be cancelled or moved. Nothing was changed; pass the id of a scheduled event"
+    )]
+    Ordered {
+        /// The message.
+        message_id: MessageId,
+    },
 }
 
 /// Allows `?` inside SeaORM's transaction closures.

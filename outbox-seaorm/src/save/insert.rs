@@ -156,7 +156,7 @@ pub(crate) async fn lock_keys(
 }
 
 /// Runs a statement that locks rows which may be newer than the snapshot of its transaction.
-async fn despite_snapshot<T, F: Future<Output = Result<T, DbErr>>>(
+pub(super) async fn despite_snapshot<T, F: Future<Output = Result<T, DbErr>>>(
     dialect: &Dialect,
     statement: Statement,
     run: impl Fn(Statement) -> F,

@@ -8,7 +8,7 @@ use super::{
     root::{is_loaded, require_root},
     version::advance_version,
 };
-use outbox_core::MessageId;
+use outbox_core::{Envelope, EventBuffer, MessageId};
 use sea_orm::{ConnectionTrait, DbErr, IntoActiveModel, TransactionTrait};
 
 /// An aggregate and the operation on its root.
@@ -30,6 +30,21 @@ impl<'a, A: Aggregate> Member<'a, A> {
     }
 }
 
+/// The events of a written root, with its key and version.
+pub(super) fn envelopes<A: Aggregate>(
+    events: &EventBuffer<A::Model>,
+    saved: &A::Model,
+    operation: Operation,
+) -> Result<Vec<Envelope>, SaveError> {
+    let aggregate_id = key_text::<A>(saved)?;
+    // A deletion counts as one more save, so that consumers don't take its event for an old one.
+    let version = A::version(saved).map(|version| version + i64::from(operation == Operation::Delete));
+    let of_root = |envelope: Envelope| {
+        envelope.with_aggregate(A::AGGREGATE_TYPE, &aggregate_id).with_aggregate_version(version)
+    };
+    Ok(events.resolve(saved)?.into_iter().map(of_root).collect())
+}
+
 impl<A: Aggregate, T: ConnectionTrait + TransactionTrait> Members<T> for Member<'_, A> {
     async fn write_roots(&mut self, tx: &T) -> Result<Vec<EventBatch>, SaveError> {
         let (root, events) = A::parts(self.aggregate);
@@ -42,8 +57,8 @@ impl<A: Aggregate, T: ConnectionTrait + TransactionTrait> Members<T> for Member<
         // A copy, so that the root survives a failure.
         let mut root = root.clone();
         let mut locks = KeyLocks::ExceptAggregates;
-        if let Some(column) = A::VERSION_COLUMN {
-            advance_version::<A>(tx, &mut root, column, operation).await?;
+        if A::VERSION_COLUMN.is_some() {
+            advance_version::<A>(tx, &mut root, operation).await?;
         } else if !events.is_empty() {
             locks = require_root::<A>(tx, &root, operation, events.has_ordered()).await?;
         }
@@ -55,14 +70,11 @@ impl<A: Aggregate, T: ConnectionTrait + TransactionTrait> Members<T> for Member<
         })?;
         let mut batches = Vec::new();
         if !events.is_empty() {
-            let aggregate_id = key_text::<A>(&saved)?;
-            // A deletion counts as one more save, so that consumers don't take its event for an old one.
-            let version =
-                A::version(&saved).map(|version| version + i64::from(operation == Operation::Delete));
-            let envelopes = events.resolve(&saved)?.into_iter().map(|envelope| {
-                envelope.with_aggregate(A::AGGREGATE_TYPE, &aggregate_id).with_aggregate_version(version)
+            batches.push(EventBatch {
+                tables: A::TABLES,
+                envelopes: envelopes::<A>(events, &saved, operation)?,
+                locks,
             });
-            batches.push(EventBatch { tables: A::TABLES, envelopes: envelopes.collect(), locks });
         }
         self.saved = Some(saved);
         Ok(batches)

@@ -10,21 +10,32 @@
 
 mod aggregate;
 mod append;
+mod append_for;
+mod entity;
 mod error;
 pub mod hooks;
 pub(crate) mod insert;
 mod key;
 mod last_save;
 mod member;
+mod on_save;
+mod raising;
 mod root;
+mod savepoint;
+mod schedule;
 pub(crate) mod transaction;
 mod unit;
 mod version;
 
 pub use aggregate::{Aggregate, CloneableAggregate};
 pub use append::{Appended, Outbox, Transaction, append};
+pub use append_for::append_for;
+pub use entity::{OutboxEntity, Settings, WithoutEntity};
 pub use error::SaveError;
-pub use root::{Operation, require_deleted};
+pub use on_save::{Change, Hooks, OwnHooks, atomically};
+pub use raising::{Raise, Raising};
+pub use root::{Operation, is_changed, require_deleted};
+pub use schedule::ScheduleChange;
 pub use transaction::OutboxTransaction;
 pub use unit::{UnitOfWork, save_all};
 pub use version::version_number;

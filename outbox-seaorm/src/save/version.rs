@@ -41,16 +41,13 @@ pub fn version_number(version: impl VersionNumber) -> Option<i64> {
 pub(super) async fn advance_version<A: Aggregate>(
     tx: &impl ConnectionTrait,
     root: &mut A::Root,
-    column: &str,
     operation: Operation,
 ) -> Result<(), SaveError> {
-    let column = Column::<A::Model>::from_str(column).map_err(|_| {
-        DbErr::Custom(format!("the root of {} has no version column {column}", A::AGGREGATE_TYPE))
-    })?;
+    let Some(column) = version_column::<A>()? else { return Ok(()) };
     let loaded = root.get(column).into_value();
     if operation == Operation::Insert {
         if loaded.is_none() {
-            root.try_set(column, typed_value(column.def().get_column_type(), 1))?;
+            root.try_set(column, typed_version(column, 1))?;
         }
         return Ok(());
     }
@@ -60,18 +57,33 @@ pub(super) async fn advance_version<A: Aggregate>(
     let stored = select.into_json().one(tx).await?.ok_or(SaveError::Gone { aggregate_type })?;
     // As JSON, because the drivers reject integers of another width.
     let stored = stored.as_object().and_then(|row| row.values().next()?.as_i64());
-    let stored = stored.ok_or_else(|| DbErr::Type(format!("{column:?} isn't an integer")))?;
-    let loaded = number(&loaded).ok_or_else(|| DbErr::Type(format!("{column:?} isn't an integer")))?;
+    let stored = stored.ok_or_else(|| no_integer(column))?;
+    let loaded = number(&loaded).ok_or_else(|| no_integer(column))?;
     if stored != loaded {
         return Err(SaveError::Stale { aggregate_type, loaded, stored });
     }
     if operation != Operation::Delete {
-        root.try_set(column, typed_value(column.def().get_column_type(), stored + 1))?;
+        root.try_set(column, typed_version(column, stored + 1))?;
     }
     Ok(())
 }
 
-fn number(value: &Value) -> Option<i64> {
+/// The aggregate's version column, if it has one.
+pub(super) fn version_column<A: Aggregate>() -> Result<Option<Column<A::Model>>, DbErr> {
+    let missing =
+        |name| DbErr::Custom(format!("the root of {} has no version column {name}", A::AGGREGATE_TYPE));
+    A::VERSION_COLUMN.map(|name| Column::<A::Model>::from_str(name).map_err(|_| missing(name))).transpose()
+}
+
+pub(super) fn stored_version<M: ModelTrait>(model: &M, column: Column<M>) -> Result<i64, DbErr> {
+    number(&model.get(column)).ok_or_else(|| no_integer(column))
+}
+
+fn no_integer(column: impl ColumnTrait) -> DbErr {
+    DbErr::Type(format!("{column:?} isn't an integer"))
+}
+
+pub(super) fn number(value: &Value) -> Option<i64> {
     match value {
         Value::TinyInt(n) => n.map(i64::from),
         Value::SmallInt(n) => n.map(i64::from),
@@ -85,8 +97,8 @@ fn number(value: &Value) -> Option<i64> {
 }
 
 /// Converts a number to the column's type. A number that doesn't fit becomes NULL, which the database rejects.
-fn typed_value(column: &ColumnType, number: i64) -> Value {
-    match column {
+pub(super) fn typed_version(column: impl ColumnTrait, number: i64) -> Value {
+    match column.def().get_column_type() {
         ColumnType::TinyInteger => Value::TinyInt(number.try_into().ok()),
         ColumnType::SmallInteger => Value::SmallInt(number.try_into().ok()),
         ColumnType::Integer => Value::Int(number.try_into().ok()),

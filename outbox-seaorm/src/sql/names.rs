@@ -60,11 +60,11 @@ impl TableNames {
         Self { prefix, ..self }
     }
 
-    pub(crate) fn schema_name(&self) -> Option<&'static str> {
+    pub(crate) const fn schema_name(&self) -> Option<&'static str> {
         self.schema
     }
 
-    pub(crate) fn prefix_text(&self) -> &'static str {
+    pub(crate) const fn prefix_text(&self) -> &'static str {
         self.prefix
     }
 

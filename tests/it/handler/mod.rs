@@ -11,3 +11,6 @@ mod tower;
 
 /// The inbox, which detects duplicate messages.
 mod inbox;
+
+/// Handlers of several events.
+mod sets;

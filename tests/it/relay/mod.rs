@@ -53,3 +53,6 @@ mod pooler;
 
 /// Regression tests for failures that were found by attacking the relay.
 mod attack;
+
+/// Relays in a task of their own.
+mod spawn;

@@ -51,7 +51,7 @@ fn numbered(numbers: &[u32]) -> Vec<String> {
 }
 
 /// Checks that `second` waits for the open transaction that `finish_first` commits.
-async fn assert_waits<F>(database: &TestDatabase, second: F, finish_first: impl AsyncFnOnce())
+pub(super) async fn assert_waits<F>(database: &TestDatabase, second: F, finish_first: impl AsyncFnOnce())
 where
     F: Future<Output = ()> + Send + 'static,
 {

@@ -35,3 +35,9 @@ mod ended;
 
 /// Saves beside transactions that add children to the root.
 mod children;
+
+/// Events on plain saves: `raising`, `on_save` and `append_for`.
+mod plain;
+
+/// Scheduled events that are cancelled or moved.
+mod schedule;

@@ -58,6 +58,12 @@ const _: () = {
             __o::Ok(saved)
         }
     }
+    #[allow(unused_imports)]
+    use __o::WithoutEntity as _;
+    ::core::assert!(
+        __o::Settings:: < Order > ::AGREE,
+        "the aggregate and the `OutboxEntity` of its root differ in name, tables or version column, so their events would lose their order; make them equal"
+    );
     #[allow(dead_code)]
     impl Order {
         /// Creates an aggregate with this root and no events. All other fields have their default values.

@@ -11,8 +11,7 @@ pub(crate) async fn confirm(
 const _: () = {
     use ::outbox_core::__private as __o;
     struct __Handler;
-    impl __o::Handler<()> for __Handler {
-        type Event = OrderPlaced;
+    impl __o::HandlerFn<OrderPlaced, ()> for __Handler {
         fn call(
             &self,
             __event: OrderPlaced,
@@ -43,7 +42,8 @@ const _: () = {
     __o::inventory::submit! {
         __o::HandlerDescriptor { id : "mail.confirm-order", module :
         ::core::module_path!(), file : ::core::file!(), line : ::core::line!(), install :
-        | builder | builder.install("mail.confirm-order",
-        __o::CodeLocation::new(::core::file!(), ::core::line!()), __Handler), }
+        | builder | __o::RouterBuilder::install_set:: < OrderPlaced, _, _ > (builder,
+        "mail.confirm-order", __o::CodeLocation::new(::core::file!(), ::core::line!()),
+        __Handler), }
     }
 };

@@ -6,8 +6,7 @@ async fn confirm(event: crate::OrderPlaced) -> crate::Result {
 const _: () = {
     use ::facade::core::__private as __o;
     struct __Handler;
-    impl __o::Handler<()> for __Handler {
-        type Event = crate::OrderPlaced;
+    impl __o::HandlerFn<crate::OrderPlaced, ()> for __Handler {
         fn call(
             &self,
             __event: crate::OrderPlaced,
@@ -23,7 +22,8 @@ const _: () = {
     __o::inventory::submit! {
         __o::HandlerDescriptor { id : "mail.confirm-order", module :
         ::core::module_path!(), file : ::core::file!(), line : ::core::line!(), install :
-        | builder | builder.install("mail.confirm-order",
-        __o::CodeLocation::new(::core::file!(), ::core::line!()), __Handler), }
+        | builder | __o::RouterBuilder::install_set:: < crate ::OrderPlaced, _, _ >
+        (builder, "mail.confirm-order", __o::CodeLocation::new(::core::file!(),
+        ::core::line!()), __Handler), }
     }
 };

@@ -1,0 +1,74 @@
+//! A relay in a task of its own.
+
+use super::{Relay, RelayError, RelayHealth};
+use crate::store::OutboxStore;
+use std::future::pending;
+use tokio::sync::{oneshot, watch};
+
+/// Controls a relay that [`Relay::spawn`] has started. Clones control the same one, and dropping them leaves it running.
+#[derive(Clone, Debug)]
+pub struct RelayHandle {
+    health: RelayHealth,
+    stop: watch::Sender<bool>,
+    /// Becomes true after a graceful stop. Without that, the sender is dropped.
+    has_stopped: watch::Receiver<bool>,
+}
+
+impl<S: OutboxStore> Relay<S> {
+    /// Starts the relay in a new task. When it returns, the checks of the start have passed, and its handlers are registered.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`run`](Self::run).
+    ///
+    /// # Cancel safety
+    ///
+    /// If it is dropped, the relay stops.
+    pub async fn spawn(self) -> Result<RelayHandle, RelayError> {
+        let ((stop, mut stops), (stopped, has_stopped)) = (watch::channel(false), watch::channel(false));
+        let handle = RelayHandle { health: self.health(), stop, has_stopped };
+        let ((started, has_started), (accepted, is_accepted)) = (oneshot::channel(), oneshot::channel());
+        let shutdown = async move {
+            if is_accepted.await.is_ok() && stops.wait_for(|stop| *stop).await.is_err() {
+                pending::<()>().await;
+            }
+        };
+        let task = tokio::spawn(async move {
+            self.run_until(shutdown, || started.send(()).unwrap_or_default()).await?;
+            stopped.send_replace(true);
+            Ok(())
+        });
+        if has_started.await.is_err() {
+            return Err(task.await.ok().and_then(Result::err).unwrap_or(RelayError::Aborted));
+        }
+        accepted.send(()).map_err(|()| RelayError::Aborted)?;
+        Ok(handle)
+    }
+}
+
+impl RelayHandle {
+    /// The relay's health, for a probe.
+    pub fn health(&self) -> RelayHealth {
+        self.health.clone()
+    }
+
+    /// Stops the relay gracefully, as [`Relay::run`] describes, and waits for that.
+    ///
+    /// # Errors
+    ///
+    /// As for [`stopped`](Self::stopped).
+    pub async fn shutdown(&self) -> Result<(), RelayError> {
+        self.stop.send_replace(true);
+        self.stopped().await
+    }
+
+    /// Waits until the relay has ended.
+    ///
+    /// # Errors
+    ///
+    /// [`RelayError::Aborted`] if its task has panicked, or its runtime was shut down. A panic of a handler doesn't end it.
+    pub async fn stopped(&self) -> Result<(), RelayError> {
+        let mut has_stopped = self.has_stopped.clone();
+        has_stopped.wait_for(|has_stopped| *has_stopped).await.map(drop).map_err(|_| RelayError::Aborted)
+    }
+}

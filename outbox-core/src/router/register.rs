@@ -1,0 +1,167 @@
+//! Adds handlers and publications to a router.
+
+use super::{CodeLocation, Entry, RouterBuilder, RouterError};
+use crate::{
+    event::{EventInfo, EventSelection, OutboxEvent},
+    handler::{
+        ByStruct, ErasedHandler, EventHandler, EventSet, Handler, HandlerError, HandlerFn, MessageContext,
+        Requirement,
+    },
+    publish::{AnyPublication, CHECK_TIMEOUT, PUBLISH_TIMEOUT, Publication, Publisher},
+};
+use std::{collections::BTreeSet, future::Future, sync::Arc};
+
+impl RouterBuilder {
+    /// Registers a function with a stable id.
+    #[track_caller]
+    pub fn on<Args, H: Handler<Args>>(mut self, id: &str, handler: H) -> Self {
+        self.install(id, CodeLocation::caller(), handler);
+        self
+    }
+
+    /// Registers a function whose first argument is an enum with `#[derive(EventSet)]`.
+    #[track_caller]
+    pub fn on_set<S: EventSet, Args, H: HandlerFn<S, Args>>(mut self, id: &str, handler: H) -> Self {
+        self.install_set(id, CodeLocation::caller(), handler);
+        self
+    }
+
+    /// Registers a struct with a stable id.
+    #[doc(hidden)]
+    #[track_caller]
+    pub fn on_struct<E: OutboxEvent, H: EventHandler<E>>(self, id: &str, handler: H) -> Self {
+        self.on::<ByStruct<E>, _>(id, Arc::new(handler))
+    }
+
+    /// Registers a function for all events whose name matches. `*` stands for any characters.
+    ///
+    /// The function gets the message as it is stored: name, version, payload, headers and ordering key. Use it for
+    /// targets that take any event, such as webhooks or an audit log.
+    ///
+    /// ```
+    /// # use outbox_core as outbox_seaorm;
+    /// # use outbox_core::OutboxEvent;
+    /// # use schemars::JsonSchema;
+    /// # use serde::{Deserialize, Serialize};
+    /// # #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
+    /// # #[outbox(name = "orders.order-placed", version = 1, ordering = none)]
+    /// # struct OrderPlaced { order_id: i32 }
+    /// use outbox_seaorm::{HandlerError, MessageContext, Router};
+    ///
+    /// async fn call_webhook(message: MessageContext) -> Result<(), HandlerError> {
+    ///     let (id, name, body) = (message.message_id(), message.event_name(), message.payload());
+    ///     // … POST the body, with the id as the idempotency key …
+    ///     # let _ = (id, name, body);
+    ///     Ok(())
+    /// }
+    ///
+    /// let router = Router::builder().on_events("webhooks.orders", "orders.*", call_webhook).build()?;
+    /// # let _ = router;
+    /// # Ok::<(), outbox_core::RouterErrors>(())
+    /// ```
+    #[track_caller]
+    pub fn on_events<F, Fut, E>(self, id: &str, pattern: &str, handler: F) -> Self
+    where
+        F: Fn(MessageContext) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<(), E>> + Send + 'static,
+        E: Into<HandlerError>,
+    {
+        self.on_any(id, pattern, handler)
+    }
+
+    /// Like [`on_events`](Self::on_events), for a function that has more arguments after the message, such as `State` or `Tx`.
+    #[track_caller]
+    pub fn on_any<Args, H: HandlerFn<MessageContext, Args>>(
+        mut self,
+        id: &str,
+        pattern: &str,
+        handler: H,
+    ) -> Self {
+        let run: Box<ErasedHandler> = Box::new(move |call| handler.call(call.context().clone(), call));
+        let mut selection = EventSelection::default();
+        selection.add_matching(pattern);
+        self.push(id, CodeLocation::caller(), selection, run, H::requires(), None);
+        self
+    }
+
+    /// Publishes events to a message broker; see [`Publication`]. A row is published before its handlers run.
+    #[track_caller]
+    pub fn publish<P: Publisher>(mut self, publication: Publication<P>) -> Self {
+        let (id, events) = (publication.id.clone(), publication.events.clone());
+        let (run, check) = publication.into_parts();
+        self.push(&id, CodeLocation::caller(), events, run, Vec::new(), Some(check));
+        self
+    }
+
+    #[doc(hidden)]
+    pub fn install<Args, H: Handler<Args>>(&mut self, id: &str, location: CodeLocation, handler: H) {
+        // Only this closure is compiled for each handler.
+        let run: Box<ErasedHandler> = Box::new(move |call| {
+            let envelope = &call.context().row().envelope;
+            let event =
+                H::Event::decode(envelope.event_version, &envelope.payload).map_err(HandlerError::decode)?;
+            handler.call(event, call)
+        });
+        self.push_typed(id, location, vec![EventInfo::of::<H::Event>()], run, H::requires());
+    }
+
+    #[doc(hidden)]
+    pub fn install_set<S: EventSet, Args, H: HandlerFn<S, Args>>(
+        &mut self,
+        id: &str,
+        location: CodeLocation,
+        handler: H,
+    ) {
+        let variants = S::variants();
+        let events = variants.iter().map(|variant| variant.event).collect();
+        let run: Box<ErasedHandler> = Box::new(move |call| {
+            let (cx, stored) = (call.context(), &call.context().row().envelope);
+            let variant = variants.iter().find(|variant| variant.event.event_name() == cx.event_name());
+            let variant = variant
+                .ok_or_else(|| HandlerError::transient("the handler has no variant for this event"))?;
+            let event =
+                (variant.decode)(stored.event_version, &stored.payload).map_err(HandlerError::decode)?;
+            handler.call(event, call)
+        });
+        self.push_typed(id, location, events, run, H::requires());
+    }
+
+    /// Adds a handler that gets its events converted to their Rust types.
+    fn push_typed(
+        &mut self,
+        id: &str,
+        location: CodeLocation,
+        events: Vec<EventInfo>,
+        handler: Box<ErasedHandler>,
+        requires: Vec<Requirement>,
+    ) {
+        let mut read = BTreeSet::new();
+        let twice =
+            events.iter().flat_map(|event| event.readable()).find(|event| !read.insert(event.clone()));
+        self.errors.extend(twice.map(|event| RouterError::AmbiguousVariant {
+            id: id.to_owned(),
+            location,
+            event,
+        }));
+        self.entries.push((Entry { is_typed: true, ..Entry::new(id, location, events, handler) }, requires));
+    }
+
+    fn push(
+        &mut self,
+        id: &str,
+        location: CodeLocation,
+        selection: EventSelection,
+        handler: Box<ErasedHandler>,
+        requires: Vec<Requirement>,
+        publication: Option<Arc<dyn AnyPublication>>,
+    ) {
+        let EventSelection { events, unmatched } = selection;
+        if events.is_empty() || !unmatched.is_empty() {
+            self.errors.push(RouterError::NoEvents { id: id.to_owned(), location, patterns: unmatched });
+        }
+        // A publisher ends by itself, so that it can discard the message.
+        let timeout = publication.is_some().then_some(PUBLISH_TIMEOUT * 2 + CHECK_TIMEOUT);
+        let entry = Entry { timeout, publication, ..Entry::new(id, location, events, handler) };
+        self.entries.push((entry, requires));
+    }
+}

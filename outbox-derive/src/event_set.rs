@@ -1,0 +1,60 @@
+//! `#[derive(EventSet)]`.
+
+use proc_macro2::TokenStream;
+use quote::{quote, quote_spanned};
+use syn::{Data, DeriveInput, Fields, Ident, Path, Type, Variant, spanned::Spanned as _};
+
+use crate::internals::{ctxt::Ctxt, span::generated_at};
+
+pub(crate) fn derive(input: &DeriveInput, krate: &Path) -> TokenStream {
+    let cx = Ctxt::new();
+    let variants = match &input.data {
+        Data::Enum(data) if !data.variants.is_empty() && input.generics.params.is_empty() => {
+            data.variants.iter().filter_map(|variant| event_of(&cx, variant)).collect()
+        }
+        _ => {
+            cx.error(
+                &input.ident,
+                "an `EventSet` is an enum without generics, with one variant for each event",
+            );
+            Vec::new()
+        }
+    };
+    let (errors, variants) = match cx.finish(Some(variants)) {
+        Ok(variants) => (TokenStream::new(), variants),
+        Err((errors, variants)) => (errors.to_compile_error(), variants.unwrap_or_default()),
+    };
+    let variants = variants.iter().map(|(variant, event)| {
+        quote_spanned!(generated_at(event.span())=> __o::SetVariant::of::<#event>(Self::#variant))
+    });
+    let (ident, (generics, arguments, bounds)) = (&input.ident, input.generics.split_for_impl());
+    quote! {
+        #errors
+
+        #[allow(deprecated)]
+        const _: () = {
+            use #krate::__private as __o;
+
+            #[automatically_derived]
+            impl #generics __o::EventSet for #ident #arguments #bounds {
+                fn variants() -> ::std::vec::Vec<__o::SetVariant<Self>> {
+                    ::std::vec![#(#variants),*]
+                }
+            }
+        };
+    }
+}
+
+fn event_of<'a>(cx: &Ctxt, variant: &'a Variant) -> Option<(&'a Ident, &'a Type)> {
+    match &variant.fields {
+        Fields::Unnamed(fields) if fields.unnamed.len() == 1 => Some((&variant.ident, &fields.unnamed[0].ty)),
+        _ => {
+            let name = &variant.ident;
+            cx.error(
+                name,
+                format_args!("a variant of an `EventSet` holds one event; write `{name}({name})`"),
+            );
+            None
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Events for a row that was changed without a save, as by `update_many`.
+
+use super::{
+    Aggregate, Operation, OutboxEntity, Raising, SaveError, Transaction,
+    insert::{KeyLocks, insert},
+    key::key_text,
+    root::{by_key, locked_model, require_root},
+    savepoint::require_open,
+    version::{stored_version, typed_version, version_column},
+};
+use outbox_core::{Envelope, MessageId, Raisable};
+use sea_orm::{EntityTrait, IntoActiveModel, ModelTrait, QueryFilter, sea_query::Expr};
+
+/// Appends an event of a row within the caller's transaction, after `update_many` or SQL has changed it. For a row that you
+/// delete, call it before.
+///
+/// Only the primary key of the model is used. The call counts as a save: it locks the row until the transaction ends, so the
+/// event is in order with the row's others, and it increments the version column.
+///
+/// # Errors
+///
+/// [`SaveError::Gone`] if there is no such row, and those of [`append`](crate::Outbox::append). Roll back then: the caller's
+/// change has no event.
+pub async fn append_for<M: ModelTrait<Entity = E>, E: OutboxEntity + EntityTrait<Model = M>>(
+    tx: &impl Transaction,
+    model: &M,
+    event: impl Raisable,
+) -> Result<MessageId, SaveError> {
+    let envelope = Envelope::new(&event)?;
+    append_to_row::<E>(tx, model, envelope).await
+}
+
+async fn append_to_row<E: OutboxEntity>(
+    tx: &impl Transaction,
+    model: &E::Model,
+    envelope: Envelope,
+) -> Result<MessageId, SaveError> {
+    let envelope = envelope.with_aggregate(<Raising<E>>::AGGREGATE_TYPE, &key_text::<Raising<E>>(model)?);
+    let (root, message_id) = (model.clone().into_active_model(), envelope.message_id);
+    require_open(tx).await?;
+    let (version, locks) = match version_column::<Raising<E>>()? {
+        Some(column) => {
+            let next = stored_version(&locked_model::<E>(tx, &root).await?, column)? + 1;
+            let update = E::update_many().col_expr(column, Expr::value(typed_version(column, next)));
+            update.filter(by_key(&root)?).exec(tx).await?;
+            (Some(next), KeyLocks::ExceptAggregates)
+        }
+        None => (None, require_root::<Raising<E>>(tx, &root, Operation::Update, true).await?),
+    };
+    insert(tx, E::TABLES, &[envelope.with_aggregate_version(version)], locks).await?;
+    Ok(message_id)
+}
