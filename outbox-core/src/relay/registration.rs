@@ -87,7 +87,7 @@ pub(super) fn rename_problems(control: &Control, router: &Router, program: &str)
                 "{name:?} has already run under its new id; remove `.formerly`, and add `.retired({id:?})`"
             ));
         } else if name != id
-            && !is_registered(id)
+            && !control.registry.handlers.contains_key(id)
             && let Some(near) = suggestion(id, lacking().filter(may_be_meant))
         {
             problems.push(format!(

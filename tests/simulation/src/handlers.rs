@@ -27,7 +27,7 @@ pub(crate) fn router(stage: &Arc<Stage>, process: Process, build: &Build) -> Rou
     let mut router = Router::builder().discover_only([]);
     let independent_only = build.independent == build.handlers;
     for handler in build.handlers.iter().copied() {
-        let is_renamed = build.renamed.contains(&handler);
+        let is_renamed = build.renamed.contains(&handler) && has_run(stage, process, handler);
         let id = format!("{}{}", handler.id(), if is_renamed { "-renamed" } else { "" });
         router = Actor { stage: stage.clone(), process, handler }.register(router, &id, build);
         if is_renamed {
@@ -48,6 +48,16 @@ pub(crate) fn router(stage: &Arc<Stage>, process: Process, build: &Build) -> Rou
         }
     }
     router.build().expect("all builds are valid")
+}
+
+/// Whether a relay on the same tables has started with this handler. Otherwise its former id would be a wrong one.
+fn has_run(stage: &Stage, process: Process, handler: Handler) -> bool {
+    let history = &stage.state().history;
+    let has_started = |other: &Process| history.iter().any(|(_, entry)| *entry == Entry::Started(*other));
+    history.iter().any(|(_, entry)| {
+        matches!(entry, Entry::Launched(other, build)
+            if other.program.side() == process.program.side() && build.handlers.contains(&handler) && has_started(other))
+    })
 }
 
 impl Actor {
