@@ -140,7 +140,7 @@ impl CatchUpStep<'_> {
         self.only.is_some()
     }
 
-    /// Whether the handler gets the event of a row, or may get it once the row is marked.
+    /// Whether the handler may get the event of a row, now or once the row is marked.
     pub fn wants(&self, row: &PastRow) -> bool {
         let CatchUp { handler, since, until, dry_run, .. } = self.request;
         let is_done = row.is_dispatched || row.progress.get(handler) == Some(&HandlerState::Done);
@@ -151,10 +151,7 @@ impl CatchUpStep<'_> {
         let first = |keys: &BTreeMap<String, RowId>| row.key.as_ref().and_then(|key| keys.get(key)).copied();
         (is_done || (row.is_leased && row.key.is_some() && !dry_run))
             && is_in_time
-            && self
-                .events
-                .get(&*row.event.name)
-                .is_some_and(|declined| !declined.contains(&row.event.version))
+            && self.events.contains_key(&*row.event.name)
             && first(&self.put_off).is_none()
             && self.only.as_ref().is_none_or(|only| first(only).is_some_and(|first| row.id >= first))
     }
@@ -185,12 +182,15 @@ impl CatchUpStep<'_> {
                 continue;
             }
             let is_leased = row.is_leased || delivery == Some(PastDelivery::Leased);
+            let is_declined = self.events[&*row.event.name].contains(&row.event.version);
             match &row.key {
                 Some(key) if !self.request.dry_run && (is_leased || busy.contains(key)) => {
                     self.put_off.insert(key.clone(), row.id);
                 }
                 _ if delivery == Some(PastDelivery::Skipped) => {}
                 _ if delivery == Some(PastDelivery::Open) && is_part => {}
+                // A delivery of such a version can still run, so it must stay behind the earlier events.
+                _ if is_declined && delivery != Some(PastDelivery::Open) => {}
                 None if is_leased => {}
                 _ => {
                     chosen.push(row.id);

@@ -25,6 +25,7 @@ for_each_store! {
     registry::a_queue_closes_only_when_it_is_empty_and_unused,
     registry::retiring_deletes_only_what_has_ended,
     registry::a_catch_up_keeps_the_order_and_what_was_skipped,
+    registry::a_catch_up_keeps_the_place_of_a_delivery_whose_version_is_declined,
     registry::a_catch_up_of_one_event_leaves_only_open_deliveries_out,
     mark::a_dispatched_row_is_finished_and_keeps_no_error,
     mark::a_retried_row_waits_and_remembers_its_progress,

@@ -2,20 +2,21 @@
 #![allow(missing_docs)] // The names describe the tests.
 
 use super::{
-    at,
+    BESIDE, at,
     deliveries::{
-        MAIL, SMS, claim_events, claim_queue, dead, handed_over, of_key, orders, reject_first, tidy,
+        MAIL, SMS, claim_events, claim_queue, dead, handed_over, handing, of_key, orders, reject_first, tidy,
     },
-    mark,
+    mark, request,
 };
 use crate::{events::OrderPlaced, subject::Subject};
 use chrono::DateTime;
 use outbox_core::{
-    OutboxEvent, OutboxOperator, OutboxStore,
+    EventName, OutboxEvent, OutboxOperator, OutboxStore,
     operate::{CatchUp, OperateError},
-    spi::{HandlerState, Transition},
+    spi::{Announcement, ClaimRequest, HandlerState, Transition},
     testing::Inspect,
 };
+use std::time::Duration;
 
 pub async fn a_queue_closes_only_when_it_is_empty_and_unused(subject: &impl Subject) {
     handed_over(subject, &[of_key(1)]).await;
@@ -97,4 +98,41 @@ pub async fn a_catch_up_of_one_event_leaves_only_open_deliveries_out(subject: &i
     request.event = Some(OrderPlaced::EVENT_TYPE);
     assert_eq!(store.catch_up(&request, "ann", None).await.unwrap().events, 2);
     assert_eq!(orders(&claim_queue(subject, MAIL, 4).await.1), [3, 1, 2]);
+}
+
+pub async fn a_catch_up_keeps_the_place_of_a_delivery_whose_version_is_declined(subject: &impl Subject) {
+    let store = subject.store();
+    let [old, new] = [1, 2].map(|version| EventName::new(OrderPlaced::EVENT_TYPE, version));
+    let reads = |event: &EventName, handler: &str| (event.clone(), [handler.to_owned()].into());
+    // The second build has no program, so the handler is owed version 2 only while that one runs.
+    for (program, handlers) in
+        [("shop", [reads(&old, MAIL), reads(&new, SMS)].into()), ("", [reads(&old, MAIL)].into())]
+    {
+        let (publications, proceed, lasts) = (&[], &[], Duration::from_hours(1));
+        let relay = &format!("{program}-1");
+        let announcement = Announcement {
+            relay,
+            program,
+            handlers: &handlers,
+            publications,
+            proceed,
+            lasts,
+            is_new: true,
+            now: None,
+        };
+        store.announce(&announcement).await.unwrap();
+    }
+    let everything = CatchUp::new(MAIL, DateTime::UNIX_EPOCH);
+    store.catch_up(&everything, "ann", None).await.unwrap();
+    let mut events = [1, 2, 3].map(of_key);
+    (events[1].event_version, events[2].event_version) = (2, 2);
+    subject.append(&events).await;
+    let request = ClaimRequest { routes: &[old, new], ..request(9, at(0)) };
+    let rows = store.claim_ordered(&request, BESIDE).await.unwrap().rows;
+    mark(subject, request.token, &rows[..2], &Transition::Dispatched, at(0)).await;
+    mark(subject, request.token, &rows[2..], &handing(&[MAIL], Transition::Dispatched), at(0)).await;
+    store.catch_up(&everything, "ann", None).await.unwrap();
+    let deliveries = store.all_deliveries().await.unwrap();
+    let messages: Vec<_> = deliveries.iter().map(|row| row.envelope.message_id).collect();
+    assert_eq!(messages, [events[0].message_id, events[2].message_id]);
 }
