@@ -24,8 +24,11 @@ pub(crate) fn derive(input: &DeriveInput, krate: &Path) -> TokenStream {
         Ok(variants) => (TokenStream::new(), variants),
         Err((errors, variants)) => (errors.to_compile_error(), variants.unwrap_or_default()),
     };
-    let variants = variants.iter().map(|(variant, event)| {
-        quote_spanned!(generated_at(event.span())=> __o::SetVariant::of::<#event>(Self::#variant))
+    let events = variants
+        .iter()
+        .map(|(_, event)| quote_spanned!(generated_at(event.span())=> __o::SetVariant::of::<#event>()));
+    let arms = variants.iter().enumerate().map(|(place, (variant, event))| {
+        quote_spanned!(generated_at(event.span())=> #place => <#event as __o::OutboxEvent>::decode(version, payload).map(Self::#variant),)
     });
     let (ident, (generics, arguments, bounds)) = (&input.ident, input.generics.split_for_impl());
     quote! {
@@ -37,8 +40,13 @@ pub(crate) fn derive(input: &DeriveInput, krate: &Path) -> TokenStream {
 
             #[automatically_derived]
             impl #generics __o::EventSet for #ident #arguments #bounds {
-                fn variants() -> ::std::vec::Vec<__o::SetVariant<Self>> {
-                    ::std::vec![#(#variants),*]
+                const OUTBOX_VARIANTS: &'static [__o::SetVariant] = &[#(#events),*];
+
+                fn decode_variant(variant: usize, version: u16, payload: &str) -> __o::Result<Self, __o::DecodeError> {
+                    match variant {
+                        #(#arms)*
+                        _ => ::core::unreachable!("the router passes the place of a variant"),
+                    }
                 }
             }
         };

@@ -1,7 +1,6 @@
 //! The first argument of a handler: one event, or an enum of events.
 
 use crate::event::{DecodeError, EventInfo, OutboxEvent};
-use std::fmt;
 
 /// The events that one handler gets: an enum with `#[derive(EventSet)]`, or a single event.
 #[diagnostic::on_unimplemented(
@@ -12,35 +11,29 @@ use std::fmt;
 )]
 pub trait EventSet: Sized + Send + 'static {
     #[doc(hidden)]
-    fn variants() -> Vec<SetVariant<Self>>;
+    const OUTBOX_VARIANTS: &'static [SetVariant];
+
+    /// Reads a payload of this version as the variant at this place.
+    #[doc(hidden)]
+    fn decode_variant(variant: usize, version: u16, payload: &str) -> Result<Self, DecodeError>;
 }
 
 #[diagnostic::do_not_recommend]
 impl<E: OutboxEvent> EventSet for E {
-    fn variants() -> Vec<SetVariant<Self>> {
-        vec![SetVariant::of::<E>(|event| event)]
+    const OUTBOX_VARIANTS: &'static [SetVariant] = &[SetVariant::of::<E>()];
+
+    fn decode_variant(_: usize, version: u16, payload: &str) -> Result<Self, DecodeError> {
+        E::decode(version, payload)
     }
 }
-
-type Decode<S> = dyn Fn(u16, &str) -> Result<S, DecodeError> + Send + Sync;
 
 /// One event of a set.
-pub struct SetVariant<S> {
-    pub(crate) event: EventInfo,
-    /// Reads a payload of this version.
-    pub(crate) decode: Box<Decode<S>>,
-}
+#[derive(Clone, Copy, Debug)]
+pub struct SetVariant(pub(crate) EventInfo);
 
-impl<S: 'static> SetVariant<S> {
-    /// The event, and the variant that holds it.
-    pub fn of<E: OutboxEvent>(variant: fn(E) -> S) -> Self {
-        let decode = Box::new(move |version, payload: &str| E::decode(version, payload).map(variant));
-        Self { event: EventInfo::of::<E>(), decode }
-    }
-}
-
-impl<S> fmt::Debug for SetVariant<S> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("SetVariant").field(&self.event.event_type).finish()
+impl SetVariant {
+    /// The variant that holds this event.
+    pub const fn of<E: OutboxEvent>() -> Self {
+        Self(EventInfo::of::<E>())
     }
 }

@@ -2,10 +2,10 @@
 
 use super::{CodeLocation, Entry, RouterBuilder, RouterError};
 use crate::{
-    event::{EventInfo, EventSelection, OutboxEvent},
+    event::{EventSelection, OutboxEvent},
     handler::{
         ByStruct, ErasedHandler, EventHandler, EventSet, Handler, HandlerError, HandlerFn, MessageContext,
-        Requirement,
+        Requirement, SetVariant,
     },
     publish::{AnyPublication, CHECK_TIMEOUT, PUBLISH_TIMEOUT, Publication, Publisher},
 };
@@ -102,7 +102,7 @@ impl RouterBuilder {
                 H::Event::decode(envelope.event_version, &envelope.payload).map_err(HandlerError::decode)?;
             handler.call(event, call)
         });
-        self.push_typed(id, location, vec![EventInfo::of::<H::Event>()], run, H::requires());
+        self.push_typed(id, location, H::Event::OUTBOX_VARIANTS, run, H::requires());
     }
 
     #[doc(hidden)]
@@ -112,18 +112,11 @@ impl RouterBuilder {
         location: CodeLocation,
         handler: H,
     ) {
-        let variants = S::variants();
-        let events = variants.iter().map(|variant| variant.event).collect();
         let run: Box<ErasedHandler> = Box::new(move |call| {
-            let (cx, stored) = (call.context(), &call.context().row().envelope);
-            let variant = variants.iter().find(|variant| variant.event.event_name() == cx.event_name());
-            let variant = variant
-                .ok_or_else(|| HandlerError::transient("the handler has no variant for this event"))?;
-            let event =
-                (variant.decode)(stored.event_version, &stored.payload).map_err(HandlerError::decode)?;
-            handler.call(event, call)
+            let (variant, version, payload) = stored_variant(S::OUTBOX_VARIANTS, call.context());
+            handler.call(S::decode_variant(variant, version, payload).map_err(HandlerError::decode)?, call)
         });
-        self.push_typed(id, location, events, run, H::requires());
+        self.push_typed(id, location, S::OUTBOX_VARIANTS, run, H::requires());
     }
 
     /// Adds a handler that gets its events converted to their Rust types.
@@ -131,11 +124,12 @@ impl RouterBuilder {
         &mut self,
         id: &str,
         location: CodeLocation,
-        events: Vec<EventInfo>,
+        variants: &[SetVariant],
         handler: Box<ErasedHandler>,
         requires: Vec<Requirement>,
     ) {
-        let mut read = BTreeSet::new();
+        let (events, mut read) =
+            (variants.iter().map(|variant| variant.0).collect::<Vec<_>>(), BTreeSet::new());
         let twice =
             events.iter().flat_map(|event| event.readable()).find(|event| !read.insert(event.clone()));
         self.errors.extend(twice.map(|event| RouterError::AmbiguousVariant {
@@ -164,4 +158,12 @@ impl RouterBuilder {
         let entry = Entry { timeout, publication, ..Entry::new(id, location, events, handler) };
         self.entries.push((entry, requires));
     }
+}
+
+/// The place of the variant for a message, with the stored version and payload. A handler is called only for its variants.
+fn stored_variant<'a>(variants: &[SetVariant], cx: &'a MessageContext) -> (usize, u16, &'a str) {
+    let is_read = |SetVariant(event): &SetVariant| {
+        (event.event_type, event.event_version) == (cx.event_type(), cx.event_version())
+    };
+    (variants.iter().position(is_read).unwrap_or_default(), cx.row().envelope.event_version, cx.payload())
 }
