@@ -33,7 +33,10 @@ use outbox_core::{
     RowId, StoreError,
     spi::{
         Behind, ClaimRequest, Claimed, JUST_CLAIMED, LockedRow, MAX_LOOKS, MAX_RUN, MAX_WINDOW, Queue,
-        QueuedRow, Recovery, Selection, delivery::event_type_of, key_order::rows_per_key, lane,
+        QueuedRow, Recovery, Selection,
+        delivery::{Table, event_type_of},
+        key_order::rows_per_key,
+        lane,
     },
 };
 use sea_orm::{ConnectionTrait, DbErr, QueryResult};
@@ -45,6 +48,9 @@ use std::{
 /// Up to so many rows are read without the settings of a search, which need three more statements. With a plan from when the
 /// table was empty, PostgreSQL reads all of it for each of these rows.
 const FEW_ROWS: usize = 5;
+
+/// A small look and a large one.
+const PROBE_LOOKS: usize = 2;
 
 /// After a claim that found locked lanes, this many claims leave half of them to other relays, if there are enough.
 const SHARED_CLAIMS: u8 = 20;
@@ -95,7 +101,9 @@ pub(super) async fn claim(
 ) -> Result<Claimed, StoreError> {
     let mut claimed = Claimed::default();
     let mut window = (request.limit as usize * 2).min(MAX_WINDOW);
-    for _ in 0..MAX_LOOKS {
+    // The probe of a failed handler is repeated at each poll, and the relay claims nothing else meanwhile.
+    let is_probe = store.names.table == Table::Deliveries && request.limit == 1;
+    for _ in 0..if is_probe { PROBE_LOOKS } else { MAX_LOOKS } {
         let queue = look(store, request, window).await.map_err(failed)?;
         claimed.oldest = claimed.oldest.or(queue.oldest);
         let is_full = queue.len >= window;

@@ -1,18 +1,22 @@
 use super::{accepting, execute, findings, refusal};
 use crate::operate::handed_over::{deliveries, handed_over};
 use chrono::DateTime;
-use outbox_core::{OutboxOperator, operate::CatchUp};
+use outbox_core::{EventName, OutboxOperator, OutboxStore, operate::CatchUp, spi::ClaimRequest};
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
+    conformance::{BESIDE, request},
     database::{Backend, TestDatabase},
+    events::placed_many,
     for_each_database, for_each_server,
     logins::Logins,
+    subject::{Sql, Subject},
     wait::until,
 };
 use sea_orm::TransactionTrait;
 
 for_each_database! {
     missing_indexes_of_the_deliveries_are_reported,
+    a_probe_moves_few_deliveries_out_of_the_queue,
     a_catch_up_keeps_a_delivery_whose_event_is_purged_meanwhile,
 }
 
@@ -34,6 +38,28 @@ async fn missing_indexes_of_the_deliveries_are_reported(database: &TestDatabase)
         execute(db, &finding.fix).await;
     }
     assert_eq!(findings(db, "index-missing").await, []);
+}
+
+async fn a_probe_moves_few_deliveries_out_of_the_queue(database: &TestDatabase) {
+    let (subject, db) = (Sql::new(database), &database.db);
+    let events: Vec<_> = placed_many(6_000).into_iter().map(|event| event.with_ordering_key("k")).collect();
+    outbox_tests::subject::append(db, &events).await;
+    let columns = "message_id, event_version, ordering_key, ordered, occurred_at, headers, payload";
+    let copy = format!(
+        "INSERT INTO outbox_deliveries (event_type, {columns}) SELECT '@mail.send:a.b', {columns} FROM outbox"
+    );
+    execute(db, &format!("{copy} ORDER BY id")).await;
+    // The first one waits for its handler.
+    let later = "'2999-01-01 00:00:00'";
+    execute(
+        db,
+        &format!("UPDATE outbox_deliveries SET available_at = {later}, turn_at = {later} WHERE id = 1"),
+    )
+    .await;
+    let probe = ClaimRequest { routes: &[EventName::new("@mail.send:a.b", 1)], ..request(1, None) };
+    assert_eq!(subject.store().claim_ordered(&probe, BESIDE).await.unwrap().rows, []);
+    let moved = database.count("outbox_deliveries WHERE turn_at > available_at").await;
+    assert!((2_000..=2_002).contains(&moved), "{moved}");
 }
 
 async fn a_catch_up_keeps_a_delivery_whose_event_is_purged_meanwhile(database: &TestDatabase) {
