@@ -22,7 +22,7 @@ use sea_orm::{
 use std::{future::Future, pin::Pin};
 
 /// What a save has done to a row, for the function of [`on_save`](crate::on_save).
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub enum Change<'a, M> {
     /// The row is new.
     Inserted(&'a M),
@@ -35,6 +35,15 @@ pub enum Change<'a, M> {
     },
     /// The row is deleted.
     Deleted(&'a M),
+}
+
+// The derives would need a model that is `Copy`.
+impl<M> Copy for Change<'_, M> {}
+
+impl<M> Clone for Change<'_, M> {
+    fn clone(&self) -> Self {
+        *self
+    }
 }
 
 /// The function that raises the events of a change.
