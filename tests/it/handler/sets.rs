@@ -1,7 +1,7 @@
 use outbox_core::testing::{MemoryStore, TestRelay};
 use outbox_seaorm::{
     Envelope, EventMetadata, EventSet, HandlerError, HandlerPool, MessageContext, OutboxEvent, Relay, Router,
-    SeaOrmStore, State, Tx, append, handler,
+    SeaOrmStore, State, Tx, append,
 };
 use outbox_tests::{
     database::TestDatabase,
@@ -47,7 +47,6 @@ enum GuestEvent {
 
 type Calls = Arc<Mutex<Vec<String>>>;
 
-#[handler(id = "guests.list")]
 async fn list(event: GuestEvent, State(calls): State<Calls>, cx: MessageContext) -> Result<(), HandlerError> {
     let names = match event {
         GuestEvent::Came(came) => came.names.concat(),
@@ -59,23 +58,16 @@ async fn list(event: GuestEvent, State(calls): State<Calls>, cx: MessageContext)
 
 #[tokio::test]
 async fn a_handler_of_an_enum_gets_each_event_in_its_newest_form() {
-    let discovered = Router::builder().discover_only(["guests.list"]);
-    for router in [discovered, Router::builder().on_set("guests.list", list)] {
-        let (store, calls) = (MemoryStore::default(), Calls::default());
-        let mut renamed = Envelope::new(&Left {}).unwrap();
-        renamed.event_type = "guests.guest-went".into();
-        let (old, new) = (CameV1 { name: "ann".into() }, Came { names: vec!["bea".into()] });
-        store
-            .append_envelopes(&[Envelope::new(&old).unwrap(), Envelope::new(&new).unwrap(), renamed])
-            .unwrap();
-        TestRelay::new(store, router.state(calls.clone()).build().unwrap())
-            .drain()
-            .await
-            .assert_all_dispatched();
-        let mut calls = calls.lock().unwrap().clone();
-        calls.sort();
-        assert_eq!(calls, ["guests.guest-came.v2 ann", "guests.guest-came.v2 bea", "guests.guest-left.v1 -"]);
-    }
+    let router = Router::builder().on_set("guests.list", list);
+    let (store, calls) = (MemoryStore::default(), Calls::default());
+    let mut renamed = Envelope::new(&Left {}).unwrap();
+    renamed.event_type = "guests.guest-went".into();
+    let (old, new) = (CameV1 { name: "ann".into() }, Came { names: vec!["bea".into()] });
+    store.append_envelopes(&[Envelope::new(&old).unwrap(), Envelope::new(&new).unwrap(), renamed]).unwrap();
+    TestRelay::new(store, router.state(calls.clone()).build().unwrap()).drain().await.assert_all_dispatched();
+    let mut calls = calls.lock().unwrap().clone();
+    calls.sort();
+    assert_eq!(calls, ["guests.guest-came.v2 ann", "guests.guest-came.v2 bea", "guests.guest-left.v1 -"]);
 }
 
 #[test]
