@@ -66,7 +66,7 @@ pub(super) fn rename_problems(control: &Control, router: &Router, program: &str)
     let mut problems = Vec::new();
     for subscriber in router.subscribers() {
         let (id, name) = (subscriber.id, subscriber.name.unwrap_or(subscriber.id));
-        // An unknown id alone is no error, because each new database has them.
+        // In a new database all former ids are unknown, so that alone is accepted.
         let may_be_meant = |other: &&str| {
             let handler = &control.registry.handlers[*other];
             let mut events =
