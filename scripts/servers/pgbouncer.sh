@@ -23,10 +23,11 @@ prepare_pgbouncer() {
   database="* = host=${BASH_REMATCH[5]} port=${BASH_REMATCH[7]:-5432} user=${BASH_REMATCH[2]} password='${BASH_REMATCH[4]}'"
 }
 
+# With one session for each database, tests know which clients share one.
 pgbouncer_settings() {
   printf '%s\n' '[databases]' "$database" '[pgbouncer]' 'listen_addr = 127.0.0.1' "listen_port = $port" \
     'unix_socket_dir =' 'auth_type = any' 'pool_mode = transaction' 'max_client_conn = 1000' \
-    'ignore_startup_parameters = extra_float_digits' 'server_login_retry = 1'
+    'ignore_startup_parameters = extra_float_digits' 'server_login_retry = 1' 'default_pool_size = 1'
 }
 
 serve_pgbouncer() {

@@ -34,16 +34,18 @@ async fn the_doctor_finds_a_pooler_that_loses_statements(database: &TestDatabase
     }
     let url = behind_pooler(database);
     let mut loses_statements = false;
-    // The second client gets the session of the first, with its prepared statement.
-    for db in [connect(&url, 1).await, connect(&url, 1).await] {
+    // All get the one session, with the prepared statement of the first. They stay, because the pooler can close it with them.
+    let clients = [connect(&url, 1).await, connect(&url, 1).await];
+    for db in &clients {
         let select = Statement::from_string(DbBackend::Postgres, "SELECT 1");
         loses_statements |= db.query_one_raw(select).await.is_err();
-        db.close().await.unwrap();
     }
     let db = connect(&url, 1).await;
     let diagnosis = examine(&SeaOrmStore::new(db.clone()), &DoctorOptions::default()).await.unwrap();
     let codes: Vec<_> = diagnosis.findings.iter().map(|finding| finding.code).collect();
     assert_eq!(codes == ["pooler"], loses_statements, "{diagnosis:?}");
     assert_eq!(codes.len(), usize::from(loses_statements), "{diagnosis:?}");
-    db.close().await.unwrap();
+    for db in clients.into_iter().chain([db]) {
+        db.close().await.unwrap();
+    }
 }
