@@ -96,6 +96,18 @@ pub(crate) const COMEBACK_INTERVAL: Duration = Duration::from_millis(10);
 /// The longest wait of such a row.
 pub(crate) const MAX_WAIT: Duration = LINGER;
 
+// ---- Rates and tenants
+
+/// Unused permits are kept for this part of a rate's period, and at least this long. So many more calls can fall into a period.
+pub(crate) const RATE_SLACK_PARTS: u32 = 25;
+pub(crate) const RATE_SLACK: Duration = Duration::from_millis(40);
+/// The calls of one tenant get this part of the slots, and so do the probes of all tenants together.
+pub(crate) const TENANT_PARTS: usize = 4;
+/// How long a claimed row waits for other calls of its tenant, before it makes room for other tenants.
+pub(crate) const TENANT_PATIENCE: Duration = SECOND;
+/// How many failing tenants of a handler are remembered.
+pub(crate) const MAX_TENANTS: usize = 10_000;
+
 // ---- Maintenance
 
 /// Maximum number of rows that a purge, an early retry, a retirement or a catch-up changes in one transaction.

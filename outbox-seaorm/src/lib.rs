@@ -125,14 +125,14 @@ pub use outbox_core::__private::{EventSet, OutboxEvent};
 #[cfg(feature = "opentelemetry")]
 pub use outbox_core::otel;
 pub use outbox_core::{
-    Appendable, Call, CircuitPolicy, CodeLocation, ConfigError, DeadLetter, DecodeError, DestinationErrors,
-    DueTime, Envelope, ErrorClass, EventBuffer, EventDescriptor, EventError, EventMetadata, EventName,
-    FromMessage, Handler, HandlerError, HandlerFn, HealthStatus, InvalidEventName, Lag, MessageContext,
-    MessageId, Monitor, OrderingPolicy, OutboxOperator, OutboxRow, OutboxStore, PassReport, Payload,
-    PayloadSchemas, Raisable, Relay, RelayConfig, RelayError, RelayHandle, RelayHealth, Requirement,
-    ResultExt, Retention, RetryPolicy, Router, RouterBuilder, RouterError, RouterErrors, RowId, Scheduled,
-    State, Status, StoreError, StoreErrorKind, UnknownValue, Unordered, Upcast, consume, dropped_events,
-    observe, operate,
+    Appendable, Batch, BatchArgument, Call, CircuitPolicy, CodeLocation, ConfigError, DeadLetter,
+    DecodeError, DestinationErrors, DueTime, Envelope, ErrorClass, EventBuffer, EventDescriptor, EventError,
+    EventMetadata, EventName, FromMessage, Handler, HandlerError, HandlerFn, HealthStatus, InvalidEventName,
+    Lag, MessageContext, MessageId, Monitor, OrderingPolicy, OutboxOperator, OutboxRow, OutboxStore,
+    PassReport, Payload, PayloadSchemas, Raisable, Relay, RelayConfig, RelayError, RelayHandle, RelayHealth,
+    Requirement, ResultExt, Retention, RetryPolicy, Router, RouterBuilder, RouterError, RouterErrors, RowId,
+    Scheduled, State, Status, StoreError, StoreErrorKind, UnknownValue, Unordered, Upcast, consume,
+    dropped_events, observe, operate,
     publish::{self, Publication},
     registered_events, sensitive, stop_signal, trace, wake_relays,
 };

@@ -4,8 +4,9 @@ use crate::conformance::Time;
 use outbox_core::{
     EventName, MessageId, OutboxRow, OutboxStore, StoreError,
     spi::{
-        Announcement, ClaimRequest, Claimed, Control, Mark, MarkReport, Purge, PurgeReport, Recovery,
-        RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport, StoreErrorKind,
+        Announcement, ClaimRequest, Claimed, Control, Mark, MarkReport, PermitRequest, Permits, Purge,
+        PurgeReport, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
+        StoreErrorKind,
     },
 };
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
@@ -168,6 +169,10 @@ impl<S: OutboxStore> OutboxStore for Interposed<S> {
 
     async fn open_queue_keys(&self, keys: &BTreeSet<String>) -> Result<BTreeSet<String>, StoreError> {
         self.store.open_queue_keys(keys).await
+    }
+
+    async fn take_permits(&self, request: &PermitRequest<'_>) -> Result<Permits, StoreError> {
+        self.store.take_permits(request).await
     }
 
     async fn unfinished_events(&self) -> Result<BTreeSet<EventName>, StoreError> {

@@ -13,13 +13,29 @@ use std::{
 pub struct Call {
     handler: Arc<str>,
     context: MessageContext,
+    /// All messages, if the handler takes batches. `context` is the first.
+    batch: Option<Arc<[MessageContext]>>,
     states: Arc<States>,
     slot: StepSlot,
 }
 
 impl Call {
-    pub(crate) fn new(handler: Arc<str>, context: MessageContext, states: Arc<States>) -> Self {
-        Self { handler, context, states, slot: StepSlot::default() }
+    pub(crate) fn new(
+        handler: Arc<str>,
+        context: MessageContext,
+        batch: Option<Arc<[MessageContext]>>,
+        states: Arc<States>,
+    ) -> Self {
+        Self { handler, context, batch, states, slot: StepSlot::default() }
+    }
+
+    pub(super) fn batch(&self) -> Option<&Arc<[MessageContext]>> {
+        self.batch.as_ref()
+    }
+
+    /// The messages that are being handled.
+    pub(crate) fn messages(&self) -> &[MessageContext] {
+        self.batch.as_deref().unwrap_or(std::slice::from_ref(&self.context))
     }
 
     /// The same call without a registered [`Finish`] step.
@@ -33,7 +49,8 @@ impl Call {
 
     pub(super) fn handled(&self) -> HandledRow {
         let (row, token) = (self.context.row().id, self.context.lease().token);
-        HandledRow { row, token, handler: self.handler.clone() }
+        let others = self.messages()[1..].iter().map(|message| message.row().id).collect();
+        HandledRow { row, others, token, handler: self.handler.clone() }
     }
 
     /// The id of the handler.
@@ -41,7 +58,7 @@ impl Call {
         &self.handler
     }
 
-    /// The message that is being handled.
+    /// The message that is being handled, or the first one of a batch.
     pub fn context(&self) -> &MessageContext {
         &self.context
     }

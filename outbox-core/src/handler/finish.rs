@@ -32,6 +32,8 @@ pub trait Finish: Any + Send + Sync {
 pub struct HandledRow {
     /// The row.
     pub row: RowId,
+    /// The other rows of a batch. They have the same claim.
+    pub others: Vec<RowId>,
     /// The claim under which the row was handled. Use it in every write to the row.
     pub token: LeaseToken,
     /// The id of the handler.

@@ -1,6 +1,6 @@
 //! Runs a handler with a time limit and catches its panics.
 
-use super::{Call, HandlerError, HandlerFuture};
+use super::{Call, HandlerError, HandlerFuture, MessageContext};
 use crate::{
     panics,
     raise::cause::{Cause, scope_sync},
@@ -25,11 +25,13 @@ pub(crate) type CallResult = Result<(), Failure>;
 /// in the error's `Display`. All user code runs with the handled message as its cause.
 pub(crate) async fn run_handler(run: &ErasedHandler, call: Call) -> CallResult {
     let deadline = call.context().deadline();
-    let mut lease_ends = call.context().lease().lease_ends.clone();
-    if crate::clock::now() >= *lease_ends.borrow() {
+    let (mut lease_ends, batch) = (call.context().lease().lease_ends.clone(), call.batch().cloned());
+    if call.messages().iter().any(|message| crate::clock::now() >= message.lease_ends()) {
         return Err(lease_failure("before the handler could start"));
     }
-    let cause = call.context().cause().clone();
+    // The tenant of a batch's first message mustn't be passed on to the events that are raised for the others.
+    let cause = if batch.is_some() { Arc::default() } else { call.context().cause().clone() };
+    let lease_end = wait_for_lease_end(&mut lease_ends, batch.as_deref().unwrap_or_default());
     let started = catch_panic(|| scope_sync(&cause, || run(&call).map_err(HandlerError::into_failure)))?;
     drop(call);
     let mut future = CatchUnwind { future: Some(started?), cause };
@@ -37,7 +39,7 @@ pub(crate) async fn run_handler(run: &ErasedHandler, call: Call) -> CallResult {
         biased;
         ended = &mut future => Ok(ended),
         () = sleep_until(deadline.into()) => Err(Failure::new(ErrorClass::Timeout, TIMED_OUT)),
-        () = wait_for_lease_end(&mut lease_ends) => Err(lease_failure("while the handler ran, so it was cancelled")),
+        () = lease_end => Err(lease_failure("while the handler ran, so it was cancelled")),
     };
     // Dropping the future can panic as well, so it is part of the attempt.
     let CatchUnwind { future, cause } = future;
@@ -54,21 +56,25 @@ fn lease_failure(when: &str) -> Failure {
     Failure::new(ErrorClass::LeaseExpired, &format!("the lease was lost or could not be renewed {when}"))
 }
 
-/// Waits until the lease has ended. A renewal moves the end.
-async fn wait_for_lease_end(lease_ends: &mut watch::Receiver<Instant>) {
+/// Waits until the lease has ended, or that of a message of the batch. A renewal moves the end.
+async fn wait_for_lease_end(lease_ends: &mut watch::Receiver<Instant>, batch: &[MessageContext]) {
     loop {
-        let ends = *lease_ends.borrow_and_update();
+        let own = *lease_ends.borrow_and_update();
+        let ends = batch.iter().map(MessageContext::lease_ends).fold(own, Instant::min);
+        if crate::clock::now() >= ends {
+            return;
+        }
         tokio::select! {
             biased;
             // If the sender is gone, the end no longer changes.
             Ok(()) = lease_ends.changed() => {}
-            () = sleep_until(ends.into()) => return,
+            () = sleep_until(ends.into()) => {}
         }
     }
 }
 
 /// Runs user code and turns a panic into a failure.
-fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, Failure> {
+pub(crate) fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, Failure> {
     panics::catch_panic(run).map_err(|text| {
         let text = text.as_deref().unwrap_or("the handler panicked with a value that is not a string");
         Failure::new(ErrorClass::Panic, text)

@@ -1,5 +1,6 @@
 //! Handlers: async functions with extractors, or structs.
 
+mod batch;
 mod context;
 mod error;
 mod extract;
@@ -9,6 +10,7 @@ mod set;
 
 #[doc(hidden)]
 pub use crate::compat::handler::*;
+pub use batch::{Batch, BatchArgument, BatchArguments};
 pub use context::MessageContext;
 pub use error::{HandlerError, ResultExt};
 pub use extract::{Call, FromMessage, Requirement, State, States};
@@ -17,7 +19,7 @@ pub use set::{EventSet, SetVariant};
 
 pub(crate) use context::ActiveLease;
 pub(crate) use finish::call_and_finish;
-pub(crate) use guard::{ErasedHandler, run_handler};
+pub(crate) use guard::{ErasedHandler, catch_panic, run_handler};
 
 use crate::event::OutboxEvent;
 use std::{future::Future, pin::Pin};
@@ -119,6 +121,8 @@ impl<E: OutboxEvent, H: EventHandler<E>> Handler<ByStruct<E>> for std::sync::Arc
 
 macro_rules! functions {
     ($($arg:ident)*) => {
+        impl<$($arg: BatchArgument),*> BatchArguments for ($($arg,)*) {}
+
         #[diagnostic::do_not_recommend]
         impl<F, Fut, Err, Event, $($arg),*> Handler<(Event, $($arg,)*)> for F
         where

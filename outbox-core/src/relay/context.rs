@@ -2,6 +2,7 @@
 
 use super::{
     config::RelayConfig, health::RelayHealth, leases::Leases, log::log_failure, outage::Outage, plan::Plan,
+    rates::Rates,
 };
 use crate::{
     observe::{Observed, Observers},
@@ -23,6 +24,7 @@ pub(crate) struct RelayContext<S> {
     pub(crate) name: String,
     pub(crate) leases: Leases,
     pub(crate) gates: HandlerGates,
+    pub(crate) rates: Rates,
     pub(crate) outage: Outage,
     pub(crate) health: RelayHealth,
     pub(crate) observers: Observers,

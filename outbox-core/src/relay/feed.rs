@@ -5,8 +5,12 @@ use super::{
     context::RelayContext,
     in_flight::{InFlight, share},
 };
-use crate::store::{OutboxStore, delivery::Table};
-use std::sync::Arc;
+use crate::{
+    store::{OutboxStore, delivery::Table},
+    tuning::{CONTROL_INTERVAL, RATE_SLACK},
+};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::time::Instant;
 
 /// The claims from one table. The outbox and the deliveries each have their own slots and rows, so neither holds up the other.
 pub(super) struct Feed<S> {
@@ -18,6 +22,8 @@ pub(super) struct Feed<S> {
     pub(super) ordered_first: bool,
     /// Whether the last claim left out events that held enough rows.
     pub(super) left_out: bool,
+    /// Handlers with a rate whose rows aren't claimed before a time.
+    pub(super) paced: BTreeMap<Arc<str>, Instant>,
 }
 
 /// How much room the claimed rows leave.
@@ -39,7 +45,20 @@ impl<S: OutboxStore> Feed<S> {
             ordered_sizer: ClaimSizer::ordered(),
             ordered_first: true,
             left_out: false,
+            paced: BTreeMap::new(),
         }
+    }
+
+    /// Claims no rows of a handler for a time. It ends at a random moment of the slack, so that relays seldom claim rows for
+    /// the same permit.
+    pub(super) fn pace(&mut self, handler: &Arc<str>, from: Instant, wait: Duration) {
+        let wait = wait.min(CONTROL_INTERVAL) + (RATE_SLACK / 2).mul_f64(fastrand::f64());
+        self.paced.insert(handler.clone(), from + wait);
+    }
+
+    /// When rows of a handler with a rate can be claimed again.
+    pub(super) fn next_permit(&self) -> Option<Instant> {
+        self.paced.values().min().copied()
     }
 
     /// `unmarked` rows have ended, and wait for their marks.

@@ -1,9 +1,14 @@
 //! Claimed rows whose handlers run or wait for a slot.
 
-use super::{context::RelayContext, run_order::Place};
+use super::{
+    batches,
+    context::RelayContext,
+    row_run::{KeyPosition, RowRun},
+    run_order::Place,
+};
 use crate::{
     handler::ActiveLease,
-    router::{Reports, StartLimit, Wait},
+    router::{Dispatch, Reports, StartLimit, Wait},
     row::{
         ClaimedRow, ErrorClass, Failure, HandlerReport, Isolation, LeaseToken, Recovery, Transition,
         isolation,
@@ -17,7 +22,7 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch},
+    sync::{Semaphore, watch},
     task::{Id, JoinSet},
     time::{sleep, timeout},
 };
@@ -75,17 +80,6 @@ pub(crate) struct InFlight<S> {
     has_paused: bool,
     slots: Arc<Semaphore>,
     stop: Arc<Semaphore>,
-}
-
-/// Links a row to its neighbours in the same ordering key.
-#[derive(Debug, Default)]
-pub(crate) struct KeyPosition {
-    /// The stored key.
-    pub(crate) key: Option<String>,
-    /// Receives a message when the previous row was dispatched; closed when it wasn't.
-    pub(crate) previous: Option<oneshot::Receiver<()>>,
-    /// The same for the next row.
-    pub(crate) next: Option<oneshot::Sender<()>>,
 }
 
 impl<S: OutboxStore> InFlight<S> {
@@ -184,61 +178,41 @@ impl<S: OutboxStore> InFlight<S> {
             && self.tracked.len() <= MAX_PUBLISHING * self.context.config.batch_size as usize
     }
 
-    /// Queues a claimed row. `lease_ends` counts from before the claim was sent.
-    pub(crate) fn start(&mut self, task: Task, lease_ends: Instant, position: KeyPosition) {
-        let (row, token, route, place) = (task.row.clone(), task.token, task.route, task.place.clone());
-        let (reports, table) = (Reports::default(), self.table);
-        let tracked = Tracked { task, key: position.key, reports: reports.clone() };
-        let of_group = route.map(|route| self.groups[self.group_of[route]].slots.clone());
-        let slots: Vec<_> = of_group.into_iter().chain([self.slots.clone()]).collect();
-        // While a row waits for a message broker, it takes no slot.
-        let publishes = self.context.router_of(table).publishes(route, &row);
-        let (first, later) = if publishes { (Vec::new(), slots) } else { (slots, Vec::new()) };
-        let half_a_lease = self.context.config.lease / 2;
-        let limit = StartLimit { stop: self.stop.clone(), longest: half_a_lease };
-        let context = self.context.clone();
-        let task = self.tasks.spawn(async move {
-            let config = &context.config;
-            // After half of its lease the row is released, so that another relay can still take it in time.
-            let latest = lease_ends.checked_sub(half_a_lease).unwrap_or(lease_ends);
-            let turn = turn(position.previous, first);
-            let Some(Some(_slots)) = limit.wait_until(latest.into(), turn).await else {
-                return Transition::Release;
+    /// Queues the rows of a claim. `lease_ends` counts from before it was sent.
+    pub(crate) fn start(&mut self, rows: Vec<(Task, KeyPosition)>, lease_ends: Instant) {
+        let limit = StartLimit { stop: self.stop.clone(), longest: self.context.config.lease / 2 };
+        let (mut runs, mut all_tracked) = (Vec::with_capacity(rows.len()), Vec::with_capacity(rows.len()));
+        for (task, position) in rows {
+            let (renewed, lease_ends) = watch::channel(lease_ends);
+            let handler_timeout = self.context.config.handler_timeout;
+            let lease = ActiveLease { token: task.token, lease_ends, handler_timeout };
+            let (key, reports) = (position.key.clone(), Reports::default());
+            let of_group = task.route.map(|route| self.groups[self.group_of[route]].slots.clone());
+            runs.push(RowRun {
+                context: self.context.clone(),
+                table: self.table,
+                dispatch: Dispatch {
+                    route: task.route,
+                    row: task.row.clone(),
+                    lease,
+                    reports: reports.clone(),
+                },
+                renewed,
+                slots: of_group.into_iter().chain([self.slots.clone()]).collect(),
+                limit: limit.clone(),
+                place: task.place.clone(),
+                position,
+            });
+            all_tracked.push(Tracked { task, key, reports });
+        }
+        let batches = batches::form(&mut runs);
+        for ((run, batch), tracked) in runs.into_iter().zip(batches).zip(all_tracked) {
+            let task = match batch {
+                Some(batch) => self.tasks.spawn(batch.run(run)),
+                None => self.tasks.spawn(run.run()),
             };
-            if place.is_some_and(|place| place.is_broken()) {
-                return Transition::Release;
-            }
-            if crate::clock::now() >= lease_ends {
-                tracing::warn!(
-                    id = row.id.0,
-                    message_id = %row.envelope.message_id,
-                    "the lease ended before the row could start; raise lease, or lower batch_size"
-                );
-                return Transition::Release;
-            }
-            let (ends, lease_ends) = watch::channel(lease_ends);
-            let lease = ActiveLease { token, lease_ends, handler_timeout: config.handler_timeout };
-            let _lease = context.leases.hold((row.id, token), ends);
-            let handler_slots = async {
-                if later.is_empty() {
-                    Some(Vec::new())
-                } else {
-                    limit.wait(self::turn(None, later)).await.flatten()
-                }
-            };
-            let gates = (&context.gates, &context.observers);
-            context
-                .router_of(table)
-                .dispatch((route, row.clone()), lease, gates, &reports, &limit, handler_slots)
-                .await;
-            let transition = context.decide(&row, &reports.take());
-            if let Some(next) = position.next.filter(|_| transition == Transition::Dispatched) {
-                // The next row may have been released meanwhile.
-                let _ = next.send(());
-            }
-            transition
-        });
-        self.track(task.id(), tracked);
+            self.track(task.id(), tracked);
+        }
     }
 
     /// Returns the next row that ended; pending while there is none. Cancel safe.
@@ -323,19 +297,4 @@ fn interruption() -> Failure {
 /// The most that one group holds of `all`. Others always find room.
 pub(super) fn share(all: usize, groups: usize) -> usize {
     if groups > 1 { (all * 3 / 4).max(1) } else { all }
-}
-
-/// Waits until the previous row is dispatched and slots are free. Returns `None` if that can't happen any more.
-async fn turn(
-    previous: Option<oneshot::Receiver<()>>,
-    slots: Vec<Arc<Semaphore>>,
-) -> Option<Vec<OwnedSemaphorePermit>> {
-    if let Some(previous) = previous {
-        previous.await.ok()?;
-    }
-    let mut permits = Vec::with_capacity(slots.len());
-    for slots in slots {
-        permits.push(slots.acquire_owned().await.ok()?);
-    }
-    Some(permits)
 }

@@ -4,6 +4,7 @@
 //! and writes the marks. [`Relay::run`] overlaps passes: it claims again while handlers run. [`Relay::pass`] makes a
 //! single one.
 
+mod batches;
 mod claim_sizer;
 mod claims;
 mod config;
@@ -22,9 +23,11 @@ mod marks;
 mod outage;
 mod plan;
 mod poll_timer;
+mod rates;
 mod recovery;
 mod registration;
 mod report;
+mod row_run;
 mod run_order;
 mod shutdown;
 mod spawned;
@@ -342,7 +345,8 @@ impl<S: OutboxStore> Relay<S> {
             config: self.config.clone(),
             name: self.config.unique_name(),
             leases: Leases::new(self.config.lease),
-            gates: HandlerGates::new(self.config.circuit),
+            gates: HandlerGates::new(self.config.circuit, self.config.concurrency),
+            rates: rates::Rates::of(&self.router),
             outage: Outage::default(),
             health: self.health.clone(),
             observers: self.observers.clone(),
@@ -353,6 +357,7 @@ impl<S: OutboxStore> Relay<S> {
             Err(error) if error.kind() == StoreErrorKind::Setup => return Err(error.into()),
             checked => drop(maintenance.context.record(CHECK_SETUP, checked)),
         }
+        maintenance.context.check_rates().await?;
         let control = maintenance.context.control().await?;
         let problems = registration::rename_problems(&control, &self.router, &self.config.program);
         if problems.is_empty() { Ok((maintenance, control)) } else { Err(RelayError::Renamed(problems)) }
@@ -368,7 +373,10 @@ async fn handle<S: OutboxStore>(engine: &mut Engine<S>, poll: &mut [PollTimer; 2
         }
         Wakeup::FlushDue => engine.flush(),
         Wakeup::RecoveryDue => engine.recover_lost_rows().await,
-        Wakeup::ClaimDue(table) => poll[table as usize].claimed(engine.claim(table).await),
+        Wakeup::ClaimDue(table) => {
+            poll[table as usize].claimed(engine.claim(table).await);
+            poll[table as usize].claim_by(engine.feed(table).next_permit());
+        }
     }
     if engine.must_flush() {
         engine.flush();

@@ -42,6 +42,11 @@ impl PollTimer {
         }
     }
 
+    /// Makes the next claim due no later than this, unless the last one failed.
+    pub(crate) fn claim_by(&mut self, latest: Option<Instant>) {
+        self.next = latest.filter(|_| !self.failing).map_or(self.next, |latest| latest.min(self.next));
+    }
+
     /// Schedules the next claim.
     pub(crate) fn claimed(&mut self, result: ClaimResult) {
         self.failing = result == ClaimResult::Failed;

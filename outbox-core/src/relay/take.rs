@@ -3,8 +3,9 @@
 use super::{
     engine::Engine,
     hand_over::HandOvers,
-    in_flight::{Finished, KeyPosition, Task},
+    in_flight::{Finished, Task},
     plan::Plan,
+    row_run::KeyPosition,
     run_order::Place,
 };
 use crate::{
@@ -45,6 +46,8 @@ impl<S: OutboxStore> Engine<S> {
         // The lease counts from before the claim was sent, so ours ends no later than the database's.
         let lease_ends = asked + context.config.lease;
         let (mut last_of_key, mut stopped) = (HashMap::new(), BTreeSet::new());
+        context.gates.choose_probes(context.router_of(table), &rows);
+        let mut started = Vec::with_capacity(rows.len());
         for mut row in rows {
             let (route, key) =
                 (context.router_of(table).route_of(&row.envelope), row.envelope.ordering_key.clone());
@@ -83,8 +86,9 @@ impl<S: OutboxStore> Engine<S> {
                 last_of_key.insert(key.clone(), (done, own.clone()));
                 (position, place) = (KeyPosition { key: Some(key), previous, next: Some(next) }, Some(own));
             }
-            self.feed_mut(table).in_flight.start(task(row, handed, place), lease_ends, position);
+            started.push((task(row, handed, place), position));
         }
+        self.feed_mut(table).in_flight.start(started, lease_ends);
         count
     }
 

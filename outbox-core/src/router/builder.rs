@@ -24,6 +24,7 @@ pub struct RouterBuilder {
     expected: Vec<(String, CodeLocation)>,
     limits: Vec<(String, usize)>,
     timeouts: Vec<(String, Duration, CodeLocation)>,
+    pub(super) of_calls: Vec<super::limits::Limit>,
     retries: Vec<(EventInfo, RetryPolicy, CodeLocation)>,
     pub(super) errors: Vec<RouterError>,
     inherited: Vec<String>,
@@ -158,7 +159,8 @@ impl RouterBuilder {
     /// * events that are both ignored and handled
     /// * retry policies that are invalid, or for events without a handler
     /// * patterns that match no event, and enums with two variants for one event
-    /// * unknown ids in `independent` and `formerly`, and former or retired ids that are in use
+    /// * invalid rates and sizes of batches, and batch handlers with `rate` or `circuit_by`
+    /// * unknown ids in `independent`, `rate`, `circuit_by` and `formerly`, and former or retired ids that are in use
     pub fn build(self) -> Result<Router, RouterErrors> {
         let Self {
             mut entries,
@@ -166,6 +168,7 @@ impl RouterBuilder {
             expected,
             limits,
             timeouts,
+            of_calls,
             retries,
             mut errors,
             ignored,
@@ -189,6 +192,7 @@ impl RouterBuilder {
         errors.extend(retries.iter().filter_map(|retry| retry_error(&entries, retry)));
         let states = states.required_by(entries.iter().flat_map(|(_, requirements)| requirements));
         let mut entries: Vec<_> = entries.into_iter().map(|(entry, _)| entry).collect();
+        errors.extend(of_calls.into_iter().filter_map(|limit| limit.apply(&mut entries).err()));
         let retired = subscriptions.apply(&mut entries, &mut errors);
         if !errors.is_empty() {
             return Err(RouterErrors(errors));

@@ -1,6 +1,7 @@
 //! A circuit breaker for each handler.
 
-use std::time::Duration;
+use crate::{row::RowId, tuning::CHUNK};
+use std::{collections::BTreeSet, time::Duration};
 use tokio::time::Instant;
 
 /// When a handler is paused because its calls fail, and for how long.
@@ -37,13 +38,26 @@ pub(super) struct Circuit {
     due: Instant,
     /// A row is being claimed for a probe that has not started.
     is_reserved: bool,
+    /// The only row that can use the reservation.
+    chosen: Option<RowId>,
     is_probing: bool,
+    /// How often the pause was extended.
+    extensions: u32,
+    /// Rows for which the handler was unavailable. They can be the reason themselves.
+    suspects: BTreeSet<RowId>,
 }
 
 impl Circuit {
     pub(super) fn open(policy: &CircuitPolicy, requested: Option<Duration>, chance: f64) -> Self {
-        let mut circuit =
-            Self { wait: Duration::ZERO, due: Instant::now(), is_reserved: false, is_probing: false };
+        let mut circuit = Self {
+            wait: Duration::ZERO,
+            due: Instant::now(),
+            is_reserved: false,
+            chosen: None,
+            is_probing: false,
+            extensions: 0,
+            suspects: BTreeSet::new(),
+        };
         circuit.extend(policy, requested, chance);
         circuit
     }
@@ -56,6 +70,29 @@ impl Circuit {
         self.due = Instant::now() + wait;
         self.is_reserved = false;
         self.is_probing = false;
+        self.extensions = self.extensions.wrapping_add(1);
+    }
+
+    pub(super) fn suspect(&mut self, row: RowId) {
+        if self.suspects.len() >= CHUNK as usize {
+            self.suspects.clear();
+        }
+        self.suspects.insert(row);
+    }
+
+    /// Whether the next probe is chosen from many rows. Every other one is, because the oldest rows are often like those that
+    /// have failed: of the same customer, or of the same import.
+    pub(super) fn compares(&self) -> bool {
+        !self.suspects.is_empty() && self.extensions.is_multiple_of(2)
+    }
+
+    pub(super) fn is_choosing(&self) -> bool {
+        self.is_reserved && self.chosen.is_none() && self.compares()
+    }
+
+    /// Gives the reservation to the newest of these rows that hasn't failed.
+    pub(super) fn choose(&mut self, rows: impl Iterator<Item = RowId>) {
+        self.chosen = rows.max_by_key(|row| (!self.suspects.contains(row), row.0.unsigned_abs()));
     }
 
     pub(super) fn is_due(&self) -> bool {
@@ -75,7 +112,7 @@ impl Circuit {
 
     /// Reserves the next probe for a row that is about to be claimed. Other claims wait for another pause.
     pub(super) fn reserve_probe(&mut self) {
-        self.is_reserved = true;
+        (self.is_reserved, self.chosen) = (true, None);
         self.due = Instant::now() + self.wait;
     }
 
@@ -83,13 +120,16 @@ impl Circuit {
     pub(super) fn cancel_reservation(&mut self) {
         if std::mem::take(&mut self.is_reserved) {
             self.due = Instant::now();
+            // Each poll looks again, which is cheaper for one row.
+            self.extensions |= 1;
         }
     }
 
     /// Lets the call through as a probe, or returns how long to wait.
-    pub(super) fn admit(&mut self) -> Result<(), Duration> {
+    pub(super) fn admit(&mut self, row: RowId) -> Result<(), Duration> {
         let now = Instant::now();
-        if !self.is_reserved && (self.is_probing || now < self.due) {
+        let is_reserved = self.is_reserved && self.chosen.is_none_or(|chosen| chosen == row);
+        if !is_reserved && (self.is_probing || now < self.due) {
             return Err(self.wait());
         }
         self.is_reserved = false;
@@ -125,12 +165,12 @@ mod tests {
         let mut circuit = Circuit::open(&POLICY, None, 0.0);
         let mut waits = Vec::new();
         for _ in 0..4 {
-            let wait = circuit.admit().unwrap_err();
+            let wait = circuit.admit(RowId(1)).unwrap_err();
             waits.push(wait.as_secs());
             tokio::time::advance(wait).await;
             assert!(circuit.is_due());
-            assert_eq!(circuit.admit(), Ok(()));
-            assert!(circuit.admit().is_err(), "one probe at a time");
+            assert_eq!(circuit.admit(RowId(1)), Ok(()));
+            assert!(circuit.admit(RowId(1)).is_err(), "one probe at a time");
             circuit.extend(&POLICY, None, 0.0);
         }
         assert_eq!(waits, [1, 2, 4, 4]);
@@ -141,14 +181,14 @@ mod tests {
         let mut circuit = Circuit::open(&POLICY, None, 0.0);
         circuit.reserve_probe();
         assert!(!circuit.is_due());
-        assert_eq!((circuit.admit(), circuit.admit().is_err()), (Ok(()), true));
+        assert_eq!((circuit.admit(RowId(1)), circuit.admit(RowId(1)).is_err()), (Ok(()), true));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_longer_requested_wait_is_used() {
         let mut circuit = Circuit::open(&POLICY, Some(Duration::from_secs(30)), 0.0);
-        assert_eq!(circuit.admit(), Err(Duration::from_secs(30)));
+        assert_eq!(circuit.admit(RowId(1)), Err(Duration::from_secs(30)));
         circuit.extend(&POLICY, Some(Duration::ZERO), 0.0);
-        assert_eq!(circuit.admit(), Err(Duration::from_secs(2)));
+        assert_eq!(circuit.admit(RowId(1)), Err(Duration::from_secs(2)));
     }
 }

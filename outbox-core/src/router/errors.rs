@@ -124,7 +124,7 @@ pub enum RouterError {
         /// The skipped versions, each with its Rust type and location.
         missing: Vec<(u16, String)>,
     },
-    /// `independent` or `formerly` names a handler that the router doesn't have.
+    /// A setting such as `independent` or `formerly` names a handler that the router doesn't have.
     UnknownHandler {
         /// The id or pattern.
         id: String,
@@ -148,6 +148,15 @@ pub enum RouterError {
         location: CodeLocation,
         /// The stored event.
         event: EventName,
+    },
+    /// A rate, `circuit_by` or the size of a batch can't be used.
+    InvalidLimit {
+        /// The id of the handler.
+        id: String,
+        /// Where the limit was given.
+        location: CodeLocation,
+        /// What is wrong.
+        reason: String,
     },
 }
 
@@ -182,9 +191,8 @@ impl fmt::Display for RouterError {
                 f,
                 "max_running at {location} lets handler {id:?} run 0 calls; use at least 1, or pause it with `outbox pause`"
             ),
-            Self::InvalidTimeout { id, location, reason } => {
-                write!(f, "the time limit of {id:?} at {location} can't be used: {reason}")
-            }
+            Self::InvalidTimeout { id, location: at, reason } => unusable(f, "time limit", id, *at, reason),
+            Self::InvalidLimit { id, location: at, reason } => unusable(f, "limit", id, *at, reason),
             Self::LayeredPublication { id, location } => {
                 write!(f, "publication {id:?} can't have a layer; remove the one at {location}")
             }
@@ -223,6 +231,10 @@ impl fmt::Display for RouterError {
             ),
         }
     }
+}
+
+fn unusable(f: &mut fmt::Formatter<'_>, what: &str, id: &str, at: CodeLocation, reason: &str) -> fmt::Result {
+    write!(f, "the {what} of {id:?} at {at} can't be used: {reason}")
 }
 
 fn ambiguous(f: &mut fmt::Formatter<'_>, id: &str, location: CodeLocation, event: &EventName) -> fmt::Result {

@@ -2,14 +2,16 @@
 
 use super::{
     CircuitPolicy, Router,
+    calls::Calls,
     circuit::Circuit,
-    waits::{Wait, Waits},
+    tenants::{Tenant, Tenants},
+    waits::Wait,
 };
 use crate::{
     event::EventName,
-    row::{ClaimedRow, ErrorClass, Failure, RowId},
+    row::{ClaimedRow, Failure, RowId},
     store::{Pause, delivery::event_type_of},
-    tuning::{DESTINATION_WAIT, HANDLER_OUTAGE},
+    tuning::{DESTINATION_WAIT, TENANT_PARTS},
 };
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -24,7 +26,11 @@ pub(crate) struct HandlerGates(Arc<Mutex<Inner>>);
 #[derive(Debug, Default)]
 struct Inner {
     policy: CircuitPolicy,
+    /// The relay's slots.
+    concurrency: usize,
     calls: HashMap<String, Calls>,
+    /// Those of handlers with `circuit_by`, whose own circuits never open.
+    tenants: HashMap<String, Tenants>,
     pauses: BTreeSet<Pause>,
     waiting: Waiting,
 }
@@ -32,20 +38,6 @@ struct Inner {
 /// Handlers whose waiting events have to be made due when they can be called, each with its
 /// [`failing_since`](WaitingEvents::failing_since).
 type Waiting = BTreeMap<String, Option<Instant>>;
-
-/// What the last calls of a handler showed.
-#[derive(Debug, Default)]
-struct Calls {
-    /// Different rows whose calls failed since the last success, at most as many as open the circuit.
-    failed: BTreeSet<RowId>,
-    succeeded_at: Option<Instant>,
-    circuit: Option<Circuit>,
-    /// The text of the last failure.
-    error: String,
-    waits: Waits,
-    /// Why the destination of the last call has refused its event, if no other one was accepted lately.
-    refusal: Option<String>,
-}
 
 /// Events that wait for a handler, which can be called again.
 #[derive(Debug)]
@@ -60,8 +52,10 @@ pub(crate) struct WaitingEvents {
 pub(crate) struct ClaimableRoutes {
     /// Events with a handler that may be called.
     pub(crate) routes: Vec<EventName>,
-    /// Events whose handlers are unavailable and due for a probe. One row is enough.
+    /// Events whose handlers are unavailable and due for a probe. One row is enough, unless `compares`.
     pub(crate) probes: Vec<EventName>,
+    /// Whether a probe is to be chosen from many rows.
+    pub(crate) compares: bool,
 }
 
 /// Whether a handler may be called.
@@ -73,8 +67,8 @@ enum Access {
 }
 
 impl HandlerGates {
-    pub(crate) fn new(policy: CircuitPolicy) -> Self {
-        Self(Arc::new(Mutex::new(Inner { policy, ..Inner::default() })))
+    pub(crate) fn new(policy: CircuitPolicy, concurrency: usize) -> Self {
+        Self(Arc::new(Mutex::new(Inner { policy, concurrency, ..Inner::default() })))
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -94,14 +88,32 @@ impl HandlerGates {
     /// A probe is returned only once, so the caller must claim rows for it.
     pub(crate) fn claimable(&self, router: &Router, open: &[(EventName, bool)]) -> ClaimableRoutes {
         let mut inner = self.lock();
-        let claimable = inner.claimable(router, open);
+        let mut claimable = inner.claimable(router, open);
         let probed = claimable.probes.iter().flat_map(|route| router.readers(route));
         for id in probed {
             if let Some(circuit) = inner.circuit(id).filter(|circuit| circuit.is_due()) {
                 circuit.reserve_probe();
+                claimable.compares |= circuit.compares();
             }
         }
         claimable
+    }
+
+    /// Chooses the rows for reserved probes among those of a claim. They still have their stored names and keys.
+    pub(crate) fn choose_probes(&self, router: &Router, rows: &[ClaimedRow]) {
+        for (id, calls) in &mut self.lock().calls {
+            let Some(circuit) = calls.circuit.as_mut().filter(|circuit| circuit.is_choosing()) else {
+                continue;
+            };
+            let mut keys = BTreeSet::new();
+            let first = rows
+                .iter()
+                .filter(|row| row.envelope.ordering_key.as_ref().is_none_or(|key| keys.insert(key)));
+            let is_called = |row: &&ClaimedRow| {
+                router.pending(router.route_of(&row.envelope), row).any(|entry| *entry.id == **id)
+            };
+            circuit.choose(first.filter(is_called).map(|row| row.id));
+        }
     }
 
     /// Releases probes for which no row was found. The next claim tries again.
@@ -116,7 +128,7 @@ impl HandlerGates {
 
     /// The events whose rows can be recovered now, including those for probes. Reserves no probe.
     pub(crate) fn callable(&self, router: &Router, open: &[(EventName, bool)]) -> Vec<EventName> {
-        let ClaimableRoutes { mut routes, probes } = self.lock().claimable(router, open);
+        let ClaimableRoutes { mut routes, probes, .. } = self.lock().claimable(router, open);
         routes.extend(probes);
         routes
     }
@@ -132,22 +144,45 @@ impl HandlerGates {
         handled.map(reason).collect::<Option<Vec<_>>>()?.into_iter().next()
     }
 
+    /// Waits until the other calls of a tenant leave room for one more.
+    ///
+    /// # Errors
+    ///
+    /// The result to report instead of a call.
+    pub(super) async fn take_turn(&self, id: &str, tenant: &mut Tenant) -> Result<(), Failure> {
+        let turns = self.lock().tenants(id).turns(tenant);
+        if tenant.take_turn(turns).await { Ok(()) } else { Err(self.lock().tenants(id).busy(tenant)) }
+    }
+
     /// Checks whether a handler may be called now.
     ///
     /// # Errors
     ///
     /// The result to report instead of a call.
-    pub(super) fn admit(&self, id: &str) -> Result<(), Failure> {
+    pub(super) fn admit(&self, id: &str, tenant: Option<&Tenant>, row: RowId) -> Result<(), Failure> {
         let mut inner = self.lock();
         let Inner { calls, pauses, .. } = &mut *inner;
         let is_paused = pauses.contains(&Pause::Handler(id.to_owned())) || pauses.contains(&Pause::All);
         if is_paused {
             return Err(calls.entry(id.to_owned()).or_default().waits.add(Wait::Paused));
         }
+        if let Some(tenant) = tenant {
+            return inner.tenants(id).admit(tenant, row);
+        }
         let Some(Calls { circuit: Some(circuit), error, waits, .. }) = calls.get_mut(id) else {
             return Ok(());
         };
-        circuit.admit().map_err(|probe| waits.add(Wait::Circuit { handler: id, error, probe }))
+        circuit.admit(row).map_err(|probe| waits.add(Wait::Circuit { handler: id, error, probe }))
+    }
+
+    /// An admitted call wasn't made. If it was a probe, the next one is due.
+    pub(super) fn not_called(&self, id: &str, tenant: Option<&Tenant>) {
+        let mut inner = self.lock();
+        let circuit = match tenant {
+            Some(tenant) => inner.tenants(id).circuit(tenant),
+            None => inner.circuit(id),
+        };
+        circuit.into_iter().for_each(Circuit::probe_again);
     }
 
     /// Remembers that a row waits for a handler. Its mark is written, so it can be made due.
@@ -182,26 +217,42 @@ impl HandlerGates {
     }
 
     /// Updates the circuit breaker after a call. If the handler can't be called for now, sets the wait of the row.
-    pub(super) fn record(&self, id: &str, row: &ClaimedRow, result: &mut Result<(), Failure>) {
-        let mut inner = self.lock();
+    pub(super) fn record(
+        &self,
+        id: &str,
+        tenant: Option<&Tenant>,
+        row: &ClaimedRow,
+        result: &mut Result<(), Failure>,
+    ) {
+        let (mut inner, mut is_down) = (self.lock(), false);
+        if let Some(tenant) = tenant {
+            let policy = inner.policy;
+            if let Err(failure) = result {
+                is_down = inner.tenants(id).failed(id, tenant, row, failure, &policy);
+            } else if let Some(since) = inner.tenants(id).succeeded(id, tenant) {
+                add_waiting(&mut inner.waiting, id, Some(since));
+            }
+        }
         let Inner { policy, calls, waiting, .. } = &mut *inner;
         if !calls.contains_key(id) {
             calls.insert(id.to_owned(), Calls::default());
         }
         let Some(calls) = calls.get_mut(id) else { return };
         let is_quiet = || calls.succeeded_at.is_none_or(|at| at.elapsed() >= DESTINATION_WAIT);
-        let refused = result.as_ref().err().filter(|failure| failure.only_this_event && is_quiet());
+        let refused =
+            result.as_ref().err().filter(|failure| (failure.only_this_event || is_down) && is_quiet());
         calls.refusal = refused.map(|failure| failure.error.clone());
         match result {
             Ok(()) => {
                 let earlier = calls.succeeded_at;
-                if calls.succeeded(id) {
+                if calls.succeeded(id, None) {
                     add_waiting(waiting, id, earlier);
                 } else if calls.waits.has_destination(row.claims) {
                     add_waiting(waiting, id, Some(Instant::now()));
                 }
             }
-            Err(failure) => calls.failed(id, row, failure, policy),
+            Err(failure) if tenant.is_none() => calls.failed((id, None), row, failure, policy),
+            Err(_) => {}
         }
     }
 }
@@ -213,67 +264,12 @@ fn add_waiting(waiting: &mut Waiting, id: &str, failing_since: Option<Instant>) 
     }
 }
 
-impl Calls {
-    /// Returns whether the handler was down, so that its failed events can be retried now.
-    fn succeeded(&mut self, id: &str) -> bool {
-        if self.circuit.take().is_some() {
-            tracing::info!(handler = id, "the handler works again");
-        }
-        let succeeded_at = self.succeeded_at.replace(Instant::now());
-        let has_failed = !std::mem::take(&mut self.failed).is_empty();
-        succeeded_at.is_none_or(|earlier| has_failed && earlier.elapsed() >= HANDLER_OUTAGE)
-    }
-
-    fn failed(&mut self, id: &str, row: &ClaimedRow, failure: &mut Failure, policy: &CircuitPolicy) {
-        if failure.class == ErrorClass::LeaseExpired {
-            return self.circuit.iter_mut().for_each(Circuit::probe_cancelled);
-        }
-        // A handler that rejects an event works.
-        if failure.class.is_final() || failure.only_this_event {
-            self.failed.clear();
-            self.circuit.take_if(|circuit| circuit.is_probing());
-            if failure.only_this_event {
-                if self.waits.is_news() {
-                    tracing::warn!(
-                        handler = id,
-                        error = failure.error,
-                        "an event waits, and others continue"
-                    );
-                }
-                *failure = self.waits.add(Wait::Destination { error: &failure.error, claims: row.claims });
-            }
-            return;
-        }
-        self.error.clone_from(&failure.error);
-        let is_unavailable = failure.class == ErrorClass::Unavailable;
-        // An event that has failed before can be the reason itself.
-        let counts = row.attempts <= 1 || is_unavailable;
-        if counts && self.failed.len() < policy.failures as usize {
-            self.failed.insert(row.id);
-        }
-        let requested = failure.retry_after.filter(|_| is_unavailable);
-        match &mut self.circuit {
-            Some(circuit) if !counts => circuit.probe_again(),
-            // Calls that started before the circuit opened don't extend the pause.
-            Some(circuit) if circuit.is_probing() => circuit.extend(policy, requested, fastrand::f64()),
-            None if is_unavailable || self.failed.len() >= policy.failures as usize => {
-                tracing::warn!(
-                    handler = id,
-                    events = self.failed.len(),
-                    error = failure.error,
-                    "the handler fails, so it is tried with one event at a time until it works again"
-                );
-                self.circuit = Some(Circuit::open(policy, requested, fastrand::f64()));
-            }
-            _ => {}
-        }
-        if is_unavailable {
-            failure.retry_after = self.circuit.as_ref().map(Circuit::wait);
-        }
-    }
-}
-
 impl Inner {
+    fn tenants(&mut self, id: &str) -> &mut Tenants {
+        let share = (self.concurrency / TENANT_PARTS).max(1);
+        self.tenants.entry(id.to_owned()).or_insert_with(|| Tenants::new(share))
+    }
+
     fn circuit(&mut self, id: &str) -> Option<&mut Circuit> {
         self.calls.get_mut(id)?.circuit.as_mut()
     }
@@ -343,7 +339,8 @@ mod tests {
     async fn rows_of_a_paused_handler_come_back_one_by_one_until_it_is_resumed() {
         let gates = HandlerGates::default();
         gates.set_pauses([Pause::Handler("a.b".to_owned())].into());
-        let waits: Vec<_> = (0..1_000).filter_map(|_| gates.admit("a.b").unwrap_err().retry_after).collect();
+        let waits: Vec<_> =
+            (0..1_000).filter_map(|_| gates.admit("a.b", None, RowId(1)).unwrap_err().retry_after).collect();
         let longest = waits.iter().max().copied().unwrap_or_default();
         assert!(longest > PAUSED_WAIT + 1_000 * COMEBACK_INTERVAL, "{longest:?}");
         assert!(waits.iter().all(|wait| *wait >= PAUSED_WAIT));

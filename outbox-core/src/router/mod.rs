@@ -1,22 +1,29 @@
 //! The router: maps stored events to their handlers and calls them.
 
 mod builder;
+mod calls;
 mod circuit;
+mod dispatch;
 mod errors;
 mod forgotten;
 mod gates;
 #[cfg(feature = "tower")]
 mod layers;
+mod limits;
 mod names;
 mod queues;
 mod register;
 mod registry;
+mod reports;
 mod start_limit;
 mod subscriptions;
+mod tenants;
 mod waits;
 
 pub use circuit::CircuitPolicy;
+pub(crate) use dispatch::{BatchEnd, Caller, Dispatch};
 pub(crate) use gates::{ClaimableRoutes, HandlerGates, WaitingEvents};
+pub(crate) use reports::Reports;
 pub(crate) use waits::Wait;
 
 pub use builder::RouterBuilder;
@@ -30,23 +37,19 @@ pub(crate) use start_limit::StartLimit;
 
 use crate::{
     event::{EventInfo, EventName},
-    handler::{ActiveLease, Call, ErasedHandler, MessageContext, States, call_and_finish, run_handler},
-    observe::{Observed, Observers},
+    handler::{Call, ErasedHandler, States, call_and_finish},
     publish::{AnyPublication, PublicationDescriptor},
-    raise::{Envelope, trace},
-    row::{ClaimedRow, ErrorClass, Failure, HandlerReport, HandlerState, RetryPolicy},
-    store::{HandlerSets, delivery::split_queue_name},
+    raise::Envelope,
+    row::{ClaimedRow, HandlerState, RetryPolicy},
+    store::{HandlerSets, Rate, delivery::split_queue_name},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    future::Future,
-    pin::pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
+    sync::Arc,
+    time::Duration,
 };
 use tokio::sync::Semaphore;
-use tracing::{Instrument, Span};
 
 /// The handlers of all events, checked when it is built. Cheap to clone; several relays can share one.
 #[derive(Clone, Debug)]
@@ -86,6 +89,11 @@ pub(crate) struct Entry {
     running: Option<(usize, Arc<Semaphore>)>,
     /// The time limit of a call, if it isn't the relay's.
     timeout: Option<Duration>,
+    rate: Option<Rate>,
+    /// The function of `circuit_by`.
+    tenant_of: Option<Arc<limits::TenantOf>>,
+    /// The most events of a call, if it takes batches.
+    batch_size: Option<usize>,
     /// `None` for handlers.
     publication: Option<Arc<dyn AnyPublication>>,
 }
@@ -102,6 +110,9 @@ impl Entry {
             run: Arc::new(move |call: &Call| call_and_finish(&*handler, call)),
             running: None,
             timeout: None,
+            rate: None,
+            tenant_of: None,
+            batch_size: None,
             publication: None,
         }
     }
@@ -126,23 +137,6 @@ impl Entry {
         };
         let typed = if self.is_typed { self.events.iter().find(reads) } else { None };
         typed.map_or_else(|| row.envelope.event_name(), |event| event.event_name())
-    }
-
-    /// The tracing span of one call, linked to the trace of the event.
-    fn span(&self, row: &ClaimedRow) -> Span {
-        let ClaimedRow { id, envelope, attempts, claims, .. } = row;
-        let span = tracing::info_span!(
-            "outbox.handle",
-            handler = &*self.id,
-            event = %envelope.event_name(),
-            id = id.0,
-            message_id = %envelope.message_id,
-            correlation_id = envelope.correlation_id,
-            attempt = attempts,
-            claims,
-        );
-        trace::link(&span, envelope);
-        span
     }
 }
 
@@ -181,10 +175,11 @@ impl Router {
         handlers.into_iter()
     }
 
-    /// A copy of the router whose handlers are replaced by `make`. It is for a test, so it may lack linked handlers.
+    /// A copy of the router whose handlers are replaced by `make`. It is for a test, so it may lack linked handlers, and
+    /// has no rates.
     #[cfg(feature = "testing")]
     pub(crate) fn with_handlers(&self, make: impl Fn(Arc<ErasedHandler>) -> Arc<ErasedHandler>) -> Self {
-        let entry = |entry: &Entry| Entry { run: make(entry.run.clone()), ..entry.clone() };
+        let entry = |entry: &Entry| Entry { run: make(entry.run.clone()), rate: None, ..entry.clone() };
         Self { entries: self.entries.iter().map(entry).collect(), has_discovered: true, ..self.clone() }
     }
 
@@ -245,9 +240,9 @@ impl Router {
         self.entries_for(route).filter(is_pending)
     }
 
-    /// Whether a row has to be published.
-    pub(crate) fn publishes(&self, route: Option<usize>, row: &ClaimedRow) -> bool {
-        self.pending(route, row).next().is_some_and(|entry| entry.publication.is_some())
+    /// The handlers with a rate that read the event at this place in [`routes`](Self::routes).
+    pub(crate) fn rates(&self, route: usize) -> impl Iterator<Item = (&str, Rate)> {
+        self.entries_for(Some(route)).filter_map(|entry| Some((&*entry.id, entry.rate?)))
     }
 
     /// What is published, and where to.
@@ -264,115 +259,5 @@ impl Router {
     pub(crate) fn handler_sets(&self) -> HandlerSets {
         let ids = |route: &EventName| self.readers(route).map(str::to_owned).collect();
         self.routes.iter().map(|route| (route.clone(), ids(route))).collect()
-    }
-
-    /// Publishes a row, and calls its handlers one after the other.
-    ///
-    /// Those that already succeeded or refused in an earlier attempt are skipped. If one fails, the others still run.
-    /// Publications need no slot. `slot` is awaited before the first handler, and returns `None` if there is none in time.
-    /// `limit` ends the wait for other calls of a handler.
-    ///
-    /// Each result is added to `reports` at once, so that it isn't lost if this future is dropped.
-    pub(crate) async fn dispatch<T>(
-        &self,
-        (route, row): (Option<usize>, Arc<ClaimedRow>),
-        lease: ActiveLease,
-        (gates, observers): (&HandlerGates, &Observers),
-        reports: &Reports,
-        limit: &StartLimit,
-        slot: impl Future<Output = Option<T>>,
-    ) {
-        let context = MessageContext::new(row, lease, &self.inherited);
-        let row = context.row();
-        if self.entries_for(route).next().is_none() {
-            return reports.push(self.without_handlers(&row.envelope.event_name()));
-        }
-        let (mut slot, mut held) = (pin!(slot), None);
-        for entry in self.pending(route, row) {
-            if entry.publication.is_none() && held.is_none() {
-                held = slot.as_mut().await;
-                if held.is_none() {
-                    return reports.push(HandlerReport { handler: None, result: Err(Wait::Slot.failure()) });
-                }
-            }
-            let _running = match &entry.running {
-                Some((_, running)) => match limit.wait(running.acquire()).await {
-                    Some(permit) => permit.ok(),
-                    None => {
-                        return reports
-                            .push(HandlerReport { handler: None, result: Err(Wait::Slot.failure()) });
-                    }
-                },
-                None => None,
-            };
-            let mut result = gates.admit(&entry.id);
-            if result.is_ok() {
-                let context = context.for_call(entry.event(row), entry.timeout);
-                let call = Call::new(entry.id.clone(), context, self.states.clone());
-                let started = Instant::now();
-                reports.begin_call();
-                result = run_handler(&*entry.run, call).instrument(entry.span(row)).await;
-                gates.record(&entry.id, row, &mut result);
-                let (handler, took) = (&*entry.id, started.elapsed());
-                let result = result.as_ref().map_err(|failure| failure.class).copied();
-                observers.notify(&Observed::Handled { handler, row, took, result });
-            }
-            reports.push(HandlerReport { handler: Some(entry.id.to_string()), result });
-        }
-    }
-
-    /// An ignored event counts as handled. A relay doesn't claim other rows without handlers.
-    fn without_handlers(&self, event: &EventName) -> HandlerReport {
-        if self.ignored.contains(event) {
-            return HandlerReport { handler: None, result: Ok(()) };
-        }
-        let text = format!("no handler of this router reads {event}");
-        HandlerReport { handler: None, result: Err(Failure::new(ErrorClass::Unroutable, &text)) }
-    }
-}
-
-/// The results of a row's handlers so far.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Reports(Arc<Mutex<Results>>);
-
-#[derive(Debug, Default)]
-struct Results {
-    reports: Vec<HandlerReport>,
-    /// Whether a handler was called and hasn't ended.
-    is_calling: bool,
-    /// The handlers that couldn't be called for now.
-    awaited: Vec<String>,
-}
-
-impl Reports {
-    fn begin_call(&self) {
-        self.lock().is_calling = true;
-    }
-
-    pub(crate) fn is_calling(&self) -> bool {
-        self.lock().is_calling
-    }
-
-    pub(crate) fn push(&self, report: HandlerReport) {
-        let mut results = self.lock();
-        let waits = |failure: &Failure| failure.class.uses_no_attempt() && !failure.only_this_event;
-        if report.result.as_ref().is_err_and(waits) {
-            results.awaited.extend(report.handler.clone());
-        }
-        results.reports.push(report);
-        results.is_calling = false;
-    }
-
-    pub(crate) fn take_awaited(&self) -> Vec<String> {
-        std::mem::take(&mut self.lock().awaited)
-    }
-
-    pub(crate) fn take(&self) -> Vec<HandlerReport> {
-        std::mem::take(&mut self.lock().reports)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Results> {
-        // The list is valid even if another thread panicked, because reports are added in one step.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -4,8 +4,8 @@ use super::{CodeLocation, Entry, RouterBuilder, RouterError};
 use crate::{
     event::{EventSelection, OutboxEvent},
     handler::{
-        ByStruct, ErasedHandler, EventHandler, EventSet, Handler, HandlerError, HandlerFn, MessageContext,
-        Requirement, SetVariant,
+        Batch, BatchArguments, ByStruct, ErasedHandler, EventHandler, EventSet, Handler, HandlerError,
+        HandlerFn, MessageContext, Requirement, SetVariant,
     },
     publish::{AnyPublication, CHECK_TIMEOUT, PUBLISH_TIMEOUT, Publication, Publisher},
 };
@@ -23,6 +23,56 @@ impl RouterBuilder {
     #[track_caller]
     pub fn on_set<S: EventSet, Args, H: HandlerFn<S, Args>>(mut self, id: &str, handler: H) -> Self {
         self.install_set(id, CodeLocation::caller(), handler);
+        self
+    }
+
+    /// Registers a function that gets up to `size` events in one call; 1 to 1,000. It becomes
+    /// [`independent`](Self::independent). `S` is an event, or an enum with `#[derive(EventSet)]`.
+    ///
+    /// A batch is what one claim has found; nothing waits for it to fill. After an error, the function is called with each
+    /// event alone, so a bad one fails alone. Only `unavailable` and `uncertain` count for all of them.
+    ///
+    /// ```
+    /// # use outbox_core as outbox_seaorm;
+    /// # use outbox_core::OutboxEvent;
+    /// # use schemars::JsonSchema;
+    /// # use serde::{Deserialize, Serialize};
+    /// # #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
+    /// # #[outbox(name = "orders.order-placed", version = 1, ordering = none)]
+    /// # struct OrderPlaced { order_id: i32 }
+    /// use outbox_seaorm::{Batch, HandlerError, Router};
+    ///
+    /// async fn export(orders: Batch<OrderPlaced>) -> Result<(), HandlerError> {
+    ///     let ids: Vec<_> = orders.events().map(|order| order.order_id).collect();
+    ///     // … one request for all of them …
+    ///     # let _ = ids;
+    ///     Ok(())
+    /// }
+    ///
+    /// let router = Router::builder().on_batch("statistics.export", 100, export).build()?;
+    /// # let _ = router;
+    /// # Ok::<(), outbox_core::RouterErrors>(())
+    /// ```
+    #[track_caller]
+    pub fn on_batch<S: EventSet, Args: BatchArguments, H: HandlerFn<Batch<S>, Args>>(
+        mut self,
+        id: &str,
+        size: usize,
+        handler: H,
+    ) -> Self {
+        let location = CodeLocation::caller();
+        if !(1..=1_000).contains(&size) {
+            let reason = format!("a batch has 1 to 1000 events, not {size}");
+            self.errors.push(RouterError::InvalidLimit { id: id.to_owned(), location, reason });
+        }
+        let run: Box<ErasedHandler> = Box::new(move |call| {
+            let events = call.messages().iter().map(|message| Ok((decode(message)?, message.clone())));
+            handler.call(Batch(events.collect::<Result<_, HandlerError>>()?), call)
+        });
+        self.push_typed(id, location, S::OUTBOX_VARIANTS, run, H::requires());
+        if let Some((entry, _)) = self.entries.last_mut() {
+            (entry.batch_size, entry.is_independent) = (Some(size), true);
+        }
         self
     }
 
@@ -112,10 +162,7 @@ impl RouterBuilder {
         location: CodeLocation,
         handler: H,
     ) {
-        let run: Box<ErasedHandler> = Box::new(move |call| {
-            let (variant, version, payload) = stored_variant(S::OUTBOX_VARIANTS, call.context());
-            handler.call(S::decode_variant(variant, version, payload).map_err(HandlerError::decode)?, call)
-        });
+        let run: Box<ErasedHandler> = Box::new(move |call| handler.call(decode(call.context())?, call));
         self.push_typed(id, location, S::OUTBOX_VARIANTS, run, H::requires());
     }
 
@@ -158,6 +205,11 @@ impl RouterBuilder {
         let entry = Entry { timeout, publication, ..Entry::new(id, location, events, handler) };
         self.entries.push((entry, requires));
     }
+}
+
+fn decode<S: EventSet>(message: &MessageContext) -> Result<S, HandlerError> {
+    let (variant, version, payload) = stored_variant(S::OUTBOX_VARIANTS, message);
+    S::decode_variant(variant, version, payload).map_err(HandlerError::decode)
 }
 
 /// The place of the variant for a message, with the stored version and payload. A handler is called only for its variants.

@@ -7,7 +7,7 @@ use tokio::{
 };
 
 /// Ends the wait of a row when its relay stops, or after half a lease. Then another relay can take the row.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct StartLimit {
     /// Has no permits, and is closed when the relay stops.
     pub(crate) stop: Arc<Semaphore>,

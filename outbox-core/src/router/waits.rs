@@ -19,7 +19,9 @@ pub(crate) enum Wait<'a> {
     Circuit { handler: &'a str, error: &'a str, probe: Duration },
     /// It works, but the destination of this event is missing. The wait doubles with each claim of the row.
     Destination { error: &'a str, claims: i64 },
-    /// The relay had no free slot, or has stopped. Any relay can call the handler now.
+    /// Its tenant is down or slow. So many tenants have rows that wait.
+    Tenant { text: &'a str, shortest: Duration, tenants: u32 },
+    /// The relay had no free slot or permit, or has stopped. Any relay can call the handler now.
     Slot,
 }
 
@@ -39,13 +41,14 @@ impl Wait<'_> {
                 let doubled = Duration::from_secs(1 << (claims - 1).clamp(0, 8));
                 (ErrorClass::Unavailable, error.to_owned(), doubled.min(DESTINATION_WAIT))
             }
+            Self::Tenant { text, shortest, .. } => (ErrorClass::Unavailable, text.to_owned(), shortest),
             Self::Slot => (
                 ErrorClass::Unavailable,
                 "not called: the relay was too busy, or it stopped before".to_owned(),
                 Duration::ZERO,
             ),
         };
-        let only_this_event = matches!(self, Self::Destination { .. });
+        let only_this_event = matches!(self, Self::Destination { .. } | Self::Tenant { .. });
         Failure { retry_after: Some(wait), only_this_event, ..Failure::new(class, &text) }
     }
 }
@@ -66,9 +69,12 @@ impl Waits {
     pub(super) fn add(&mut self, wait: Wait<'_>) -> Failure {
         let (failure, now) = (wait.failure(), Instant::now());
         let shortest = failure.retry_after.unwrap_or_default();
-        let group = failure.only_this_event.then_some(shortest);
-        // Each of these asks the broker, and one that succeeds is enough to make the others due.
-        let interval = if group.is_some() { COMEBACK_INTERVAL * 10 } else { COMEBACK_INTERVAL };
+        let (group, interval) = match wait {
+            // Each of these asks the broker, and one that succeeds is enough to make the others due.
+            Wait::Destination { .. } => (Some(shortest), COMEBACK_INTERVAL * 10),
+            Wait::Tenant { tenants, .. } => (None, COMEBACK_INTERVAL * tenants),
+            _ => (None, COMEBACK_INTERVAL),
+        };
         let last = self.until.get(&group).map_or(now, |last| *last + interval);
         let last = last.min(now + MAX_WAIT).max(now + 2 * shortest);
         self.until.insert(group, last);

@@ -5,6 +5,7 @@
 mod control;
 pub mod delivery;
 mod error;
+mod permits;
 mod queue;
 mod registry;
 
@@ -14,6 +15,7 @@ pub(crate) use crate::tuning::{LOCK_TIMEOUT, STORE_TIMEOUT};
 pub use control::{Announcement, Control, FENCE, HandlerSets, LiveRelay, Pause, PauseEntry, RegistryUpdate};
 pub(crate) use error::with_time_limit;
 pub use error::{MarksHeldUp, StoreError, StoreErrorKind};
+pub use permits::{PermitRequest, Permits, Rate};
 pub use queue::{BLOCKED, Behind, JUST_CLAIMED, LockedRow, Queue, QueuedRow, Selection, WITHOUT_TURN};
 pub use registry::{Ended, Registry};
 pub(crate) use registry::{Evidence, Registered, suggestion};
@@ -193,6 +195,19 @@ pub trait OutboxStore: Send + Sync + 'static {
         keys: &BTreeSet<String>,
     ) -> impl Future<Output = Result<BTreeSet<String>, StoreError>> + Send {
         std::future::ready(Ok(keys.clone()))
+    }
+
+    /// Takes permits for the calls of a handler, as [`PermitRequest::answer`] decides. No two requests get the same one.
+    ///
+    /// # Errors
+    ///
+    /// The database's error. Default: always [`StoreErrorKind::Setup`], so that a relay with a rate doesn't start.
+    fn take_permits(
+        &self,
+        request: &PermitRequest<'_>,
+    ) -> impl Future<Output = Result<Permits, StoreError>> + Send {
+        let text = format!("this store can't count calls; remove the `rate` of {}", request.handler);
+        std::future::ready(Err(StoreError::new(StoreErrorKind::Setup, text)))
     }
 
     /// The events that have unfinished rows, and the [stored names](delivery::queue_name) of unfinished deliveries.

@@ -6,7 +6,7 @@ use crate::{
     save::OutboxTransaction,
     sql::{
         Dialect, has_no_savepoint,
-        template::{Params, statement},
+        template::{Param, Params, statement},
     },
     store::convert::progress,
 };
@@ -99,7 +99,7 @@ impl Finish for CallTransaction {
 
 enum Stored {
     Now,
-    /// An earlier commit succeeded but its answer was lost, and a layer called the handler again.
+    /// An earlier commit succeeded but its answer was lost. A layer has called the handler again, or the relay after a batch.
     Earlier,
 }
 
@@ -112,17 +112,18 @@ async fn store_progress(
     tx.check_end()?;
     let tx = tx.guarded();
     let dialect = Dialect::of(tx.get_database_backend())?;
-    let HandledRow { row, token, handler, .. } = handled;
-    let (table, row) = (Table::of(*row), &Table::of(*row).id(*row));
+    let HandledRow { row, others, token, handler, .. } = handled;
+    let (table, count) = (Table::of(*row), others.len() + 1);
+    let rows = Param::Values([row].into_iter().chain(others).map(|row| table.id(*row).0.into()).collect());
     let done = json!({ &**handler: HandlerState::Done }).to_string();
-    let own = Params::default().with("id", row.0).with("token", token.0);
+    let own = Params::default().with("rows", rows.clone()).with("token", token.0);
     let sql = |sql, params: &Params| -> Statement {
         statement(dialect.backend, &pool.tables.for_backend(dialect.backend).of(table), sql, params)
     };
     let finished = if dialect.backend == DbBackend::MySql {
         // One request, to make up for the one that restores the session. Bytes are written in hexadecimal, so nothing depends
         // on the server's rules for quotes.
-        let params = Params::default().with("id", row.0).with("token", token.0.as_bytes().to_vec());
+        let params = Params::default().with("rows", rows).with("token", token.0.as_bytes().to_vec());
         let params = params.with("handler", handler.as_bytes().to_vec()).with("done", done.into_bytes());
         release_guard(tx, &format!("{RELEASE_GUARD}; {}", sql(dialect.finish_handler, &params))).await?
     } else {
@@ -130,12 +131,17 @@ async fn store_progress(
         let params = own.clone().with("handler", &**handler).with("done", done);
         tx.execute_raw(sql(dialect.finish_handler, &params)).await?
     };
-    if finished.rows_affected() > 0 {
+    if finished.rows_affected() == count as u64 {
         return Ok(Stored::Now);
     }
-    match tx.query_one_raw(sql(dialect.own_progress, &own)).await? {
-        Some(own) if progress(&own, *row)?.contains_key(&**handler) => Ok(Stored::Earlier),
-        _ => Err(HandlerError::lease_lost(LEASE_LOST)),
+    let mut done = 0;
+    for own in tx.query_all_raw(sql(dialect.own_progress, &own)).await? {
+        done += usize::from(progress(&own, table.id(*row))?.contains_key(&**handler));
+    }
+    if finished.rows_affected() == 0 && done == count {
+        Ok(Stored::Earlier)
+    } else {
+        Err(HandlerError::lease_lost(LEASE_LOST))
     }
 }
 

@@ -95,6 +95,8 @@ impl FromMessage for Tx {
     }
 }
 
+impl outbox_core::BatchArgument for Tx {}
+
 impl fmt::Debug for Tx {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Tx").field("begun", &self.0.is_begun()).finish()

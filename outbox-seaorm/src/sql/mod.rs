@@ -70,7 +70,7 @@ pub(crate) struct Dialect {
     pub(crate) mark_failed: &'static str,
     /// Adds a handler to the progress of a row, unless it is there already or the lease token has changed.
     pub(crate) finish_handler: &'static str,
-    /// Selects the progress of a row, if the lease token still matches.
+    /// Selects the progress of the rows whose lease token still matches.
     pub(crate) own_progress: &'static str,
     /// Records messages in the inbox and returns the new ones. On MySQL it records one message, and fails if that isn't
     /// new.

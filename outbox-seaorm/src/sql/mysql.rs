@@ -70,9 +70,9 @@ pub(super) const DIALECT: Dialect = Dialect {
          WHERE o.lease_token = :token",
     finish_handler: "UPDATE {outbox}
            SET handler_progress = JSON_MERGE_PATCH(COALESCE(handler_progress, '{}'), CONVERT(:done USING utf8mb4))
-         WHERE id = :id AND lease_token = :token
+         WHERE id IN (:rows) AND lease_token = :token
            AND JSON_EXTRACT(COALESCE(handler_progress, '{}'), CONCAT('$.\"', CONVERT(:handler USING utf8mb4), '\"')) IS NULL",
-    own_progress: "SELECT handler_progress FROM {outbox} WHERE id = :id AND lease_token = :token",
+    own_progress: "SELECT handler_progress FROM {outbox} WHERE id IN (:rows) AND lease_token = :token",
     record: "INSERT INTO {inbox} (consumer, message_id) VALUES :rows",
     // A plain DELETE would wait for the first new record after the old ones.
     purge_inbox: "DELETE {inbox} FROM (

@@ -168,8 +168,8 @@ pub(super) const DIALECT: Dialect = Dialect {
          WHERE o.id = m.id AND o.id = ANY(CAST(string_to_array(:ids, ',') AS bigint[])) AND o.lease_token = :token",
     finish_handler: "UPDATE {outbox}
            SET handler_progress = CAST(COALESCE(CAST(handler_progress AS jsonb), '{}') || CAST(:done AS jsonb) AS json)
-         WHERE id = :id AND lease_token = :token AND CAST(handler_progress AS jsonb) -> CAST(:handler AS text) IS NULL",
-    own_progress: "SELECT CAST(handler_progress AS text) AS handler_progress FROM {outbox} WHERE id = :id AND lease_token = :token",
+         WHERE id IN (:rows) AND lease_token = :token AND CAST(handler_progress AS jsonb) -> CAST(:handler AS text) IS NULL",
+    own_progress: "SELECT CAST(handler_progress AS text) AS handler_progress FROM {outbox} WHERE id IN (:rows) AND lease_token = :token",
     record: "INSERT INTO {inbox} (consumer, message_id) VALUES :rows
         ON CONFLICT (consumer, message_id) DO NOTHING
         RETURNING message_id",

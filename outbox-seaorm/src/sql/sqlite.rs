@@ -57,8 +57,8 @@ pub(super) const DIALECT: Dialect = Dialect {
          WHERE o.id = m.id AND o.lease_token = :token",
     finish_handler: "UPDATE {outbox}
            SET handler_progress = json_patch(COALESCE(handler_progress, '{}'), :done)
-         WHERE id = :id AND lease_token = :token AND json_extract(handler_progress, '$.\"' || :handler || '\"') IS NULL",
-    own_progress: "SELECT handler_progress FROM {outbox} WHERE id = :id AND lease_token = :token",
+         WHERE id IN (:rows) AND lease_token = :token AND json_extract(handler_progress, '$.\"' || :handler || '\"') IS NULL",
+    own_progress: "SELECT handler_progress FROM {outbox} WHERE id IN (:rows) AND lease_token = :token",
     record: "INSERT INTO {inbox} (consumer, message_id) VALUES :rows
         ON CONFLICT (consumer, message_id) DO NOTHING
         RETURNING message_id",

@@ -15,6 +15,7 @@ mod inbound;
 mod list;
 mod mark;
 mod operate;
+mod permits;
 mod pool_check;
 mod publish_again;
 mod purge;
@@ -40,8 +41,9 @@ use conflict::retried;
 use outbox_core::{
     EventName, MessageId, OutboxRow, OutboxStore, StoreError,
     spi::{
-        Announcement, ClaimRequest, Claimed, Control, Mark, MarkReport, Purge, PurgeReport, Recovery,
-        RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport, Transition, delivery::Table,
+        Announcement, ClaimRequest, Claimed, Control, Mark, MarkReport, PermitRequest, Permits, Purge,
+        PurgeReport, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport, Transition,
+        delivery::Table,
     },
 };
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, QueryResult, Statement, Value};
@@ -413,6 +415,14 @@ impl OutboxStore for SeaOrmStore {
     async fn open_queue_keys(&self, keys: &BTreeSet<String>) -> Result<BTreeSet<String>, StoreError> {
         let open = deliveries::open_keys(&self.of(Table::Deliveries), keys).await;
         open.map_err(|error| store_error("look for earlier deliveries", error))
+    }
+
+    async fn take_permits(&self, request: &PermitRequest<'_>) -> Result<Permits, StoreError> {
+        let store = self.at(request.now);
+        retried(|| async {
+            permits::take(&store, request).await.map_err(|error| store_error("take permits", error))
+        })
+        .await
     }
 
     async fn unfinished_events(&self) -> Result<BTreeSet<EventName>, StoreError> {

@@ -56,3 +56,12 @@ mod attack;
 
 /// Relays in a task of their own.
 mod spawn;
+
+/// Handlers that get several events in one call.
+mod batches;
+
+/// Rates over all relays.
+mod rates;
+
+/// Tenants that are down or slow, with and without `circuit_by`.
+mod tenants;

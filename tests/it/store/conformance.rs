@@ -27,6 +27,8 @@ for_each_store! {
     registry::a_catch_up_keeps_the_order_and_what_was_skipped,
     registry::a_catch_up_keeps_the_place_of_a_delivery_whose_version_is_declined,
     registry::a_catch_up_of_one_event_leaves_only_open_deliveries_out,
+    permits::each_handler_gets_permits_at_its_rate,
+    permits::requests_at_the_same_instant_share_no_permit,
     mark::a_dispatched_row_is_finished_and_keeps_no_error,
     mark::a_retried_row_waits_and_remembers_its_progress,
     mark::a_dead_row_is_kept_with_its_reason_and_never_claimed_again,

@@ -1,7 +1,7 @@
 //! The events of the simulated service. Each payload has the event's number.
 
 use crate::scenario::{Event, Kind};
-use outbox_core::{Envelope, OutboxEvent};
+use outbox_core::{Envelope, EventSet, OutboxEvent};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +21,13 @@ event!(Reserved, name = "sim-stock.reserved", version = 1);
 event!(Shipped, name = "sim-stock.shipped", version = 1);
 event!(VisitedV1, name = "sim-pages.visited", version = 1, ordering = none);
 event!(VisitedV2, name = "sim-pages.visited", version = 2, ordering = none, upcast_from = VisitedV1);
+
+#[derive(EventSet)]
+#[expect(dead_code, reason = "handlers read the number from the message")]
+pub(crate) enum Stock {
+    Reserved(Reserved),
+    Shipped(Shipped),
+}
 
 impl From<PlacedV1> for PlacedV2 {
     fn from(PlacedV1 { number }: PlacedV1) -> Self {

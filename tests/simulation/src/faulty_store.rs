@@ -12,8 +12,8 @@ use outbox_core::{
     Envelope, EventName, MessageId, OutboxRow, OutboxStore, StoreError, StoreErrorKind,
     consume::{InboundStore, PositionChange, Positions},
     spi::{
-        Announcement, ClaimRequest, Claimed, Control, Mark, MarkReport, Purge, PurgeReport, Recovery,
-        RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
+        Announcement, ClaimRequest, Claimed, Control, Mark, MarkReport, PermitRequest, Permits, Purge,
+        PurgeReport, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
     },
 };
 use std::collections::BTreeSet;
@@ -239,6 +239,10 @@ impl<D: Database> OutboxStore for FaultyStore<D> {
         let open = self.call(StoreCall::QueueKeys, self.tables.open_queue_keys(keys)).await;
         self.tables.stage.travel().await;
         open
+    }
+
+    async fn take_permits(&self, request: &PermitRequest<'_>) -> Answer<Permits> {
+        self.call(StoreCall::Permits, self.tables.take_permits(request)).await
     }
 
     async fn unfinished_events(&self) -> Answer<BTreeSet<EventName>> {

@@ -1,8 +1,8 @@
 //! Turns a seed into a scenario. Each choice lists its simplest value first, because shrinking moves towards it.
 
 use crate::scenario::{
-    Build, Command, Event, Fault, Handler, Kind, Outcome, Paused, Program, Rollout, Scenario, Settings, Side,
-    Step, StoreCall,
+    Build, Command, Event, Fault, Handler, Kind, Mode, Outcome, Paused, Program, Rollout, Scenario, Settings,
+    Side, Step, StoreCall,
 };
 use proptest::{
     bool::weighted,
@@ -12,7 +12,10 @@ use proptest::{
     strategy::{Union, ValueTree},
     test_runner::{Config, RngAlgorithm, TestRng, TestRunner},
 };
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 const BUILDS: usize = 3;
 
@@ -103,18 +106,43 @@ fn handlers(probability: f64) -> impl Strategy<Value = BTreeSet<Handler>> {
     })
 }
 
+fn modes() -> impl Strategy<Value = BTreeMap<Handler, Mode>> {
+    use Mode::{Batch, Rate, Tenants, TenantsAndRate};
+    let mode = select(&[Batch(100), Batch(100), Batch(2), Tenants, Tenants, Rate, TenantsAndRate][..]);
+    vec(proptest::option::weighted(0.6, mode), Handler::ALL.len()).prop_map(|modes| {
+        let modes = Handler::ALL.into_iter().zip(modes).filter_map(|(handler, mode)| Some((handler, mode?)));
+        modes.filter(|chosen| !matches!(chosen, (Handler::Broker, Batch(_)))).collect()
+    })
+}
+
 fn build() -> impl Strategy<Value = Build> {
     let independent =
         prop_oneof![3 => Just(BTreeSet::new()), 3 => handlers(0.4), 1 => Just(Handler::ALL.into())];
-    let sets = (handlers(0.6), independent, handlers(0.1), handlers(0.08));
+    let sets = (
+        handlers(0.6),
+        independent,
+        handlers(0.1),
+        handlers(0.08),
+        prop_oneof![Just(BTreeMap::new()), modes()],
+    );
     (sets, weighted(0.6), weighted(0.15), weighted(0.15), weighted(0.25)).prop_map(
-        |((handlers, independent, renamed, retired), reads_v2, ignores_v2, ignores_others, drops_shipped)| {
+        |(
+            (handlers, independent, renamed, retired, mut modes),
+            reads_v2,
+            ignores_v2,
+            ignores_others,
+            drops_shipped,
+        )| {
+            modes.retain(|handler, _| handlers.contains(handler));
+            let implied =
+                modes.iter().filter(|(_, mode)| mode.implies_independent()).map(|(handler, _)| *handler);
             Build {
                 reads_v2,
                 ignores_others: ignores_others && !drops_shipped,
                 drops_shipped,
                 ignores_v2: ignores_v2 && !reads_v2,
-                independent: &independent & &handlers,
+                independent: independent.intersection(&handlers).copied().chain(implied).collect(),
+                modes,
                 renamed: &renamed & &handlers,
                 retired: &retired - &handlers,
                 handlers,
@@ -203,8 +231,8 @@ fn outcome() -> impl Strategy<Value = Outcome> {
 }
 
 fn other_call() -> impl Strategy<Value = StoreCall> {
-    use StoreCall::{Announce, Claim, Control, Other, QueueKeys, Receive, Register, Renew};
-    select(&[Claim, Claim, Renew, Announce, Control, Register, QueueKeys, Receive, Other][..])
+    use StoreCall::{Announce, Claim, Control, Other, Permits, QueueKeys, Receive, Register, Renew};
+    select(&[Claim, Claim, Renew, Announce, Control, Register, QueueKeys, Permits, Receive, Other][..])
 }
 
 /// Some are longer than a lease, an announcement, or the relay's limit for a call.

@@ -1,13 +1,13 @@
 //! The router of a build. Its handlers end as the scenario says, and record their calls.
 
 use crate::{
-    events::{self, PlacedV1, PlacedV2, Reserved, Shipped, VisitedV1, VisitedV2},
+    events::{self, PlacedV1, PlacedV2, Reserved, Shipped, Stock, VisitedV1, VisitedV2},
     history::{Entry, Process},
-    scenario::{Build, Handler, Kind, Outcome},
+    scenario::{Build, Handler, Kind, Mode, Outcome, RATE},
     stage::Stage,
 };
 use outbox_core::{
-    HandlerError, MessageContext, OutboxEvent, Router, RouterBuilder,
+    Batch, EventSet, HandlerError, MessageContext, Router, RouterBuilder,
     publish::{DestinationProblem, Outgoing, PUBLISH_TIMEOUT, Publication, PublishError, Publisher},
 };
 use std::{future::pending, sync::Arc};
@@ -33,7 +33,14 @@ pub(crate) fn router(stage: &Arc<Stage>, process: Process, build: &Build) -> Rou
         if is_renamed {
             router = router.formerly(&id, handler.id());
         }
-        if build.independent.contains(&handler) {
+        let mode = build.modes.get(&handler).copied();
+        if mode.is_some_and(Mode::has_rate) {
+            router = router.rate(&id, 1, RATE);
+        }
+        if matches!(mode, Some(Mode::Tenants | Mode::TenantsAndRate)) {
+            router = router.circuit_by(&id, |cx| cx.ordering_key().map(str::to_owned));
+        }
+        if build.independent.contains(&handler) && !mode.is_some_and(Mode::implies_independent) {
             router = router.independent(if independent_only { "*" } else { &id });
         }
     }
@@ -63,13 +70,16 @@ fn has_run(stage: &Stage, process: Process, handler: Handler) -> bool {
 impl Actor {
     fn register(self, router: RouterBuilder, id: &str, build: &Build) -> RouterBuilder {
         match (self.handler, build.reads_v2) {
-            (Handler::Mail | Handler::Sms, false) => self.on::<PlacedV1>(router, id),
-            (Handler::Mail | Handler::Sms, true) => self.on::<PlacedV2>(router, id),
-            (Handler::Search, _) if build.drops_shipped => self.on::<Reserved>(router, id),
-            (Handler::Search, _) => router.on_events(id, "sim-stock.*", move |cx| self.clone().handle(cx)),
-            (Handler::Ledger, _) => self.on::<Shipped>(router, id),
-            (Handler::Stats, false) => self.on::<VisitedV1>(router, id),
-            (Handler::Stats, true) => self.on::<VisitedV2>(router, id),
+            (Handler::Mail | Handler::Sms, false) => self.on::<PlacedV1>(router, id, build),
+            (Handler::Mail | Handler::Sms, true) => self.on::<PlacedV2>(router, id, build),
+            (Handler::Search, _) if build.drops_shipped => self.on::<Reserved>(router, id, build),
+            (Handler::Search, false) if build.modes.is_empty() => {
+                router.on_events(id, "sim-stock.*", move |cx| self.clone().handle(vec![cx]))
+            }
+            (Handler::Search, _) => self.on::<Stock>(router, id, build),
+            (Handler::Ledger, _) => self.on::<Shipped>(router, id, build),
+            (Handler::Stats, false) => self.on::<VisitedV1>(router, id, build),
+            (Handler::Stats, true) => self.on::<VisitedV2>(router, id, build),
             (Handler::Broker, reads_v2) => {
                 let stock = if build.drops_shipped { events::name(Kind::Reserved) } else { "sim-stock.*" };
                 let publication = Publication::new(id, self).to(TOPIC).events(stock);
@@ -82,12 +92,17 @@ impl Actor {
         }
     }
 
-    fn on<E: OutboxEvent>(self, router: RouterBuilder, id: &str) -> RouterBuilder {
-        router.on(id, move |_: E, cx: MessageContext| self.clone().handle(cx))
+    fn on<E: EventSet>(self, router: RouterBuilder, id: &str, build: &Build) -> RouterBuilder {
+        let Some(Mode::Batch(size)) = build.modes.get(&self.handler) else {
+            return router.on_set(id, move |_: E, cx: MessageContext| self.clone().handle(vec![cx]));
+        };
+        router.on_batch(id, *size, move |batch: Batch<E>| {
+            self.clone().handle(batch.into_iter().map(|(_, cx)| cx).collect())
+        })
     }
 
-    async fn handle(self, cx: MessageContext) -> Result<(), HandlerError> {
-        match self.act(events::number(cx.payload())).await {
+    async fn handle(self, messages: Vec<MessageContext>) -> Result<(), HandlerError> {
+        match self.act(messages.iter().map(|cx| events::number(cx.payload())).collect()).await {
             Outcome::Ok | Outcome::Slow(_) => Ok(()),
             Outcome::Delayed(delay) => Err(HandlerError::transient("busy").retry_after(delay)),
             Outcome::Terminal => Err(HandlerError::terminal("refused")),
@@ -98,9 +113,9 @@ impl Actor {
     }
 
     /// Takes the time of a call. A call that is cancelled meanwhile has no effect.
-    async fn act(&self, event: usize) -> Outcome {
+    async fn act(&self, events: Vec<usize>) -> Outcome {
         let Self { stage, process, handler } = self;
-        stage.record(Entry::Called(*process, *handler, event));
+        stage.record(Entry::Called(*process, *handler, events.clone()));
         let outcome = stage.outcome(process.program.side(), *handler);
         let time = match outcome {
             Outcome::Slow(time) => time,
@@ -111,7 +126,9 @@ impl Actor {
         if !time.is_zero() {
             sleep(time).await;
         }
-        stage.record(Entry::Returned(*process, *handler, event, outcome));
+        for event in events {
+            stage.record(Entry::Returned(*process, *handler, event, outcome));
+        }
         match outcome {
             // Unlike `panic!`, this prints nothing.
             Outcome::Panic => std::panic::resume_unwind(Box::new("simulated panic")),
@@ -127,7 +144,7 @@ impl Actor {
 
 impl Publisher for Actor {
     async fn publish(&self, message: Outgoing) -> Result<(), PublishError> {
-        match self.act(events::number(&message.text())).await {
+        match self.act(vec![events::number(&message.text())]).await {
             Outcome::Ok | Outcome::Slow(_) => self.stage.broker.publish(message).await,
             Outcome::Uncertain => {
                 self.stage.broker.publish(message).await?;

@@ -22,7 +22,8 @@ pub(crate) enum Entry {
     Disturbed(Process, StoreCall, Fault),
     /// A relay has panicked, or a start or a command has failed although the store works.
     Failed(String),
-    Called(Process, Handler, usize),
+    /// With one event, or with those of a batch.
+    Called(Process, Handler, Vec<usize>),
     Returned(Process, Handler, usize, Outcome),
     /// An operator has skipped the event for these handlers.
     Skipped(Side, usize, Vec<Handler>),
@@ -73,8 +74,8 @@ impl fmt::Display for Entry {
             Self::Stopped(process) => write!(f, "{process} has stopped"),
             Self::Crashed(process) => write!(f, "{process} crashes"),
             Self::Disturbed(process, call, fault) => write!(f, "{process}: {call:?} {fault:?}"),
-            Self::Called(process, handler, event) => {
-                write!(f, "{process} calls {handler:?} with event {event}")
+            Self::Called(process, handler, events) => {
+                write!(f, "{process} calls {handler:?} with events {events:?}")
             }
             Self::Returned(process, handler, event, outcome) => {
                 write!(f, "{process}: {handler:?} ends event {event}: {outcome:?}")

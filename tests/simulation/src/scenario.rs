@@ -1,6 +1,10 @@
 //! What a seed chooses: settings, builds and steps. Plain data, without a type of the product.
 
-use std::{collections::BTreeSet, fmt, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    time::Duration,
+};
 
 /// The choices of one seed.
 #[derive(Clone, Debug)]
@@ -136,6 +140,31 @@ pub(crate) struct Build {
     pub(crate) renamed: BTreeSet<Handler>,
     /// Handlers that it lacks for good.
     pub(crate) retired: BTreeSet<Handler>,
+    pub(crate) modes: BTreeMap<Handler, Mode>,
+}
+
+/// How a handler is called, if not in the usual way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// With up to so many events.
+    Batch(usize),
+    /// Each ordering key is a tenant.
+    Tenants,
+    /// Once in [`RATE`].
+    Rate,
+    TenantsAndRate,
+}
+
+pub(crate) const RATE: Duration = Duration::from_millis(300);
+
+impl Mode {
+    pub(crate) fn has_rate(self) -> bool {
+        matches!(self, Self::Rate | Self::TenantsAndRate)
+    }
+
+    pub(crate) fn implies_independent(self) -> bool {
+        self != Self::Tenants
+    }
 }
 
 impl Build {
@@ -235,6 +264,7 @@ pub(crate) enum StoreCall {
     Control,
     Register,
     QueueKeys,
+    Permits,
     Receive,
     Other,
 }
@@ -292,6 +322,9 @@ impl fmt::Display for Build {
             [("independent", &self.independent), ("renamed", &self.renamed), ("retired", &self.retired)];
         for (name, handlers) in sets.iter().filter(|(_, handlers)| !handlers.is_empty()) {
             write!(f, ", {name} {handlers:?}")?;
+        }
+        for (handler, mode) in &self.modes {
+            write!(f, ", {handler:?} with {mode:?}")?;
         }
         let flags = [
             (self.reads_v2, "reads v2"),

@@ -10,8 +10,8 @@ use outbox_core::{
         Signals,
     },
     spi::{
-        Announcement, ClaimRequest, Claimed, Control, Mark, MarkReport, Purge, PurgeReport, Recovery,
-        RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
+        Announcement, ClaimRequest, Claimed, Control, Mark, MarkReport, PermitRequest, Permits, Purge,
+        PurgeReport, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
     },
 };
 use std::{collections::BTreeSet, sync::Arc};
@@ -96,6 +96,10 @@ impl<D: Database> OutboxStore for Tables<D> {
 
     async fn open_queue_keys(&self, keys: &BTreeSet<String>) -> Answer<BTreeSet<String>> {
         forward!(self.open_queue_keys(keys))
+    }
+
+    async fn take_permits(&self, request: &PermitRequest<'_>) -> Answer<Permits> {
+        forward!(self.take_permits(&PermitRequest { now: self.now(), ..*request }))
     }
 
     async fn unfinished_events(&self) -> Answer<BTreeSet<EventName>> {

@@ -11,6 +11,7 @@ pub mod list;
 pub mod mark;
 pub mod operate;
 pub mod ordered;
+pub mod permits;
 pub mod publish;
 pub mod publish_again;
 pub mod purge;

@@ -21,8 +21,9 @@ use crate::{
     },
     store::{
         Announcement, ClaimRequest, Claimed, Control, FENCE, HandlerSets, LiveRelay, Mark, MarkReport,
-        OutboxStore, Pause, PauseEntry, Purge, PurgeReport, PurgeTarget, Registry, RegistryUpdate, Renewal,
-        RenewalReport, RetryFailing, RetryReport, Selection, StoreError, delivery::Table,
+        OutboxStore, Pause, PauseEntry, PermitRequest, Permits, Purge, PurgeReport, PurgeTarget, Registry,
+        RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport, Selection, StoreError,
+        delivery::Table,
     },
 };
 use chrono::{DateTime, TimeDelta, Utc};
@@ -62,6 +63,8 @@ struct Tables {
     fence: HandlerSets,
     /// The positions of each subscription.
     positions: BTreeMap<String, Positions>,
+    /// The last permit of each handler with a rate.
+    permits: BTreeMap<String, i64>,
     last_id: i64,
 }
 
@@ -253,6 +256,16 @@ impl OutboxStore for MemoryStore {
         let tables = self.table(Table::Deliveries);
         let open = tables.rows.values().filter(|row| is_open(row)).flat_map(|row| &row.envelope.ordering_key);
         Ok(open.filter(|key| keys.contains(*key)).cloned().collect())
+    }
+
+    async fn take_permits(&self, request: &PermitRequest<'_>) -> Result<Permits, StoreError> {
+        let mut tables = self.lock();
+        let last = tables.permits.entry(request.handler.to_owned()).or_default();
+        let (permits, taken_until) = request.answer(*last, self.at(request.now));
+        if permits.taken > 0 {
+            *last = taken_until;
+        }
+        Ok(permits)
     }
 
     async fn unfinished_events(&self) -> Result<BTreeSet<EventName>, StoreError> {

@@ -112,11 +112,18 @@ impl Ledger {
             .map(|events| events.iter().filter(move |other| key.is_some() && other.key() == key))
     }
 
-    pub(super) fn call(&mut self, handler: Handler, number: usize) -> Result<(), Violation> {
+    /// `before` are the earlier events of the same batch.
+    pub(super) fn call(
+        &mut self,
+        handler: Handler,
+        number: usize,
+        before: &[usize],
+    ) -> Result<(), Violation> {
         let place = self.place(number);
         self.events[place].called.insert(handler);
         let [mut earlier, _] = self.neighbours(place);
-        if let Some(Account { number: earlier, .. }) = earlier.find(|earlier| earlier.owed.contains(&handler))
+        if let Some(Account { number: earlier, .. }) =
+            earlier.find(|earlier| earlier.owed.contains(&handler) && !before.contains(&earlier.number))
         {
             let text = format!("is called with event {number} before it got event {earlier}");
             return Err(self.violation(Broken::OutOfOrder, handler, &text));

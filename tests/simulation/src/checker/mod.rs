@@ -8,7 +8,7 @@ pub(crate) use progress::Calm;
 
 use crate::{
     history::{Entry, OpenRow, Process},
-    scenario::{Build, Event, Handler, Kind, Outcome, Side},
+    scenario::{Build, Event, Handler, Kind, Outcome, RATE, Side},
 };
 use ledger::{Effect, Ledger};
 use std::{collections::BTreeMap, fmt, time::Duration};
@@ -35,6 +35,8 @@ pub enum Broken {
     EndsOnOldEvent,
     /// A handler runs again after a success, without a crash, a fault or a command.
     Repeated,
+    /// A handler is called more often than its rate allows.
+    TooOften,
     /// A healthy handler of a running relay doesn't get its events.
     HeldUp,
     /// A row is still open after all faults have stopped.
@@ -61,6 +63,8 @@ pub(crate) struct Checker {
     events: BTreeMap<usize, Event>,
     builds: BTreeMap<Process, Build>,
     ledgers: [Ledger; 2],
+    /// The last call of each handler with a rate.
+    rated: BTreeMap<(Side, Handler), Duration>,
 }
 
 impl Default for Checker {
@@ -70,6 +74,7 @@ impl Default for Checker {
             events: BTreeMap::new(),
             builds: BTreeMap::new(),
             ledgers: Side::ALL.map(Ledger::new),
+            rated: BTreeMap::new(),
         }
     }
 }
@@ -77,11 +82,28 @@ impl Default for Checker {
 impl Checker {
     /// Reads the new entries of the history.
     pub(crate) fn read(&mut self, history: &[(Duration, Entry)]) -> Result<(), Violation> {
-        while let Some((_, entry)) = history.get(self.read) {
+        while let Some((time, entry)) = history.get(self.read) {
+            self.check_rate(*time, entry)?;
             self.apply(entry)?;
             self.read += 1;
         }
         Ok(())
+    }
+
+    /// A call can be late by the slack of the rate and the way from the store, or by a fault of the store.
+    fn check_rate(&mut self, time: Duration, entry: &Entry) -> Result<(), Violation> {
+        let Entry::Called(process, handler, _) = *entry else { return Ok(()) };
+        let has_rate = self.builds[&process].modes.get(&handler).is_some_and(|mode| mode.has_rate());
+        if !has_rate || self.ledger_of(process).disturbed.contains(&process) {
+            return Ok(());
+        }
+        match self.rated.insert((process.program.side(), handler), time) {
+            Some(last) if time < last + RATE / 2 => Err(Violation::new(
+                Broken::TooOften,
+                format!("{handler:?} is called at {last:?} and {time:?}"),
+            )),
+            _ => Ok(()),
+        }
     }
 
     fn ledger(&mut self, side: Side) -> &mut Ledger {
@@ -112,7 +134,11 @@ impl Checker {
             }
             Entry::Disturbed(process, ..) => drop(self.ledger_of(process).disturbed.insert(process)),
             Entry::Failed(ref text) => return Err(Violation::new(Broken::Fails, text.clone())),
-            Entry::Called(process, handler, number) => self.ledger_of(process).call(handler, number)?,
+            Entry::Called(process, handler, ref numbers) => {
+                for (place, number) in numbers.iter().enumerate() {
+                    self.ledger_of(process).call(handler, *number, &numbers[..place])?;
+                }
+            }
             Entry::Returned(process, handler, number, outcome) if outcome.takes_effect() => {
                 let kinds =
                     Kind::ALL.map(|kind| self.builds[&process].handlers_of(kind).any(|own| own == handler));

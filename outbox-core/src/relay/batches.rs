@@ -1,0 +1,123 @@
+//! Puts the deliveries of a claim into batches, and runs those.
+//!
+//! Each row keeps its own task. They share one call, and go on alone if that fails.
+
+use super::row_run::{KeyPosition, RowRun};
+use crate::{
+    router::{BatchEnd, Dispatch},
+    row::Transition,
+    store::{OutboxStore, delivery::Table},
+};
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, PoisonError},
+};
+use tokio::sync::OnceCell;
+
+/// Rows that share a call.
+pub(super) struct SharedCall {
+    rows: Vec<Dispatch>,
+    /// That of the first row, until a task takes it to make the call. No other row follows one outside the batch.
+    first: Mutex<Option<KeyPosition>>,
+    end: OnceCell<BatchEnd>,
+}
+
+/// Returns the batch of each row.
+pub(super) fn form<S: OutboxStore>(rows: &mut [RowRun<S>]) -> Vec<Option<Arc<SharedCall>>> {
+    let mut calls = vec![None; rows.len()];
+    for places in pack(runs(rows)) {
+        let call = Arc::new(SharedCall {
+            rows: places.iter().map(|place| rows[*place].dispatch.clone()).collect(),
+            first: Mutex::new(Some(KeyPosition {
+                previous: rows[places[0]].position.previous.take(),
+                ..KeyPosition::default()
+            })),
+            end: OnceCell::new(),
+        });
+        for place in places {
+            calls[place] = Some(call.clone());
+        }
+    }
+    calls
+}
+
+/// Rows that belong together: those of a key, or one without a key.
+struct Run<'a> {
+    handler: &'a str,
+    batch_size: usize,
+    places: Vec<usize>,
+}
+
+/// A run ends before the first row that has to be called alone.
+fn runs<S: OutboxStore>(rows: &[RowRun<S>]) -> Vec<Run<'_>> {
+    let (mut runs, mut of_key) = (Vec::<Run<'_>>::new(), HashMap::new());
+    for (place, row) in rows.iter().enumerate().filter(|(_, row)| row.table == Table::Deliveries) {
+        let key = row.position.key.as_deref();
+        let run = match (
+            row.context.router_of(row.table).batches_of(&row.dispatch),
+            key.and_then(|key| of_key.get(key)),
+        ) {
+            (None, _) | (_, Some(None)) => None,
+            (Some(_), Some(Some(run))) => Some(*run),
+            (Some((handler, batch_size)), None) => {
+                runs.push(Run { handler, batch_size, places: Vec::new() });
+                Some(runs.len() - 1)
+            }
+        };
+        of_key.extend(key.map(|key| (key, run)));
+        if let Some(run) = run {
+            runs[run].places.push(place);
+        }
+    }
+    runs
+}
+
+/// A run is split only if it is larger than a batch, and then shares none. So no batch waits for another key.
+fn pack(runs: Vec<Run<'_>>) -> Vec<Vec<usize>> {
+    let (mut batches, mut open) = (Vec::<Vec<usize>>::new(), HashMap::<&str, usize>::new());
+    for Run { handler, batch_size, places } in runs {
+        match open.get(handler) {
+            _ if places.len() > batch_size => batches.extend(places.chunks(batch_size).map(<[_]>::to_vec)),
+            Some(batch) if batches[*batch].len() + places.len() <= batch_size => {
+                batches[*batch].extend(places);
+            }
+            _ => {
+                open.insert(handler, batches.len());
+                batches.push(places);
+            }
+        }
+    }
+    // A row that is alone would be called twice after a failure.
+    batches.retain(|places| places.len() > 1);
+    for places in &mut batches {
+        places.sort_unstable();
+    }
+    batches
+}
+
+impl SharedCall {
+    /// The task of one of its rows.
+    pub(super) async fn run<S: OutboxStore>(self: Arc<Self>, mut row: RowRun<S>) -> Transition {
+        // Also for the time of the single calls. Otherwise a batch that takes too long would be released and claimed for ever.
+        let lease = row.hold();
+        match *self.end.get_or_init(|| self.call(&row)).await {
+            BatchEnd::NotStarted => Transition::Release,
+            BatchEnd::Reported => row.end(),
+            BatchEnd::Singly => {
+                let (previous, start_by) =
+                    (row.position.previous.take(), crate::clock::now() + row.limit.longest);
+                row.run_alone(previous, start_by, Some(lease)).await
+            }
+        }
+    }
+
+    async fn call<S: OutboxStore>(&self, row: &RowRun<S>) -> BatchEnd {
+        // If the task that makes the call is aborted, the cell lets another one try.
+        let first = self.first.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let Some(KeyPosition { previous, .. }) = first else { return BatchEnd::NotStarted };
+        let Some(_slots) = row.begin(previous, &row.slots, row.start_by()).await else {
+            return BatchEnd::NotStarted;
+        };
+        row.context.router_of(row.table).dispatch_batch(&self.rows, &*row.context, &row.limit).await
+    }
+}

@@ -1,0 +1,229 @@
+//! Calls the handlers of claimed rows.
+
+use super::{Entry, HandlerGates, Reports, Router, StartLimit, Wait, tenants::Tenant};
+use crate::{
+    event::EventName,
+    handler::{ActiveLease, Call, MessageContext, catch_panic, run_handler},
+    observe::{Observed, Observers},
+    raise::trace,
+    row::{ClaimedRow, ErrorClass, Failure, HandlerReport},
+    store::Rate,
+};
+use std::{future::Future, pin::pin, sync::Arc, time::Instant};
+use tracing::{Instrument, Span};
+
+/// A claimed row on its way through its handlers.
+#[derive(Clone)]
+pub(crate) struct Dispatch {
+    /// The place of its event in [`Router::routes`].
+    pub(crate) route: Option<usize>,
+    pub(crate) row: Arc<ClaimedRow>,
+    pub(crate) lease: ActiveLease,
+    /// Each result is added at once, so that it isn't lost if the call of another handler is dropped.
+    pub(crate) reports: Reports,
+}
+
+/// What calls need of their relay.
+pub(crate) trait Caller: Sync {
+    fn gates(&self) -> &HandlerGates;
+
+    fn observers(&self) -> &Observers;
+
+    /// Takes a permit for a call that starts now, if there is one.
+    fn permit(&self, id: &str, rate: Rate) -> impl Future<Output = bool> + Send;
+}
+
+/// How the call for a batch has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BatchEnd {
+    NotStarted,
+    /// The result is that of each row.
+    Reported,
+    /// Only single calls can show which rows fail.
+    Singly,
+}
+
+impl Router {
+    /// Publishes a row, and calls its handlers one after the other.
+    ///
+    /// Those that already succeeded or refused in an earlier attempt are skipped. If one fails, the others still run.
+    /// Publications need no slot. `slot` is awaited before the first handler, and returns `None` if there is none in time.
+    /// `limit` ends the wait for other calls of a handler.
+    pub(crate) async fn dispatch<T>(
+        &self,
+        dispatch: &Dispatch,
+        caller: &impl Caller,
+        limit: &StartLimit,
+        slot: impl Future<Output = Option<T>>,
+    ) {
+        let (Dispatch { route, row, reports, .. }, gates) = (dispatch, caller.gates());
+        if self.entries_for(*route).next().is_none() {
+            return reports.push(self.without_handlers(&row.envelope.event_name()));
+        }
+        let message = self.message(dispatch);
+        let cut_short = || reports.push(HandlerReport { handler: None, result: Err(Wait::Slot.failure()) });
+        let (mut slot, mut held) = (pin!(slot), None);
+        for entry in self.pending(*route, row) {
+            let report = |result| reports.push(HandlerReport { handler: Some(entry.id.to_string()), result });
+            let tenant = match entry.enter(&message, gates).await {
+                Ok(tenant) => tenant,
+                Err(failure) => {
+                    report(Err(failure));
+                    continue;
+                }
+            };
+            if entry.publication.is_none() && held.is_none() {
+                held = slot.as_mut().await;
+                if held.is_none() {
+                    return cut_short();
+                }
+            }
+            let Some(_running) = entry.running(limit).await else { return cut_short() };
+            let mut result = gates.admit(&entry.id, tenant.as_ref(), row.id);
+            if result.is_ok() {
+                // After the gates, so that rows which wait use up no permits.
+                if let Some(rate) = entry.rate
+                    && !caller.permit(&entry.id, rate).await
+                {
+                    gates.not_called(&entry.id, tenant.as_ref());
+                    return cut_short();
+                }
+                let message = entry.for_call(&message);
+                let batch = entry.batch_size.map(|_| [message.clone()].into());
+                let call = Call::new(entry.id.clone(), message, batch, self.states.clone());
+                let started = Instant::now();
+                reports.set_calling(true);
+                result = run_handler(&*entry.run, call).instrument(entry.span(row)).await;
+                gates.record(&entry.id, tenant.as_ref(), row, &mut result);
+                entry.observe(caller.observers(), row, started, &result);
+            }
+            report(result);
+        }
+    }
+
+    /// Calls the handler of deliveries once for all of them.
+    pub(crate) async fn dispatch_batch(
+        &self,
+        batch: &[Dispatch],
+        caller: &impl Caller,
+        limit: &StartLimit,
+    ) -> BatchEnd {
+        let Some(entry) = self.entries_for(batch[0].route).next() else { return BatchEnd::Singly };
+        let Some(_running) = entry.running(limit).await else { return BatchEnd::NotStarted };
+        if !caller.gates().is_callable(&entry.id) {
+            return BatchEnd::Singly;
+        }
+        let messages: Arc<[_]> =
+            batch.iter().map(|dispatch| entry.for_call(&self.message(dispatch))).collect();
+        let call = Call::new(entry.id.clone(), messages[0].clone(), Some(messages), self.states.clone());
+        let span = tracing::info_span!("outbox.handle_batch", handler = &*entry.id, events = batch.len());
+        let started = Instant::now();
+        let set_calling = |is_calling| {
+            for dispatch in batch {
+                dispatch.reports.set_calling(is_calling);
+            }
+        };
+        set_calling(true);
+        let mut result = run_handler(&*entry.run, call).instrument(span).await;
+        // An uncertain effect mustn't be repeated, and no event is the reason for an outage.
+        if let Err(failure) = &result
+            && !matches!(failure.class, ErrorClass::Unavailable | ErrorClass::Uncertain)
+        {
+            let (handler, events, error) = (&*entry.id, batch.len(), &failure.error);
+            tracing::warn!(
+                handler,
+                events,
+                error,
+                "a batch has failed, so its events are handled one by one"
+            );
+            set_calling(false);
+            return BatchEnd::Singly;
+        }
+        caller.gates().record(&entry.id, None, &batch[0].row, &mut result);
+        for Dispatch { row, reports, .. } in batch {
+            entry.observe(caller.observers(), row, started, &result);
+            reports.push(HandlerReport { handler: Some(entry.id.to_string()), result: result.clone() });
+        }
+        BatchEnd::Reported
+    }
+
+    /// The handler of a delivery and the size of its batches, if the row can be part of one. A row that has failed or was in a
+    /// crash would probably spoil it.
+    pub(crate) fn batches_of<'a>(
+        &'a self,
+        Dispatch { route, row, .. }: &'a Dispatch,
+    ) -> Option<(&'a str, usize)> {
+        let entry = self.pending(*route, row).next().filter(|_| row.attempts <= 1 && row.crashes == 0)?;
+        Some((&entry.id, entry.batch_size?))
+    }
+
+    /// Whether a row first waits for a message broker or for its tenant. Meanwhile it takes no slot.
+    pub(crate) fn starts_without_slot(&self, route: Option<usize>, row: &ClaimedRow) -> bool {
+        self.pending(route, row)
+            .next()
+            .is_some_and(|entry| entry.publication.is_some() || entry.tenant_of.is_some())
+    }
+
+    fn message(&self, dispatch: &Dispatch) -> MessageContext {
+        MessageContext::new(dispatch.row.clone(), dispatch.lease.clone(), &self.inherited)
+    }
+
+    /// An ignored event counts as handled. A relay doesn't claim other rows without handlers.
+    fn without_handlers(&self, event: &EventName) -> HandlerReport {
+        if self.ignored.contains(event) {
+            return HandlerReport { handler: None, result: Ok(()) };
+        }
+        let text = format!("no handler of this router reads {event}");
+        HandlerReport { handler: None, result: Err(Failure::new(ErrorClass::Unroutable, &text)) }
+    }
+}
+
+impl Entry {
+    fn for_call(&self, message: &MessageContext) -> MessageContext {
+        message.for_call(self.event(message.row()), self.timeout)
+    }
+
+    /// Finds the tenant of a message, if the handler has `circuit_by`, and waits for its other calls.
+    async fn enter(&self, message: &MessageContext, gates: &HandlerGates) -> Result<Option<Tenant>, Failure> {
+        let Some(tenant_of) = &self.tenant_of else { return Ok(None) };
+        let mut tenant = Tenant::new(catch_panic(|| tenant_of(&self.for_call(message)))?);
+        if self.publication.is_none() {
+            gates.take_turn(&self.id, &mut tenant).await?;
+        }
+        Ok(Some(tenant))
+    }
+
+    /// Waits until `max_running` allows another call. Returns `None` if that takes too long.
+    async fn running(&self, limit: &StartLimit) -> Option<impl Sized + Send> {
+        let Some((_, running)) = &self.running else { return Some(None) };
+        limit.wait(running.acquire()).await.map(Result::ok)
+    }
+
+    fn observe(
+        &self,
+        observers: &Observers,
+        row: &ClaimedRow,
+        started: Instant,
+        result: &Result<(), Failure>,
+    ) {
+        let result = result.as_ref().map_err(|failure| failure.class).copied();
+        observers.notify(&Observed::Handled { handler: &self.id, row, took: started.elapsed(), result });
+    }
+
+    /// The tracing span of one call, linked to the trace of the event.
+    fn span(&self, row: &ClaimedRow) -> Span {
+        let ClaimedRow { id, envelope, attempts, claims, .. } = row;
+        let span = tracing::info_span!(
+            "outbox.handle",
+            handler = &*self.id,
+            event = %envelope.event_name(),
+            id = id.0,
+            message_id = %envelope.message_id,
+            correlation_id = envelope.correlation_id,
+            attempt = attempts,
+            claims,
+        );
+        trace::link(&span, envelope);
+        span
+    }
+}

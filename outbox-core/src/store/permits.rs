@@ -1,0 +1,92 @@
+//! Permits for the calls of a handler with a rate. All relays take them from the store, which remembers the time of the last one.
+
+use crate::tuning::{RATE_SLACK, RATE_SLACK_PARTS};
+use chrono::{DateTime, Utc};
+use std::time::Duration;
+
+/// How often a handler may be called. Permits come at even intervals.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rate {
+    interval: Duration,
+    /// How long unused permits are kept, so that a relay which is late loses none.
+    slack: Duration,
+}
+
+impl Rate {
+    /// So many calls in this time.
+    pub fn new(calls: u32, per: Duration) -> Self {
+        let interval = (per / calls.max(1)).max(Duration::from_nanos(1));
+        Self { interval, slack: (per / RATE_SLACK_PARTS).max(RATE_SLACK) }
+    }
+}
+
+/// Asks for permits.
+#[derive(Clone, Copy, Debug)]
+pub struct PermitRequest<'a> {
+    /// The stored id of the handler.
+    pub handler: &'a str,
+    /// Its rate in this relay.
+    pub rate: Rate,
+    /// How many to take at most. With 0, nothing is written.
+    pub wanted: u32,
+    /// Replaces the database's clock in tests.
+    pub now: Option<DateTime<Utc>>,
+}
+
+/// The answer to a [`PermitRequest`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Permits {
+    /// How many the relay got.
+    pub taken: u32,
+    /// How many more there are now.
+    pub left: u32,
+    /// When the next one is added.
+    pub next: Duration,
+}
+
+impl PermitRequest<'_> {
+    /// Returns the answer, and what to store if permits were taken. `last` is what was stored before, or 0. Both are nanoseconds
+    /// since 1970.
+    pub fn answer(&self, last: i64, now: DateTime<Utc>) -> (Permits, i64) {
+        let nanos = |time: Duration| i64::try_from(time.as_nanos()).unwrap_or(i64::MAX / 4);
+        let (interval, slack) = (nanos(self.rate.interval), nanos(self.rate.slack));
+        let now = now.timestamp_nanos_opt().unwrap_or_default();
+        // A time far ahead comes from a clock that was set back since.
+        let last = if last > now.saturating_add(interval + slack) { now - interval } else { last };
+        let last = last.max(now - interval - slack);
+        let all = u32::try_from((now - last).max(0) / interval).unwrap_or(u32::MAX);
+        let next = Duration::from_nanos((last + (i64::from(all) + 1) * interval - now).unsigned_abs());
+        let taken = all.min(self.wanted);
+        (Permits { taken, left: all - taken, next }, last + i64::from(taken) * interval)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Takes all permits at these milliseconds, and returns how many there were.
+    fn taken(rate: Rate, times: impl IntoIterator<Item = i64>) -> Vec<u32> {
+        let (request, mut last) = (PermitRequest { handler: "a.b", rate, wanted: u32::MAX, now: None }, 0);
+        let take = |millis: i64| {
+            let permits;
+            (permits, last) =
+                request.answer(last, DateTime::from_timestamp_millis(1_800_000_000_000 + millis).unwrap());
+            permits.taken
+        };
+        times.into_iter().map(take).collect()
+    }
+
+    #[test]
+    fn a_late_relay_loses_no_permit_and_an_idle_one_saves_few() {
+        let rate = Rate::new(10, Duration::from_secs(1));
+        assert_eq!(taken(rate, [0, 59, 60, 199, 259, 260, 60_000, 60_001]), [1, 0, 1, 1, 0, 1, 1, 0]);
+        assert_eq!(taken(Rate::new(1_000, Duration::from_secs(1)), [0, 30, 5_000]), [41, 30, 41]);
+    }
+
+    #[test]
+    fn a_clock_that_was_set_back_stops_no_calls() {
+        let rate = Rate::new(10, Duration::from_secs(1));
+        assert_eq!(taken(rate, [3_600_000, 0, 50, 100]), [1, 1, 0, 1]);
+    }
+}

@@ -1,0 +1,41 @@
+//! Permits for handlers with a rate. Each has a row of `outbox_control` with the time of its last one.
+
+use super::SeaOrmStore;
+use crate::sql::template::Param;
+use chrono::{DateTime, Utc};
+use outbox_core::spi::{PermitRequest, Permits};
+use sea_orm::{ConnectionTrait, DbErr};
+
+const READ: &str = "SELECT (SELECT {text value} FROM {control} WHERE kind = 'rate' AND name = :handler) AS permit, :clock AS at";
+
+const CREATE: &str =
+    "INSERT INTO {control} (kind, name, value, updated_at) VALUES ('rate', :handler, {json :taken}, :now)
+    {on_conflict kind, name} updated_at = {new updated_at}";
+
+/// It changes nothing if another relay was faster.
+const TAKE: &str = "UPDATE {control} SET value = {json :taken}, updated_at = :now
+    WHERE kind = 'rate' AND name = :handler AND {text value} = :last";
+
+pub(super) async fn take(store: &SeaOrmStore, request: &PermitRequest<'_>) -> Result<Permits, DbErr> {
+    let params = || store.now().with("handler", request.handler);
+    loop {
+        let clock = Param::Each(":now", vec![store.dialect.at(None)]);
+        let row = store.db.query_one_raw(store.statement(READ, &params().with("clock", clock))).await?;
+        let row = row.ok_or_else(|| DbErr::RecordNotFound("the time of the database".to_owned()))?;
+        let (last, at): (Option<String>, DateTime<Utc>) =
+            (row.try_get("", "permit")?, row.try_get("", "at")?);
+        let nanos = last.as_deref().and_then(|last| last.parse().ok()).unwrap_or_default();
+        let (permits, taken) = request.answer(nanos, store.pinned.unwrap_or(at));
+        if permits.taken == 0 {
+            return Ok(permits);
+        }
+        let Some(last) = last else {
+            store.write(CREATE, &params().with("taken", "0"), false).await?;
+            continue;
+        };
+        if store.write(TAKE, &params().with("taken", taken.to_string()).with("last", last), false).await? > 0
+        {
+            return Ok(permits);
+        }
+    }
+}
