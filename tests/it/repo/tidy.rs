@@ -10,7 +10,7 @@ use std::{
 };
 
 /// The crates that are published.
-const PUBLISHED: [&str; 9] = [
+const PUBLISHED: [&str; 10] = [
     "brokers/outbox-kafka",
     "brokers/outbox-nats",
     "brokers/outbox-rabbitmq",
@@ -18,6 +18,7 @@ const PUBLISHED: [&str; 9] = [
     "outbox-contracts",
     "outbox-core",
     "outbox-derive",
+    "outbox-loco",
     "outbox-seaorm",
     "outbox-web",
 ];

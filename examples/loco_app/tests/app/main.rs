@@ -1,0 +1,116 @@
+//! The application with its own tests, and as a process beside a real mail server.
+
+mod site;
+
+use loco_app::App;
+use loco_rs::{app::Initializer, doctor::CheckStatus, testing::prelude::*};
+use outbox_loco::OutboxInitializer;
+use sea_orm::ConnectionTrait;
+use site::{Site, until};
+use std::net::TcpListener;
+
+#[tokio::test]
+async fn a_test_decides_when_the_mail_is_sent() {
+    request::<App, _, _>(async |server, ctx| {
+        let mails = || ctx.mailer.as_ref().unwrap().deliveries().count;
+        server.post("/").form(&[("email", "ann@example.com")]).await.assert_status_ok();
+        server.get("/_outbox/health").await.assert_text(r#"{"relay":"off"}"#);
+        assert_eq!(mails(), 0);
+        outbox_loco::deliver(&ctx).await.unwrap();
+        assert_eq!(mails(), 1);
+        server.post("/").form(&[("email", "no address")]).await.assert_status_ok();
+        let failed = outbox_loco::deliver(&ctx).await.unwrap_err().to_string();
+        assert!(failed.contains("dead: 1"), "{failed}");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_doctor_reports_a_wrong_router_and_missing_tables() {
+    let ctx = boot_test::<App>().await.unwrap().app_context;
+    let check = async |outbox: OutboxInitializer| outbox.check(&ctx).await.unwrap().unwrap();
+    let healthy = check(OutboxInitializer::new()).await;
+    assert_eq!(healthy.status, CheckStatus::Ok, "{healthy:?}");
+    let typo =
+        check(OutboxInitializer::new().router(|router, _| router.discover().independent("mail.welcom")))
+            .await;
+    assert!(!typo.valid() && typo.description.unwrap().contains("did you mean"));
+    ctx.db.execute_unprepared("DROP TABLE outbox_attempts").await.unwrap();
+    assert!(!check(OutboxInitializer::new()).await.valid());
+}
+
+#[tokio::test]
+async fn the_mail_survives_on_sqlite() {
+    the_mail_survives_a_kill_and_a_mail_server_that_is_down(Site::sqlite("survives")).await;
+}
+
+#[tokio::test]
+async fn the_mail_survives_on_postgres() {
+    the_mail_survives_a_kill_and_a_mail_server_that_is_down(Site::postgres("survives").await).await;
+}
+
+async fn the_mail_survives_a_kill_and_a_mail_server_that_is_down(site: Site) {
+    let silent = TcpListener::bind(("127.0.0.1", site.smtp_port)).unwrap();
+    silent.set_nonblocking(true).unwrap();
+    let app = site.serve(&[("OUTBOX_LEASE", "3s")]).await;
+    site.register("ann@example.com");
+    let mut call = None;
+    until("the handler waits for the mail server", async || {
+        call = silent.accept().ok();
+        call.is_some()
+    })
+    .await;
+    drop((app, call, silent));
+
+    let app = site.serve(&[]).await;
+    until("the mail has failed", async || site.count("outbox WHERE error_class = 'transient'").await == 1)
+        .await;
+    let _smtp = site.smtp();
+    until("the event is dispatched", async || site.count("outbox WHERE status = 'dispatched'").await == 1)
+        .await;
+    let mails = site.mails();
+    assert!(mails.len() == 1 && mails[0].contains("To: ann@example.com"), "{mails:?}");
+
+    let relays = async || {
+        site.count(&format!("outbox_control WHERE kind = 'relay' AND name LIKE '%:{}:%'", app.id())).await
+    };
+    assert_eq!(relays().await, 1);
+    app.terminate();
+    until("the relay has stopped gracefully", async || relays().await == 0).await;
+    drop(app);
+    site.remove().await;
+}
+
+#[tokio::test]
+async fn a_worker_sends_the_mail_of_a_server_without_a_relay() {
+    let site = Site::postgres("worker").await;
+    let (server, _smtp) = (site.serve(&[("OUTBOX_RELAY", "false")]).await, site.smtp());
+    site.register("ann@example.com");
+    assert_eq!(site.count("outbox_control WHERE kind = 'relay'").await, 0);
+    let worker = site.start(&["--worker"], &[]);
+    until("the mail is there", async || site.mails().len() == 1).await;
+    drop((server, worker));
+    site.remove().await;
+}
+
+#[tokio::test]
+async fn only_the_operator_sees_the_console() {
+    let site = Site::sqlite("console");
+    let _app = site.serve(&[]).await;
+    let (first, second) = (site.register("ann@example.com"), site.register("bob@example.com"));
+    for (cookie, status) in [(&*first, "200"), (&second, "401"), ("token=guessed", "401"), ("", "401")] {
+        let page = site.get("/ops/outbox/", cookie).unwrap();
+        assert_eq!((&page[9..12], page.contains("ann@example.com")), (status, status == "200"), "{page}");
+    }
+    assert!(site.get("/_outbox/health", "").unwrap().ends_with(r#"{"relay":"working"}"#));
+}
+
+#[tokio::test]
+async fn a_wrong_setting_stops_the_boot() {
+    let site = Site::sqlite("settings");
+    for (lease, error) in [("30", "30 isn't a time with a unit"), ("0s", "lease must be 100 ms to 24 h")] {
+        let output = site.command(&[], &[("OUTBOX_LEASE", lease)]).output().unwrap();
+        let printed = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && printed.contains(error), "{printed}");
+    }
+}

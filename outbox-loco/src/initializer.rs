@@ -1,0 +1,224 @@
+//! Starts and stops the relay with the application.
+
+use crate::{routes, settings::Settings};
+use async_trait::async_trait;
+use axum::extract::FromRequestParts;
+use loco_rs::{
+    Error, Result,
+    app::{AppContext, Initializer},
+    config::{Database, WorkerMode},
+    doctor::{Check, CheckStatus},
+    prelude::DatabaseConnection,
+};
+use outbox_seaorm::{
+    Relay, RelayConfig, RelayHandle, Router, RouterBuilder, SeaOrmStore, TableNames,
+    doctor::{DoctorOptions, Severity, examine},
+    migration::migrate_for,
+};
+use outbox_web::{Console, Operator};
+use std::{fmt, sync::Arc};
+
+type Handlers = dyn Fn(RouterBuilder, &AppContext) -> RouterBuilder + Send + Sync;
+type Login = dyn Fn(axum::Router, AppContext) -> axum::Router + Send + Sync;
+type OutboxRelay = Relay<SeaOrmStore>;
+
+/// Creates the tables and starts a relay when the application boots. Return it from `Hooks::initializers`.
+#[must_use]
+pub struct OutboxInitializer {
+    handlers: Box<Handlers>,
+    config: RelayConfig,
+    relay: Box<dyn Fn(OutboxRelay) -> OutboxRelay + Send + Sync>,
+    tables: TableNames,
+    /// Its path, and what puts it behind the login.
+    console: Option<(String, Box<Login>)>,
+}
+
+/// The relay of a process that doesn't run it, for [`deliver`].
+#[derive(Clone)]
+struct Idle(Arc<OutboxRelay>);
+
+impl Default for OutboxInitializer {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl OutboxInitializer {
+    /// Runs all functions with `#[handler]`.
+    pub fn new() -> Self {
+        Self {
+            handlers: Box::new(|router, _| router.discover()),
+            config: RelayConfig::default(),
+            relay: Box::new(|relay| relay),
+            tables: TableNames::new(),
+            console: None,
+        }
+    }
+
+    /// Builds the router yourself, beginning with `.discover()`. It already has the states for [`Ctx`](crate::Ctx) and `Tx`.
+    pub fn router(
+        mut self,
+        build: impl Fn(RouterBuilder, &AppContext) -> RouterBuilder + Send + Sync + 'static,
+    ) -> Self {
+        self.handlers = Box::new(build);
+        self
+    }
+
+    /// Replaces the default settings of the relay. Those in the configuration file win.
+    pub fn config(mut self, config: RelayConfig) -> Self {
+        self.config = config;
+        self
+    }
+
+    /// Adds to the relay before it starts, for example `on_dead_letter`.
+    pub fn relay(mut self, add: impl Fn(OutboxRelay) -> OutboxRelay + Send + Sync + 'static) -> Self {
+        self.relay = Box::new(add);
+        self
+    }
+
+    /// Uses other table names: those of your entities.
+    pub fn tables(mut self, tables: TableNames) -> Self {
+        self.tables = tables;
+        self
+    }
+
+    /// Serves the console at a path, such as `/ops/outbox`. `operator` gets an extractor of your login, such as `auth::JWT`, and
+    /// returns the rights of this user. If either fails, its error is the response.
+    pub fn console<E, F, Fut>(mut self, path: &str, operator: F) -> Self
+    where
+        E: FromRequestParts<AppContext> + Send,
+        F: Fn(E, AppContext) -> Fut + Clone + Send + Sync + 'static,
+        Fut: Future<Output = Result<Operator>> + Send,
+    {
+        let login = move |console, ctx| routes::behind_login(console, ctx, operator.clone());
+        self.console = Some((path.to_owned(), Box::new(login)));
+        self
+    }
+
+    fn build(&self, ctx: &AppContext, settings: &Settings, db: DatabaseConnection) -> Result<OutboxRelay> {
+        let mut inline = ctx.clone();
+        inline.config.workers.mode = WorkerMode::ForegroundBlocking;
+        let router = Router::builder().state(inline.clone()).state(self.tables.handler_pool(db.clone()));
+        let router = (self.handlers)(router, &inline).build().map_err(message)?;
+        let config = settings.applied_to(self.config.clone());
+        config.validate().map_err(message)?;
+        Ok((self.relay)(Relay::new(self.tables.store(db), router).with_config(config)))
+    }
+
+    /// The problems of the settings, the router and the database, and whether they are only warnings.
+    async fn problems(&self, ctx: &AppContext) -> Result<(Vec<String>, bool)> {
+        let relay = self.build(ctx, &Settings::of(ctx)?, ctx.db.clone())?;
+        let findings = examine(relay.store(), &DoctorOptions::default()).await.map_err(message)?.findings;
+        let texts = findings.iter().map(|finding| format!("{}; {}", finding.what, finding.fix)).collect();
+        Ok((texts, findings.iter().all(|finding| finding.severity != Severity::Error)))
+    }
+}
+
+#[async_trait]
+impl Initializer for OutboxInitializer {
+    fn name(&self) -> String {
+        "outbox".to_owned()
+    }
+
+    async fn before_run(&self, ctx: &AppContext) -> Result<()> {
+        let settings = Settings::of(ctx)?;
+        if settings.migrate() {
+            migrate_for(&ctx.db, self.tables).await?;
+        }
+        if settings.relay(ctx) {
+            let relay = self.build(ctx, &settings, pool(ctx, &settings).await?)?;
+            ctx.shared_store.insert(relay.spawn().await.map_err(message)?);
+        } else {
+            ctx.shared_store.insert(Idle(Arc::new(self.build(ctx, &settings, ctx.db.clone())?)));
+        }
+        Ok(())
+    }
+
+    async fn after_routes(&self, router: axum::Router, ctx: &AppContext) -> Result<axum::Router> {
+        let router = routes::with_health(router, ctx.shared_store.get());
+        let Some((path, login)) = &self.console else { return Ok(router) };
+        if !path.starts_with('/') || path.ends_with('/') {
+            return Err(message(format!(
+                "the console can't be at {path:?}; write its path like \"/ops/outbox\""
+            )));
+        }
+        let console = Console::new(self.tables.store(ctx.db.clone()));
+        let console = console.name(&self.config.program, ctx.environment.to_string()).into_router();
+        Ok(router.nest_service(path, login(console, ctx.clone())))
+    }
+
+    /// `cargo loco doctor` ignores errors, so they become failed checks.
+    async fn check(&self, ctx: &AppContext) -> Result<Option<Check>> {
+        let (problems, is_ok) =
+            self.problems(ctx).await.unwrap_or_else(|error| (vec![error.to_string()], false));
+        Ok(Some(Check {
+            status: if is_ok { CheckStatus::Ok } else { CheckStatus::NotOk },
+            message: format!("{} problems", problems.len()),
+            description: (!problems.is_empty()).then(|| problems.join("\n")),
+        }))
+    }
+}
+
+/// The relay's own connections, so that requests can't keep it from renewing its leases. SQLite has one writer, and a second
+/// pool would make transactions of the first fail with "database is locked".
+async fn pool(ctx: &AppContext, settings: &Settings) -> Result<DatabaseConnection> {
+    let database = &ctx.config.database;
+    if database.uri.starts_with("sqlite:") {
+        if database.max_connections > 1 {
+            tracing::warn!(
+                "SQLite has several connections, so a transaction that reads before it writes fails if the relay writes in between; set `database.max_connections: 1`, or begin it with `SqliteTransactionMode::Immediate`"
+            );
+        }
+        return Ok(ctx.db.clone());
+    }
+    let own = Database {
+        max_connections: settings.connections(),
+        min_connections: 1,
+        // Loco's starter gives up on a connection after half a second, and closes it as soon.
+        acquire_timeout: Some(30_000),
+        idle_timeout: 600_000,
+        enable_logging: false,
+        ..database.clone()
+    };
+    Ok(loco_rs::db::connect(&own).await?)
+}
+
+/// Lets running handlers finish, and stops the relay. Call it in `Hooks::on_shutdown`.
+pub async fn shutdown(ctx: &AppContext) {
+    if let Some(relay) = ctx.shared_store.get::<RelayHandle>()
+        && let Err(error) = relay.shutdown().await
+    {
+        tracing::error!(%error, "the relay had ended before the application");
+    }
+}
+
+/// Calls the handlers of all events that are due, and of those that these raise. It is for tests, where no relay runs.
+///
+/// # Errors
+///
+/// If a handler or the database fails, or if the application has no [`OutboxInitializer`] or runs its relay.
+pub async fn deliver(ctx: &AppContext) -> Result<()> {
+    let missing = "`deliver` needs an application that has booted with an `OutboxInitializer` and `initializers.outbox.relay: false`";
+    let Idle(relay) = ctx.shared_store.get().ok_or_else(|| message(missing))?;
+    loop {
+        let report = relay.pass().await.map_err(message)?;
+        if report.retried + report.waiting + report.dead > 0 {
+            return Err(message(format!(
+                "a handler has failed; the log and the column `last_error` say why: {report:?}"
+            )));
+        }
+        if report.claimed == 0 {
+            return Ok(());
+        }
+    }
+}
+
+fn message(error: impl fmt::Display) -> Error {
+    Error::Message(error.to_string())
+}
+
+impl fmt::Debug for OutboxInitializer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OutboxInitializer").field("config", &self.config).finish_non_exhaustive()
+    }
+}

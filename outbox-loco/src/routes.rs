@@ -1,0 +1,48 @@
+//! The relay's health and the console, as routes of the application.
+
+use axum::{
+    Json, Router,
+    extract::{FromRequestParts, Request},
+    http::StatusCode,
+    middleware::{Next, from_fn},
+    response::{IntoResponse, Response},
+    routing::get,
+};
+use loco_rs::{Result, app::AppContext};
+use outbox_seaorm::{HealthStatus, RelayHandle};
+use outbox_web::Operator;
+use serde_json::json;
+
+/// The route is public, so it shows no errors. It fails only if a restart can help.
+pub(crate) fn with_health(router: Router, relay: Option<RelayHandle>) -> Router {
+    let health = async move || {
+        let (code, status) = match relay.map(|relay| relay.health().status()) {
+            None => (StatusCode::OK, "off"),
+            Some(HealthStatus::Working) => (StatusCode::OK, "working"),
+            Some(HealthStatus::Stopped) => (StatusCode::SERVICE_UNAVAILABLE, "stopped"),
+            Some(HealthStatus::Stalled { .. }) => (StatusCode::OK, "stalled"),
+            Some(HealthStatus::Blocked { .. }) => (StatusCode::OK, "blocked"),
+            Some(_) => (StatusCode::OK, "failing"),
+        };
+        (code, Json(json!({ "relay": status })))
+    };
+    router.route("/_outbox/health", get(health))
+}
+
+/// Lets only requests through for which `operator` names one.
+pub(crate) fn behind_login<E, F, Fut>(console: Router, ctx: AppContext, operator: F) -> Router
+where
+    E: FromRequestParts<AppContext> + Send,
+    F: Fn(E, AppContext) -> Fut + Clone + Send + Sync + 'static,
+    Fut: Future<Output = Result<Operator>> + Send,
+{
+    console.layer(from_fn(move |request: Request, next: Next| {
+        let (ctx, operator) = (ctx.clone(), operator.clone());
+        async move {
+            let (mut parts, body) = request.into_parts();
+            let login = E::from_request_parts(&mut parts, &ctx).await.map_err(IntoResponse::into_response)?;
+            parts.extensions.insert(operator(login, ctx).await.map_err(IntoResponse::into_response)?);
+            Ok::<_, Response>(next.run(Request::from_parts(parts, body)).await)
+        }
+    }))
+}
