@@ -30,6 +30,17 @@ pub mod wire;
 /// Compiles the Rust code of the README and the guides as doc tests.
 #[cfg(doctest)]
 mod pages {
+    /// Applications can spawn a relay from deep inside their own futures. The compiler's usual limit is 128.
+    ///
+    /// ```standalone_crate,no_run
+    /// #![recursion_limit = "100"]
+    /// fn spawn(relay: outbox_seaorm::Relay<outbox_seaorm::SeaOrmStore>) {
+    ///     tokio::spawn(relay.run(std::future::pending()));
+    /// }
+    /// # fn main() {}
+    /// ```
+    mod recursion {}
+
     macro_rules! pages {
         ($($name:ident $path:literal)*) => { $(#[doc = include_str!(concat!("../../", $path))] mod $name {})* };
     }

@@ -17,6 +17,7 @@ use sea_orm::{
 use sea_orm_migration::async_trait;
 use std::{
     future::Future,
+    pin::Pin,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -125,8 +126,10 @@ impl WatchedPool {
         Handle::try_current().ok()?;
         let mut last = self.0.last_state.lock().await;
         if last.as_ref().is_none_or(|(read, _)| read.elapsed() >= STATE_LASTS) {
-            // Boxed to keep the future of each statement small.
-            let state = timeout(PATIENCE, Box::pin(driver::server_state(&self.0.db))).await;
+            // Boxed to keep the future of each statement small. The type is hidden, because the compiler would look through all of
+            // it when an application spawns a relay, and reach its recursion limit.
+            let asked: Pin<Box<dyn Future<Output = _> + Send>> = Box::pin(driver::server_state(&self.0.db));
+            let state = timeout(PATIENCE, asked).await;
             *last = Some((Instant::now(), state.ok().flatten()));
         }
         last.as_ref()?.1.clone()
