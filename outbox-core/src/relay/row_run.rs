@@ -34,9 +34,9 @@ pub(super) struct RowRun<S> {
 }
 
 impl<S: OutboxStore> RowRun<S> {
-    pub(super) async fn run(mut self) -> Transition {
+    pub(super) fn run(mut self) -> impl Future<Output = Transition> {
         let (start_by, previous) = (self.start_by(), self.position.previous.take());
-        self.run_alone(previous, start_by, None).await
+        self.run_alone(previous, start_by, None)
     }
 
     /// After half of its lease a row is released, so that another relay can still take it in time.

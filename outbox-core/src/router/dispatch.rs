@@ -83,7 +83,7 @@ impl Router {
             if result.is_ok() {
                 // After the gates, so that rows which wait use up no permits.
                 if let Some(rate) = entry.rate
-                    && !caller.permit(&entry.id, rate).await
+                    && !Box::pin(caller.permit(&entry.id, rate)).await
                 {
                     gates.not_called(&entry.id, tenant.as_ref());
                     return cut_short();
@@ -188,7 +188,7 @@ impl Entry {
         let Some(tenant_of) = &self.tenant_of else { return Ok(None) };
         let mut tenant = Tenant::new(catch_panic(|| tenant_of(&self.for_call(message)))?);
         if self.publication.is_none() {
-            gates.take_turn(&self.id, &mut tenant).await?;
+            Box::pin(gates.take_turn(&self.id, &mut tenant)).await?;
         }
         Ok(Some(tenant))
     }
