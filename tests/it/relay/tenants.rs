@@ -166,11 +166,10 @@ async fn without_circuit_by_probes_find_the_events_that_can_succeed() {
 
 #[tokio::test(start_paused = true)]
 async fn a_relay_whose_only_tenant_is_down_is_blocked_until_another_gets_an_event() {
-    let (store, endpoints) = (MemoryStore::default(), Endpoints::with(Trouble::Unavailable));
-    let router = endpoints.by_tenant().ignore_versions("deploys.step-taken", [2]);
-    let relay = relay(&store, "shop", router);
+    let (store, endpoints) = (MemoryStore::default(), Endpoints::with(Trouble::Transient));
+    let relay = relay(&store, "shop", endpoints.by_tenant());
     let (health, relay) = (relay.health(), Running::start(relay));
-    store.append_envelopes(&events(0, 5)).unwrap();
+    store.append_envelopes(&events(0, 10)).unwrap();
     until("it is blocked", async || matches!(health.status(), HealthStatus::Blocked { .. })).await;
     store.append_envelopes(&events(HEALTHY, 1)).unwrap();
     until("it works", async || health.is_healthy()).await;
