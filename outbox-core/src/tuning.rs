@@ -96,8 +96,10 @@ pub(crate) const COMEBACK_INTERVAL: Duration = Duration::from_millis(10);
 /// The longest wait of such a row.
 pub(crate) const MAX_WAIT: Duration = LINGER;
 
-// ---- Rates and tenants
+// ---- Batches, rates and tenants
 
+/// How many rows of failed batches are remembered.
+pub(crate) const MAX_SPOILED: usize = 10_000;
 /// Unused permits are kept for this part of a rate's period, and at least this long. So many more calls can fall into a period.
 pub(crate) const RATE_SLACK_PARTS: u32 = 25;
 pub(crate) const RATE_SLACK: Duration = Duration::from_millis(40);

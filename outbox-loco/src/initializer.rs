@@ -11,7 +11,8 @@ use loco_rs::{
     prelude::DatabaseConnection,
 };
 use outbox_seaorm::{
-    Relay, RelayConfig, RelayHandle, Router, RouterBuilder, SeaOrmStore, TableNames,
+    OutboxStore, Relay, RelayConfig, RelayHandle, Router, RouterBuilder, SeaOrmStore, StoreErrorKind,
+    TableNames,
     doctor::{DoctorOptions, Severity, examine},
     migration::migrate_for,
 };
@@ -107,7 +108,16 @@ impl OutboxInitializer {
 
     /// The problems of the settings, the router and the database, and whether they are only warnings.
     async fn problems(&self, ctx: &AppContext) -> Result<(Vec<String>, bool)> {
-        let relay = self.build(ctx, &Settings::of(ctx)?, ctx.db.clone())?;
+        let settings = Settings::of(ctx)?;
+        let relay = self.build(ctx, &settings, ctx.db.clone())?;
+        if let Err(error) = relay.store().check().await
+            && settings.migrate()
+            && error.kind() == StoreErrorKind::Setup
+        {
+            return Err(message(format!(
+                "start the application once, which creates or upgrades the tables. If that doesn't help: {error}"
+            )));
+        }
         let findings = examine(relay.store(), &DoctorOptions::default()).await.map_err(message)?.findings;
         let texts = findings.iter().map(|finding| format!("{}; {}", finding.what, finding.fix)).collect();
         Ok((texts, findings.iter().all(|finding| finding.severity != Severity::Error)))
@@ -126,6 +136,10 @@ impl Initializer for OutboxInitializer {
             migrate_for(&ctx.db, self.tables).await?;
         }
         if settings.relay(ctx) {
+            for warning in warnings(ctx) {
+                // Loco's default filter shows only its own targets and those of the application.
+                tracing::warn!(target: "loco_rs::outbox", "{warning}");
+            }
             let relay = self.build(ctx, &settings, pool(ctx, &settings).await?)?;
             ctx.shared_store.insert(relay.spawn().await.map_err(message)?);
         } else {
@@ -153,22 +167,38 @@ impl Initializer for OutboxInitializer {
             self.problems(ctx).await.unwrap_or_else(|error| (vec![error.to_string()], false));
         Ok(Some(Check {
             status: if is_ok { CheckStatus::Ok } else { CheckStatus::NotOk },
-            message: format!("{} problems", problems.len()),
+            message: if problems.is_empty() { "no problems" } else { "needs attention" }.to_owned(),
             description: (!problems.is_empty()).then(|| problems.join("\n")),
         }))
     }
+}
+
+/// Settings of Loco's starter that don't suit a relay.
+fn warnings(ctx: &AppContext) -> impl Iterator<Item = &'static str> {
+    let database = &ctx.config.database;
+    let shares_one = is_sqlite(database) && database.max_connections == 1;
+    let warnings = [
+        (
+            !tracing::enabled!(target: "outbox_core", tracing::Level::ERROR),
+            "the log leaves out the outbox, with its failures and dead letters; set `logger.override_filter: info`",
+        ),
+        (
+            shares_one && database.acquire_timeout.unwrap_or(database.connect_timeout) < 5_000,
+            "requests share one connection with the relay, and fail if they have to wait for it; set `database.connect_timeout: 10000`",
+        ),
+    ];
+    warnings.into_iter().filter_map(|(applies, warning)| applies.then_some(warning))
+}
+
+fn is_sqlite(database: &Database) -> bool {
+    database.uri.starts_with("sqlite:")
 }
 
 /// The relay's own connections, so that requests can't keep it from renewing its leases. SQLite has one writer, and a second
 /// pool would make transactions of the first fail with "database is locked".
 async fn pool(ctx: &AppContext, settings: &Settings) -> Result<DatabaseConnection> {
     let database = &ctx.config.database;
-    if database.uri.starts_with("sqlite:") {
-        if database.max_connections > 1 {
-            tracing::warn!(
-                "SQLite has several connections, so a transaction that reads before it writes fails if the relay writes in between; set `database.max_connections: 1`, or begin it with `SqliteTransactionMode::Immediate`"
-            );
-        }
+    if is_sqlite(database) {
         return Ok(ctx.db.clone());
     }
     let own = Database {
@@ -192,7 +222,8 @@ pub async fn shutdown(ctx: &AppContext) {
     }
 }
 
-/// Calls the handlers of all events that are due, and of those that these raise. It is for tests, where no relay runs.
+/// Calls the handlers of all events that are due, and of those that these raise. It is for tests, where no relay runs. Events that
+/// get no permit of a `rate` stay.
 ///
 /// # Errors
 ///

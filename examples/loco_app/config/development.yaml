@@ -2,7 +2,7 @@ logger:
   enable: true
   level: info
   format: compact
-  override_filter: info
+  override_filter: <%= get_env(name="LOG_FILTER", default="info") %>
 server:
   port: <%= get_env(name="PORT", default="5150") %>
   binding: 127.0.0.1
@@ -18,7 +18,7 @@ mailer:
 database:
   uri: <%= get_env(name="DATABASE_URL", default="sqlite://loco_app.sqlite?mode=rwc") %>
   enable_logging: false
-  connect_timeout: 10000
+  connect_timeout: <%= get_env(name="DB_CONNECT_TIMEOUT", default="10000") %>
   idle_timeout: 500
   min_connections: 1
   max_connections: 1

@@ -53,10 +53,9 @@ fn runs<S: OutboxStore>(rows: &[RowRun<S>]) -> Vec<Run<'_>> {
     let (mut runs, mut of_key) = (Vec::<Run<'_>>::new(), HashMap::new());
     for (place, row) in rows.iter().enumerate().filter(|(_, row)| row.table == Table::Deliveries) {
         let key = row.position.key.as_deref();
-        let run = match (
-            row.context.router_of(row.table).batches_of(&row.dispatch),
-            key.and_then(|key| of_key.get(key)),
-        ) {
+        let batches = row.context.router_of(row.table).batches_of(&row.dispatch);
+        let batches = batches.filter(|_| !row.context.gates.is_spoiled(row.dispatch.row.id));
+        let run = match (batches, key.and_then(|key| of_key.get(key))) {
             (None, _) | (_, Some(None)) => None,
             (Some(_), Some(Some(run))) => Some(*run),
             (Some((handler, batch_size)), None) => {

@@ -140,7 +140,10 @@ impl<S: OutboxStore> Engine<S> {
     async fn claim_rated(&mut self, table: Table, rated: &RatedRoutes) -> Result<usize, StoreError> {
         let (asked, room) = (Instant::now(), self.feed(table).room(self.marks.waiting()));
         let Some(permits) = self.free_permits(table, rated).await else { return Ok(0) };
-        let (wanted, mut claimed) = (permits.left.min(limit(room.rows.min(room.event_rows))), 0);
+        // Rows of tenants in trouble use no permit. While claims find such rows, they grow to get past them.
+        let put_off = self.context.rates.take_put_off(&rated.handler);
+        let wanted = permits.left.saturating_add(put_off.unwrap_or_default().saturating_mul(2));
+        let (wanted, mut claimed) = (wanted.min(limit(room.rows.min(room.event_rows))), 0);
         // During a backlog, a recovery at any other moment would find no permit.
         if let recovery @ Recovery::Beside { slots: slots @ 1.., .. } = self.feed(table).in_flight.recovery()
             && wanted > 0
@@ -152,7 +155,8 @@ impl<S: OutboxStore> Engine<S> {
         }
         if limit(claimed) >= wanted {
             // The permits that these rows are about to take must not be counted again.
-            let wait = if wanted == permits.left { permits.next } else { RATE_SLACK / 4 };
+            let wait =
+                if wanted == permits.left && put_off.is_none() { permits.next } else { RATE_SLACK / 4 };
             self.feed_mut(table).pace(&rated.handler, asked, wait);
         }
         Ok(claimed)

@@ -15,7 +15,10 @@ use crate::{
 };
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicU32, Ordering::Relaxed},
+    },
 };
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
@@ -29,6 +32,9 @@ pub(crate) struct Rates(BTreeMap<Arc<str>, Rated>);
 #[derive(Debug)]
 struct Rated {
     rate: Rate,
+    has_tenants: bool,
+    /// Rows of tenants in trouble since the last claim.
+    put_off: AtomicU32,
     /// The calls that wait for the next request.
     asking: Mutex<Vec<oneshot::Sender<()>>>,
     /// Held during a request.
@@ -45,16 +51,16 @@ pub(super) struct RatedRoutes {
 impl Rates {
     pub(super) fn of(router: &Router) -> Self {
         let rates = (0..router.routes().len()).flat_map(|route| router.rates(route));
-        Self(
-            rates
-                .map(|(id, rate)| {
-                    (
-                        id.into(),
-                        Rated { rate, asking: Mutex::default(), request: tokio::sync::Mutex::default() },
-                    )
-                })
-                .collect(),
-        )
+        let rated = |(id, rate, has_tenants): (&str, _, _)| {
+            let (put_off, asking, request) = Default::default();
+            (id.into(), Rated { rate, has_tenants, put_off, asking, request })
+        };
+        Self(rates.map(rated).collect())
+    }
+
+    /// If a handler has tenants, takes the number of rows that were put off since the last call.
+    pub(super) fn take_put_off(&self, id: &str) -> Option<u32> {
+        self.0.get(id).filter(|rated| rated.has_tenants).map(|rated| rated.put_off.swap(0, Relaxed))
     }
 }
 
@@ -96,6 +102,12 @@ impl<S: OutboxStore> Caller for RelayContext<S> {
 
     fn observers(&self) -> &Observers {
         &self.observers
+    }
+
+    fn put_off(&self, id: &str) {
+        if let Some(rated) = self.rates.0.get(id) {
+            rated.put_off.fetch_add(1, Relaxed);
+        }
     }
 
     async fn permit(&self, id: &str, rate: Rate) -> bool {

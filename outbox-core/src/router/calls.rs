@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     row::{ClaimedRow, ErrorClass, Failure, RowId},
-    tuning::HANDLER_OUTAGE,
+    tuning::{CHUNK, HANDLER_OUTAGE},
 };
 use std::collections::BTreeSet;
 use tokio::time::Instant;
@@ -19,6 +19,8 @@ pub(super) struct Calls {
     pub(super) failed: BTreeSet<RowId>,
     pub(super) succeeded_at: Option<Instant>,
     pub(super) circuit: Option<Circuit>,
+    /// Rows for which it was unavailable. They can be the reason themselves.
+    pub(super) suspects: BTreeSet<RowId>,
     /// The text of the last failure.
     pub(super) error: String,
     pub(super) waits: Waits,
@@ -47,6 +49,7 @@ impl Calls {
         if failure.class == ErrorClass::LeaseExpired {
             return self.circuit.iter_mut().for_each(Circuit::probe_cancelled);
         }
+        failure.only_this_event |= self.is_own_fault(row.id, failure);
         // A handler that rejects an event works.
         if failure.class.is_final() || failure.only_this_event {
             self.failed.clear();
@@ -91,8 +94,22 @@ impl Calls {
             _ => {}
         }
         if let Some(circuit) = self.circuit.as_mut().filter(|_| is_unavailable) {
-            circuit.suspect(row.id);
+            circuit.is_unavailable = true;
+            if self.suspects.len() >= CHUNK as usize {
+                self.suspects.clear();
+            }
+            self.suspects.insert(row.id);
             failure.retry_after = Some(circuit.wait());
         }
+    }
+
+    /// Whether the handler is unavailable for a row once more, although it has just worked for another one.
+    fn is_own_fault(&self, row: RowId, failure: &Failure) -> bool {
+        let works =
+            self.circuit.is_none() && self.succeeded_at.is_some_and(|at| at.elapsed() < HANDLER_OUTAGE);
+        works
+            && failure.class == ErrorClass::Unavailable
+            && failure.retry_after.is_none()
+            && self.suspects.contains(&row)
     }
 }

@@ -1,6 +1,6 @@
 //! A circuit breaker for each handler.
 
-use crate::{row::RowId, tuning::CHUNK};
+use crate::row::RowId;
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::Instant;
 
@@ -43,8 +43,8 @@ pub(super) struct Circuit {
     is_probing: bool,
     /// How often the pause was extended.
     extensions: u32,
-    /// Rows for which the handler was unavailable. They can be the reason themselves.
-    suspects: BTreeSet<RowId>,
+    /// Whether the handler has said so, instead of only failing.
+    pub(super) is_unavailable: bool,
 }
 
 impl Circuit {
@@ -56,7 +56,7 @@ impl Circuit {
             chosen: None,
             is_probing: false,
             extensions: 0,
-            suspects: BTreeSet::new(),
+            is_unavailable: false,
         };
         circuit.extend(policy, requested, chance);
         circuit
@@ -73,17 +73,10 @@ impl Circuit {
         self.extensions = self.extensions.wrapping_add(1);
     }
 
-    pub(super) fn suspect(&mut self, row: RowId) {
-        if self.suspects.len() >= CHUNK as usize {
-            self.suspects.clear();
-        }
-        self.suspects.insert(row);
-    }
-
     /// Whether the next probe is chosen from many rows. Every other one is, because the oldest rows are often like those that
     /// have failed: of the same customer, or of the same import.
     pub(super) fn compares(&self) -> bool {
-        !self.suspects.is_empty() && self.extensions.is_multiple_of(2)
+        self.is_unavailable && self.extensions.is_multiple_of(2)
     }
 
     pub(super) fn is_choosing(&self) -> bool {
@@ -91,8 +84,8 @@ impl Circuit {
     }
 
     /// Gives the reservation to the newest of these rows that hasn't failed.
-    pub(super) fn choose(&mut self, rows: impl Iterator<Item = RowId>) {
-        self.chosen = rows.max_by_key(|row| (!self.suspects.contains(row), row.0.unsigned_abs()));
+    pub(super) fn choose(&mut self, rows: impl Iterator<Item = RowId>, failed: &BTreeSet<RowId>) {
+        self.chosen = rows.max_by_key(|row| (!failed.contains(row), row.0.unsigned_abs()));
     }
 
     pub(super) fn is_due(&self) -> bool {

@@ -31,6 +31,9 @@ pub(crate) trait Caller: Sync {
 
     /// Takes a permit for a call that starts now, if there is one.
     fn permit(&self, id: &str, rate: Rate) -> impl Future<Output = bool> + Send;
+
+    /// Notes that a row waits for its tenant, and so has used no permit.
+    fn put_off(&self, id: &str);
 }
 
 /// How the call for a batch has ended.
@@ -68,6 +71,7 @@ impl Router {
             let tenant = match entry.enter(&message, gates).await {
                 Ok(tenant) => tenant,
                 Err(failure) => {
+                    caller.put_off(&entry.id);
                     report(Err(failure));
                     continue;
                 }
@@ -96,6 +100,8 @@ impl Router {
                 result = run_handler(&*entry.run, call).instrument(entry.span(row)).await;
                 gates.record(&entry.id, tenant.as_ref(), row, &mut result);
                 entry.observe(caller.observers(), row, started, &result);
+            } else if tenant.is_some() {
+                caller.put_off(&entry.id);
             }
             report(result);
         }
@@ -125,7 +131,10 @@ impl Router {
         };
         set_calling(true);
         let mut result = run_handler(&*entry.run, call).instrument(span).await;
-        // An uncertain effect mustn't be repeated, and no event is the reason for an outage.
+        if result.is_err() {
+            caller.gates().spoil(batch.iter().map(|dispatch| dispatch.row.id));
+        }
+        // An uncertain effect mustn't be repeated, and during an outage single calls would fail too.
         if let Err(failure) = &result
             && !matches!(failure.class, ErrorClass::Unavailable | ErrorClass::Uncertain)
         {

@@ -11,7 +11,7 @@ use crate::{
     event::EventName,
     row::{ClaimedRow, Failure, RowId},
     store::{Pause, delivery::event_type_of},
-    tuning::{DESTINATION_WAIT, TENANT_PARTS},
+    tuning::{DESTINATION_WAIT, MAX_SPOILED, TENANT_PARTS},
 };
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -31,6 +31,8 @@ struct Inner {
     calls: HashMap<String, Calls>,
     /// Those of handlers with `circuit_by`, whose own circuits never open.
     tenants: HashMap<String, Tenants>,
+    /// Rows of batches that have failed. They run alone, also in a later claim.
+    spoiled: BTreeSet<RowId>,
     pauses: BTreeSet<Pause>,
     waiting: Waiting,
 }
@@ -112,7 +114,7 @@ impl HandlerGates {
             let is_called = |row: &&ClaimedRow| {
                 router.pending(router.route_of(&row.envelope), row).any(|entry| *entry.id == **id)
             };
-            circuit.choose(first.filter(is_called).map(|row| row.id));
+            circuit.choose(first.filter(is_called).map(|row| row.id), &calls.suspects);
         }
     }
 
@@ -173,6 +175,20 @@ impl HandlerGates {
             return Ok(());
         };
         circuit.admit(row).map_err(|probe| waits.add(Wait::Circuit { handler: id, error, probe }))
+    }
+
+    /// Remembers the rows of a batch that has failed.
+    pub(super) fn spoil(&self, rows: impl Iterator<Item = RowId>) {
+        let spoiled = &mut self.lock().spoiled;
+        spoiled.extend(rows);
+        // The ids of deliveries are negative, so the last is the oldest.
+        while spoiled.len() > MAX_SPOILED {
+            spoiled.pop_last();
+        }
+    }
+
+    pub(crate) fn is_spoiled(&self, row: RowId) -> bool {
+        self.lock().spoiled.contains(&row)
     }
 
     /// An admitted call wasn't made. If it was a probe, the next one is due.

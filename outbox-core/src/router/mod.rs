@@ -240,9 +240,10 @@ impl Router {
         self.entries_for(route).filter(is_pending)
     }
 
-    /// The handlers with a rate that read the event at this place in [`routes`](Self::routes).
-    pub(crate) fn rates(&self, route: usize) -> impl Iterator<Item = (&str, Rate)> {
-        self.entries_for(Some(route)).filter_map(|entry| Some((&*entry.id, entry.rate?)))
+    /// The handlers with a rate that read the event at this place in [`routes`](Self::routes), and whether they have tenants.
+    pub(crate) fn rates(&self, route: usize) -> impl Iterator<Item = (&str, Rate, bool)> {
+        self.entries_for(Some(route))
+            .filter_map(|entry| Some((&*entry.id, entry.rate?, entry.tenant_of.is_some())))
     }
 
     /// What is published, and where to.

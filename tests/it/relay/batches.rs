@@ -155,6 +155,19 @@ async fn an_outage_uses_no_attempt_and_an_uncertain_batch_is_not_repeated() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_event_for_which_the_handler_is_unavailable_spoils_one_batch() {
+    let (store, calls) = (MemoryStore::default(), Calls::default());
+    store.append_envelopes(&steps(0..100, 100)).unwrap();
+    let picky = async |numbers: Vec<u32>| {
+        if numbers.contains(&50) { Err(HandlerError::unavailable("503")) } else { Ok(()) }
+    };
+    let relay = run(&store, "shop", calls.router(100, picky)).await;
+    sleep(Duration::from_secs(10)).await;
+    relay.stop().await;
+    assert_eq!(calls.all().iter().filter(|numbers| !numbers.contains(&50)).flatten().count(), 99);
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_event_that_makes_batches_hang_fails_alone() {
     let (store, calls) = (MemoryStore::default(), Calls::default());
     store.append_envelopes(&steps(0..20, 20)).unwrap();

@@ -151,6 +151,20 @@ async fn the_probes_of_many_hanging_tenants_leave_slots_for_others() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_tenant_that_is_down_does_not_use_up_a_rate() {
+    let (store, endpoints) = (MemoryStore::default(), Endpoints::with(Trouble::Unavailable));
+    store.append_envelopes(&[events(0, 300), events(HEALTHY, 20)].concat()).unwrap();
+    let relay = run(&store, "shop", endpoints.by_tenant().rate("webhooks.call", 2, SECOND)).await;
+    sleep(SECOND * 15).await;
+    assert_eq!(endpoints.healthy(), 20);
+    store.append_envelopes(&events(HEALTHY + 20, 10)).unwrap();
+    sleep(SECOND * 8).await;
+    relay.stop().await;
+    assert_eq!(endpoints.healthy(), 30);
+    assert!(endpoints.seen().troubled_calls < 10);
+}
+
+#[tokio::test(start_paused = true)]
 async fn without_circuit_by_probes_find_the_events_that_can_succeed() {
     for delay in [Duration::ZERO, SECOND * 5] {
         let (store, endpoints) = (MemoryStore::default(), Endpoints::with(Trouble::Unavailable));

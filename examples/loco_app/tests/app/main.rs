@@ -106,6 +106,16 @@ async fn only_the_operator_sees_the_console() {
 }
 
 #[tokio::test]
+async fn settings_of_the_starter_that_do_not_suit_a_relay_are_reported() {
+    for (filter, timeout, warns) in [("loco_rs=info", "4000", true), ("info", "10000", false)] {
+        let site = Site::sqlite("warnings");
+        let _app = site.serve(&[("LOG_FILTER", filter), ("DB_CONNECT_TIMEOUT", timeout)]).await;
+        let log = site.log();
+        assert_eq!([log.contains("override_filter"), log.contains("connect_timeout")], [warns; 2], "{log}");
+    }
+}
+
+#[tokio::test]
 async fn a_wrong_setting_stops_the_boot() {
     let site = Site::sqlite("settings");
     for (lease, error) in [("30", "30 isn't a time with a unit"), ("0s", "lease must be 100 ms to 24 h")] {

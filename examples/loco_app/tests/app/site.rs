@@ -122,6 +122,10 @@ impl Site {
         )
     }
 
+    pub fn log(&self) -> String {
+        fs::read_to_string(self.directory.join("log")).unwrap()
+    }
+
     pub fn mails(&self) -> Vec<String> {
         let files = fs::read_dir(self.directory.join("mail/new")).into_iter().flatten();
         files.map(|file| fs::read_to_string(file.unwrap().path()).unwrap()).collect()

@@ -80,7 +80,8 @@ async fn a_monitor_accepts_the_longest_interval() {
 
 #[tokio::test(start_paused = true)]
 async fn extreme_values_of_retry_after_do_not_stop_the_relay() {
-    for wait in [Duration::ZERO, Duration::from_nanos(1), Duration::MAX] {
+    // The longest delay is a day.
+    for (wait, hours) in [(Duration::ZERO, 1), (Duration::from_nanos(1), 1), (Duration::MAX, 25)] {
         let store = MemoryStore::default();
         store.append_envelopes(&placed_many(3)).unwrap();
         let handle = move |event: OrderPlaced| async move {
@@ -93,7 +94,7 @@ async fn extreme_values_of_retry_after_do_not_stop_the_relay() {
         };
         let router = Router::builder().on("tests.wait", handle).build().unwrap();
         let running = Running::start(Relay::new(store.clone(), router));
-        tokio::time::sleep(Duration::from_hours(30)).await;
+        tokio::time::sleep(Duration::from_hours(hours)).await;
         let rows = store.rows();
         assert_eq!(rows[0].status, Status::Pending, "{wait:?}: {:?}", rows[0]);
         assert!(rows.iter().all(|row| row.last_error.is_some()), "{wait:?}: {rows:?}");
