@@ -50,12 +50,12 @@ pub(super) struct RatedRoutes {
 
 impl Rates {
     pub(super) fn of(router: &Router) -> Self {
-        let rates = (0..router.routes().len()).flat_map(|route| router.rates(route));
+        let handlers = (0..router.routes().len()).flat_map(|route| router.rates(route));
         let rated = |(id, rate, has_tenants): (&str, _, _)| {
             let (put_off, asking, request) = Default::default();
             (id.into(), Rated { rate, has_tenants, put_off, asking, request })
         };
-        Self(rates.map(rated).collect())
+        Self(handlers.map(rated).collect())
     }
 
     /// If a handler has tenants, takes the number of rows that were put off since the last call.

@@ -11,7 +11,7 @@ use std::net::TcpListener;
 
 #[tokio::test]
 async fn a_test_decides_when_the_mail_is_sent() {
-    request::<App, _, _>(async |server, ctx| {
+    Box::pin(request::<App, _, _>(async |server, ctx| {
         let mails = || ctx.mailer.as_ref().unwrap().deliveries().count;
         server.post("/").form(&[("email", "ann@example.com")]).await.assert_status_ok();
         server.get("/_outbox/health").await.assert_text(r#"{"relay":"off"}"#);
@@ -21,7 +21,7 @@ async fn a_test_decides_when_the_mail_is_sent() {
         server.post("/").form(&[("email", "no address")]).await.assert_status_ok();
         let failed = outbox_loco::deliver(&ctx).await.unwrap_err().to_string();
         assert!(failed.contains("dead: 1"), "{failed}");
-    })
+    }))
     .await;
 }
 
