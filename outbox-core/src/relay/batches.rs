@@ -100,8 +100,8 @@ impl SharedCall {
         // Also for the time of the single calls. Otherwise a batch that takes too long would be released and claimed for ever.
         let lease = row.hold();
         match *self.end.get_or_init(|| self.call(&row)).await {
-            BatchEnd::NotStarted => Transition::Release,
-            BatchEnd::Reported => row.end(),
+            BatchEnd::Reported if !row.dispatch.reports.is_empty() => row.end(),
+            BatchEnd::Reported | BatchEnd::NotStarted => Transition::Release,
             BatchEnd::Singly => {
                 let (previous, start_by) =
                     (row.position.previous.take(), crate::clock::now() + row.limit.longest);

@@ -9,7 +9,7 @@ use crate::{
     row::{ClaimedRow, ErrorClass, Failure, HandlerReport},
     store::Rate,
 };
-use std::{future::Future, pin::pin, sync::Arc, time::Instant};
+use std::{collections::HashSet, future::Future, pin::pin, sync::Arc, time::Instant};
 use tracing::{Instrument, Span};
 
 /// A claimed row on its way through its handlers.
@@ -40,7 +40,7 @@ pub(crate) trait Caller: Sync {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BatchEnd {
     NotStarted,
-    /// The result is that of each row.
+    /// Rows have its result, or are behind one that has failed.
     Reported,
     /// Only single calls can show which rows fail.
     Singly,
@@ -125,7 +125,7 @@ impl Router {
         let span = tracing::info_span!("outbox.handle_batch", handler = &*entry.id, events = batch.len());
         let started = Instant::now();
         let set_calling = |is_calling| {
-            for dispatch in batch {
+            for dispatch in first_of_keys(batch, &[]) {
                 dispatch.reports.set_calling(is_calling);
             }
         };
@@ -149,7 +149,16 @@ impl Router {
             return BatchEnd::Singly;
         }
         caller.gates().record(&entry.id, None, &batch[0].row, &mut result);
-        for Dispatch { row, reports, .. } in batch {
+        let mut reported: Vec<_> = batch.iter().collect();
+        if let Err(failure) = &mut result {
+            let is_uncertain = failure.class == ErrorClass::Uncertain;
+            reported = first_of_keys(batch, if is_uncertain { &self.proceed } else { &[] });
+            if is_uncertain && reported.len() < batch.len() {
+                failure.error =
+                    Failure::new(failure.class, &format!("{} ({IN_A_BATCH})", failure.error)).error;
+            }
+        }
+        for Dispatch { row, reports, .. } in reported {
             entry.observe(caller.observers(), row, started, &result);
             reports.push(HandlerReport { handler: Some(entry.id.to_string()), result: result.clone() });
         }
@@ -185,6 +194,21 @@ impl Router {
         let text = format!("no handler of this router reads {event}");
         HandlerReport { handler: None, result: Err(Failure::new(ErrorClass::Unroutable, &text)) }
     }
+}
+
+const IN_A_BATCH: &str =
+    "the batch can also have had later events of this key. They wait, and run again unless you skip them";
+
+/// The rows of a batch that can fail. Those behind them are released, as behind any failed row: claims and replays rely on a
+/// key having one dead letter. Events that `proceed` hold up none.
+fn first_of_keys<'a>(batch: &'a [Dispatch], proceed: &[&str]) -> Vec<&'a Dispatch> {
+    let mut held = HashSet::new();
+    let is_first = |dispatch: &&'a Dispatch| match &dispatch.row.envelope.ordering_key {
+        Some(key) if proceed.contains(&&*dispatch.row.envelope.event_type) => !held.contains(key),
+        Some(key) => held.insert(key),
+        None => true,
+    };
+    batch.iter().filter(is_first).collect()
 }
 
 impl Entry {

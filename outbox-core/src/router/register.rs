@@ -30,7 +30,8 @@ impl RouterBuilder {
     /// [`independent`](Self::independent). `S` is an event, or an enum with `#[derive(EventSet)]`.
     ///
     /// A batch is what one claim has found; nothing waits for it to fill. After an error, the function is called with each
-    /// event alone, so a bad one fails alone. Only `unavailable` and `uncertain` count for all of them.
+    /// event alone, so a bad one fails alone. `unavailable` and `uncertain` count for the first event of each key, and the others
+    /// wait behind it.
     ///
     /// ```
     /// # use outbox_core as outbox_seaorm;

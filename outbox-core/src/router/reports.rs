@@ -21,6 +21,10 @@ impl Reports {
         self.lock().is_calling = is_calling;
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.lock().reports.is_empty()
+    }
+
     pub(crate) fn is_calling(&self) -> bool {
         self.lock().is_calling
     }

@@ -1,6 +1,7 @@
 use super::builds::{Step, relay, run, steps};
 use outbox_core::{
-    Batch, Envelope, EventMetadata, HandlerError, OutboxOperator, RelayConfig, Router, RouterBuilder, State,
+    Batch, Envelope, EventMetadata, HandlerError, OutboxOperator, RelayConfig, RetryPolicy, Router,
+    RouterBuilder, State,
     testing::{FaultPoint, MemoryStore, TestRelay},
 };
 use outbox_seaorm::{HandlerPool, SeaOrmStore, Tx};
@@ -144,14 +145,25 @@ async fn batches_of_one_key_follow_each_other() {
 #[tokio::test(start_paused = true)]
 async fn an_outage_uses_no_attempt_and_an_uncertain_batch_is_not_repeated() {
     for (error, waiting, dead) in
-        [(HandlerError::unavailable as fn(&'static str) -> _, 6, 0), (HandlerError::uncertain, 0, 6)]
+        [(HandlerError::unavailable as fn(&'static str) -> _, 2, 0), (HandlerError::uncertain, 0, 2)]
     {
         let (store, calls) = (MemoryStore::default(), Calls::default());
         store.append_envelopes(&steps(0..6, 2)).unwrap();
         let router = calls.router(10, move |_| async move { Err(error("no answer")) });
         let report = relay(&store, "shop", router).pass().await.unwrap();
-        assert_eq!((calls.all().len(), report.waiting, report.dead), (1, waiting, dead));
+        assert_eq!((calls.all().len(), report.waiting, report.dead, report.released), (1, waiting, dead, 4));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_interrupted_batch_uses_an_attempt_only_of_the_first_event_of_each_key() {
+    let (store, calls) = (MemoryStore::default(), Calls::default());
+    store.append_envelopes(&steps(0..6, 2)).unwrap();
+    let retry = RetryPolicy { max_attempts: 1, ..RetryPolicy::default() };
+    let relay = run(&store, "shop", calls.router(10, |_| pending()).retry::<Step>(retry)).await;
+    until("it is called", async || calls.all().len() == 1).await;
+    relay.stop().await;
+    assert_eq!(store.signals().await.unwrap().handlers[0].backlog(), 4);
 }
 
 #[tokio::test(start_paused = true)]
