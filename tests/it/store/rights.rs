@@ -8,9 +8,9 @@ use outbox_core::{
         Signals,
     },
     spi::{
-        Announcement, ClaimRequest, Claimed, Control, Mark, MarkReport, Pause, Purge, PurgeReport,
-        PurgeTarget, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
-        StoreErrorKind,
+        Announcement, ClaimRequest, Claimed, Control, Mark, MarkReport, Pause, PermitRequest, Permits, Purge,
+        PurgeReport, PurgeTarget, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
+        RetryReport, StoreErrorKind,
     },
     testing::{HistoryEntry, Inspect},
 };
@@ -70,6 +70,7 @@ impl OutboxStore for ByRole {
         relay: control(now: Option<Time>) -> Result<Control, StoreError>;
         relay: update_registry(update: &RegistryUpdate<'_>) -> Result<u64, StoreError>;
         relay: open_queue_keys(keys: &BTreeSet<String>) -> Result<BTreeSet<String>, StoreError>;
+        relay: take_permits(request: &PermitRequest<'_>) -> Result<Permits, StoreError>;
         relay: unfinished_events() -> Result<BTreeSet<EventName>, StoreError>;
         relay: find(id: MessageId) -> Result<Option<OutboxRow>, StoreError>;
     }
