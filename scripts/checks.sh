@@ -17,6 +17,8 @@ features() {
   local directory feature
   [ $# != 0 ] || set -- outbox-*/ brokers/*/
   for directory in "$@"; do
+    # Its one feature only chooses a driver, and each check would build Loco again.
+    [ "$directory" != outbox-loco/ ] || continue
     for feature in '' $(awk '/^\[/ { in_features = /^\[features\]/ } in_features && / = / { print $1 }' "$directory/Cargo.toml"); do
       [ "$feature" != default ] || continue # Its features are checked anyway.
       printf '%s: %s\n' "${directory%/}" "${feature:-no feature}"
