@@ -97,7 +97,7 @@ fn pack(runs: Vec<Run<'_>>) -> Vec<Vec<usize>> {
 impl SharedCall {
     /// The task of one of its rows.
     pub(super) async fn run<S: OutboxStore>(self: Arc<Self>, mut row: RowRun<S>) -> Transition {
-        // Also for the time of the single calls. Otherwise a batch that takes too long would be released and claimed for ever.
+        // The lease lasts until the single call has ended. Otherwise the rows of a batch that times out would never get one.
         let lease = row.hold();
         match *self.end.get_or_init(|| self.call(&row)).await {
             BatchEnd::Reported if !row.dispatch.reports.is_empty() => row.end(),

@@ -43,7 +43,7 @@ impl Tenant {
         Self { name: name.unwrap_or_default().chars().take(200).collect(), turn: None }
     }
 
-    /// Returns false if there is none soon. If the running calls hang, it doesn't wait at all.
+    /// Waits a moment for a free turn, and returns whether it got one. If the tenant's calls hang, it doesn't wait.
     pub(super) async fn take_turn(&mut self, turns: Arc<Turns>) -> bool {
         let hangs = turns.taken_at().elapsed() >= TENANT_PATIENCE;
         let patience = if hangs { Duration::ZERO } else { TENANT_PATIENCE };
