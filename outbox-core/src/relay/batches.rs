@@ -51,7 +51,11 @@ struct Run<'a> {
 /// A run ends before the first row that has to be called alone.
 fn runs<S: OutboxStore>(rows: &[RowRun<S>]) -> Vec<Run<'_>> {
     let (mut runs, mut of_key) = (Vec::<Run<'_>>::new(), HashMap::new());
-    for (place, row) in rows.iter().enumerate().filter(|(_, row)| row.table == Table::Deliveries) {
+    let has_batches = |row: &RowRun<S>| row.table == Table::Deliveries && row.context.router.has_batches();
+    if !rows.first().is_some_and(has_batches) {
+        return runs;
+    }
+    for (place, row) in rows.iter().enumerate() {
         let key = row.position.key.as_deref();
         let batches = row.context.router_of(row.table).batches_of(&row.dispatch);
         let batches = batches.filter(|_| !row.context.gates.is_spoiled(row.dispatch.row.id));

@@ -68,7 +68,7 @@ impl<S: OutboxStore> Engine<S> {
         let ClaimableRoutes { mut routes, probes, compares } =
             context.gates.claimable(router, context.plan().open(table));
         let probes = self.permitted_probes(table, probes).await;
-        // One row shows whether something that was down is up again; the others follow then.
+        // One call shows whether something that was down is up again; the others follow then.
         if !probes.is_empty() {
             let limits = Limits::exactly(
                 if compares { context.config.batch_size } else { 1 },

@@ -50,7 +50,7 @@ impl Router {
     /// Publishes a row, and calls its handlers one after the other.
     ///
     /// Those that already succeeded or refused in an earlier attempt are skipped. If one fails, the others still run.
-    /// Publications need no slot. `slot` is awaited before the first handler, and returns `None` if there is none in time.
+    /// Publications need no slot. The first handler waits for `slot`, which returns `None` if it finds no free slot in time.
     /// `limit` ends the wait for other calls of a handler.
     pub(crate) async fn dispatch<T>(
         &self,
@@ -163,6 +163,10 @@ impl Router {
             reports.push(HandlerReport { handler: Some(entry.id.to_string()), result: result.clone() });
         }
         BatchEnd::Reported
+    }
+
+    pub(crate) fn has_batches(&self) -> bool {
+        self.entries.iter().any(|entry| entry.batch_size.is_some())
     }
 
     /// The handler of a delivery and the size of its batches, if the row can be part of one. A row that has failed or was in a
