@@ -10,6 +10,7 @@ GRANT INSERT (message_id, event_type, event_version, aggregate_type, aggregate_i
     SELECT (id, message_id, replay)
     ON outbox TO outbox_producer;
 GRANT SELECT, INSERT, UPDATE ON outbox_keys TO outbox_producer;
+GRANT SELECT, INSERT, UPDATE ON outbox_numbers TO outbox_producer;
 GRANT SELECT (kind, name, updated_at) ON outbox_control TO outbox_producer;
 
 -- Reads everything, including payloads: the `outbox` command and the console without changes, and a `Monitor`.
@@ -18,9 +19,11 @@ GRANT SELECT ON outbox_attempts TO outbox_viewer;
 GRANT SELECT ON outbox_control TO outbox_viewer;
 GRANT SELECT ON outbox_deliveries TO outbox_viewer;
 GRANT SELECT ON outbox_delivery_attempts TO outbox_viewer;
+GRANT SELECT ON outbox_effects TO outbox_viewer;
 GRANT SELECT ON outbox_inbox TO outbox_viewer;
 GRANT SELECT ON outbox_keys TO outbox_viewer;
 GRANT SELECT ON outbox_lanes TO outbox_viewer;
+GRANT SELECT ON outbox_numbers TO outbox_viewer;
 
 -- Runs a relay with handlers, publications and consumers. Handlers can save.
 GRANT outbox_producer TO outbox_relay;
@@ -32,6 +35,7 @@ GRANT INSERT, UPDATE, DELETE ON outbox_attempts TO outbox_relay;
 GRANT INSERT, UPDATE, DELETE ON outbox_control TO outbox_relay;
 GRANT INSERT, UPDATE, DELETE ON outbox_deliveries TO outbox_relay;
 GRANT INSERT, UPDATE, DELETE ON outbox_delivery_attempts TO outbox_relay;
+GRANT INSERT, UPDATE, DELETE ON outbox_effects TO outbox_relay;
 GRANT INSERT, UPDATE, DELETE ON outbox_inbox TO outbox_relay;
 GRANT DELETE ON outbox_keys TO outbox_relay;
 GRANT UPDATE ON outbox_lanes TO outbox_relay;
@@ -48,6 +52,7 @@ GRANT INSERT, UPDATE, DELETE ON outbox_attempts TO outbox_operator;
 GRANT INSERT, UPDATE, DELETE ON outbox_control TO outbox_operator;
 GRANT INSERT, UPDATE, DELETE ON outbox_deliveries TO outbox_operator;
 GRANT INSERT, UPDATE, DELETE ON outbox_delivery_attempts TO outbox_operator;
+GRANT DELETE ON outbox_effects TO outbox_operator;
 GRANT INSERT, UPDATE ON outbox_keys TO outbox_operator;
 GRANT UPDATE ON outbox_lanes TO outbox_operator;
 

@@ -356,6 +356,12 @@ pub(crate) struct Purge {
     /// Delete failed attempts of finished rows instead of dispatched rows
     #[arg(long)]
     pub(crate) history: bool,
+    /// Append the rows to this file as JSON Lines before deleting them; from then on, purges without an archive are refused
+    #[arg(long, value_name = "FILE", conflicts_with = "history")]
+    pub(crate) archive: Option<std::path::PathBuf>,
+    /// End the archive: this purge and later ones delete rows without a copy
+    #[arg(long, conflicts_with_all = ["archive", "history"])]
+    pub(crate) without_archive: bool,
     /// Maximum number of deletions
     #[arg(long, value_name = "N", default_value = "100000", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) limit: u32,

@@ -84,6 +84,9 @@ pub(crate) fn details(details: &RowDetails, deliveries: &[ListedRow]) -> Value {
         "deliveries": rows(deliveries),
         "row": row(&details.row),
         "attempts": details.attempts.iter().map(attempt).collect::<Vec<_>>(),
+        "effects": details.effects.iter().map(|effect| json!({
+            "handler": effect.handler, "state": effect.state.as_str(), "receipt": effect.receipt, "started_at": time(effect.started_at),
+        })).collect::<Vec<_>>(),
         "replay_chain": details.replay_chain.iter().map(ToString::to_string).collect::<Vec<_>>(),
     })
 }

@@ -10,6 +10,7 @@
 //! # }
 //! ```
 
+mod archive;
 mod args;
 mod commands;
 mod compat;

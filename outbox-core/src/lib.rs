@@ -87,8 +87,8 @@ pub use event::{
     OrderingPolicy, OutboxEvent, Payload, PayloadSchemas, Unordered, Upcast, registered_events, sensitive,
 };
 pub use handler::{
-    Batch, BatchArgument, Call, EventHandler, EventSet, FromMessage, Handler, HandlerError, HandlerFn,
-    MessageContext, Requirement, ResultExt, State,
+    AtMostOnce, Batch, BatchArgument, Call, EventHandler, EventSet, FromMessage, Handler, HandlerError,
+    HandlerFn, MessageContext, Requirement, ResultExt, State,
 };
 #[cfg(feature = "opentelemetry")]
 pub use observe::otel;

@@ -125,7 +125,7 @@ pub use outbox_core::__private::{EventSet, OutboxEvent};
 #[cfg(feature = "opentelemetry")]
 pub use outbox_core::otel;
 pub use outbox_core::{
-    Appendable, Batch, BatchArgument, Call, CircuitPolicy, CodeLocation, ConfigError, DeadLetter,
+    Appendable, AtMostOnce, Batch, BatchArgument, Call, CircuitPolicy, CodeLocation, ConfigError, DeadLetter,
     DecodeError, DestinationErrors, DueTime, Envelope, ErrorClass, EventBuffer, EventDescriptor, EventError,
     EventMetadata, EventName, FromMessage, Handler, HandlerError, HandlerFn, HealthStatus, InvalidEventName,
     Lag, MessageContext, MessageId, Monitor, OrderingPolicy, OutboxOperator, OutboxRow, OutboxStore,
@@ -260,6 +260,7 @@ pub use outbox_derive::seaorm_handler as handler;
 /// | `name = "order"` | stored as `aggregate_type`; keep it when you rename the struct | required |
 /// | `tables = TABLES` | a [`TableNames`] constant | the default names |
 /// | `version = column` | optimistic locking: an integer column that counts the saves of the root. If the root was saved elsewhere since it was loaded, a save returns [`SaveError::Stale`]. Adds a statement to each save | none |
+/// | `numbered` | gives its events [numbers without gaps](MessageContext::event_number). Adds two statements to each save with events | off |
 /// | `crate = ::path` | path of `outbox_seaorm` | `::outbox_seaorm` |
 /// | `#[aggregate(root)]` | on the field with the `ActiveModel` or `ActiveModelEx` | required |
 /// | `#[aggregate(events)]` | on the field written `EventBuffer<your::Model>` (`ModelEx` for an `ActiveModelEx`) | required |

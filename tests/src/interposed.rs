@@ -175,6 +175,13 @@ impl<S: OutboxStore> OutboxStore for Interposed<S> {
         self.store.take_permits(request).await
     }
 
+    async fn change_effect(
+        &self,
+        change: &outbox_core::spi::EffectChange<'_>,
+    ) -> Result<Option<outbox_core::spi::Effect>, StoreError> {
+        self.store.change_effect(change).await
+    }
+
     async fn unfinished_events(&self) -> Result<BTreeSet<EventName>, StoreError> {
         self.store.unfinished_events().await
     }

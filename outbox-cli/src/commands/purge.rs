@@ -2,6 +2,7 @@
 
 use super::Context;
 use crate::{
+    archive::ArchiveFile,
     args,
     failure::{Exit, Failure},
     table::{count, span},
@@ -37,7 +38,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::Purge) -> Result
             context.target.url,
             span(args.older_than.0)
         );
-        if args.dry_run || n == 0 {
+        if args.dry_run || (n == 0 && !args.without_archive) {
             context.print(|| format!("would delete {what}"), || json!({ "dry_run": true, "count": n }));
             return Ok(Exit::Success);
         }
@@ -49,7 +50,15 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::Purge) -> Result
         };
         context.console.confirm(&format!("This deletes {what}.{repeated}"))?;
     }
-    let deleted = delete(&context.target.store, purge, noun).await?;
+    let mut store = context.target.store.clone();
+    if args.without_archive {
+        store.end_archive().await?;
+    }
+    if let Some(path) = &args.archive {
+        let file = ArchiveFile::open(path)?;
+        store = store.with_archive(move |rows| std::future::ready(file.append(&rows)));
+    }
+    let deleted = delete(&store, purge, noun).await?;
     context.print(
         || format!("deleted {}", count(deleted, noun)),
         || json!({ "dry_run": false, "count": deleted }),

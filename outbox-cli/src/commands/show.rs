@@ -50,6 +50,14 @@ fn text(details: &RowDetails, deliveries: &[ListedRow]) -> String {
         let chain: Vec<_> = details.replay_chain.iter().map(ToString::to_string).collect();
         lines.push(format!("replays      {}", chain.join(" -> ")));
     }
+    if !details.effects.is_empty() {
+        let mut table = Table::new(&["HANDLER", "EFFECT", "CALLED (UTC)", "RECEIPT"]);
+        for effect in &details.effects {
+            let (state, receipt) = (effect.state.as_str().to_owned(), optional(effect.receipt.as_deref()));
+            table.add(vec![cell(&effect.handler), state, time(effect.started_at), receipt]);
+        }
+        lines.extend([String::new(), table.text()]);
+    }
     if !details.attempts.is_empty() {
         let mut table = Table::new(&[
             "ATTEMPT",

@@ -9,7 +9,7 @@ use crate::{
         EventName, MAX_AGGREGATE_ID_BYTES, MAX_AGGREGATE_TYPE_BYTES, MAX_CORRELATION_ID_BYTES,
         MAX_ORDERING_KEY_BYTES, MAX_PAYLOAD_DEPTH, MessageId, depth,
     },
-    publish::{PACKED_HEADERS, attribute_name},
+    publish::{HEADERS_ATTRIBUTE, PACKED_HEADERS, attribute_name},
     raise::{
         Envelope,
         trace::{TRACEPARENT, TRACESTATE},
@@ -226,8 +226,14 @@ fn structured(body: &[u8], parts: &mut Parts) -> Result<String, FormatError> {
             let bytes = text.and_then(|text| BASE64_STANDARD.decode(text).ok());
             data = Some(json(&bytes.ok_or_else(|| invalid("`data_base64` isn't Base64"))?)?);
         } else {
-            let text = serde_json::from_str(value.get()).unwrap_or_else(|_| value.get().to_owned());
-            parts.attributes.insert(name, text);
+            let text: String = serde_json::from_str(value.get()).unwrap_or_else(|_| value.get().to_owned());
+            if name == HEADERS_ATTRIBUTE
+                && let Ok(packed) = serde_json::from_str(&text)
+            {
+                parts.packed = packed;
+            } else {
+                parts.attributes.insert(name, text);
+            }
         }
     }
     if !parts.attributes.contains_key("type") {

@@ -152,6 +152,11 @@ impl MessageContext {
         self.envelope().aggregate_version
     }
 
+    /// The number of the event among those of its aggregate: from 1, without gaps. `None` unless the aggregate is `numbered`.
+    pub fn event_number(&self) -> Option<u64> {
+        self.header(Envelope::NUMBER_HEADER)?.parse().ok()
+    }
+
     /// The number of this attempt, from 1.
     pub fn attempt(&self) -> u32 {
         self.row.attempts

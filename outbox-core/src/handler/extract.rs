@@ -1,6 +1,6 @@
 //! Arguments of handlers.
 
-use super::{Finish, HandledRow, HandlerError, MessageContext, finish::StepSlot};
+use super::{AtMostOnce, Finish, HandledRow, HandlerError, MessageContext, finish::StepSlot};
 use std::{
     any::{Any, TypeId, type_name},
     collections::{HashMap, HashSet},
@@ -17,6 +17,7 @@ pub struct Call {
     batch: Option<Arc<[MessageContext]>>,
     states: Arc<States>,
     slot: StepSlot,
+    once: Option<AtMostOnce>,
 }
 
 impl Call {
@@ -26,7 +27,15 @@ impl Call {
         batch: Option<Arc<[MessageContext]>>,
         states: Arc<States>,
     ) -> Self {
-        Self { handler, context, batch, states, slot: StepSlot::default() }
+        Self { handler, context, batch, states, slot: StepSlot::default(), once: None }
+    }
+
+    pub(crate) fn with_once(self, once: AtMostOnce) -> Self {
+        Self { once: Some(once), ..self }
+    }
+
+    pub(crate) fn once(&self) -> Option<&AtMostOnce> {
+        self.once.as_ref()
     }
 
     pub(super) fn batch(&self) -> Option<&Arc<[MessageContext]>> {
@@ -151,6 +160,11 @@ impl Requirement {
     pub fn state<T: 'static>() -> Self {
         Self { type_id: TypeId::of::<T>(), type_name: type_name::<T>() }
     }
+
+    /// Whether it declares [`AtMostOnce`], which the relay provides.
+    pub(crate) fn is_once(&self) -> bool {
+        self.type_id == TypeId::of::<AtMostOnce>()
+    }
 }
 
 /// The states of a router, at most one of each type.
@@ -171,7 +185,7 @@ impl States {
     }
 
     pub(crate) fn meets(&self, requirement: &Requirement) -> bool {
-        self.values.contains_key(&requirement.type_id)
+        requirement.is_once() || self.values.contains_key(&requirement.type_id)
     }
 
     /// Notes which states the handlers need.

@@ -1,6 +1,6 @@
 //! Steps that run after a handler has succeeded, such as committing the transaction that it used.
 
-use super::{Call, ErasedHandler, HandlerError, HandlerFuture};
+use super::{AtMostOnce, Call, ErasedHandler, HandlerError, HandlerFuture};
 use crate::row::{LeaseToken, RowId};
 use std::{
     any::Any,
@@ -73,9 +73,13 @@ impl fmt::Debug for StepSlot {
 /// Each call starts without a step, because a layer can call the handler several times for one message.
 pub(crate) fn call_and_finish(run: &ErasedHandler, call: &Call) -> Result<HandlerFuture, HandlerError> {
     let call = call.without_step();
-    let handler = run(&call)?;
+    let end =
+        |call: &Call, error: Option<&HandlerError>| call.once().into_iter().for_each(|once| once.end(error));
+    call.once().map_or(Ok(()), AtMostOnce::begin)?;
+    let handler = run(&call).inspect_err(|error| end(&call, Some(error)))?;
     Ok(Box::pin(async move {
         let outcome = handler.await;
+        end(&call, outcome.as_ref().err());
         let Some(step) = call.slot().take() else { return outcome };
         match outcome {
             Ok(()) => step.finish(call.handled()).await,

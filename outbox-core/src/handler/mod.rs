@@ -6,6 +6,7 @@ mod error;
 mod extract;
 mod finish;
 mod guard;
+mod once;
 mod set;
 
 #[doc(hidden)]
@@ -15,11 +16,13 @@ pub use context::MessageContext;
 pub use error::{HandlerError, ResultExt};
 pub use extract::{Call, FromMessage, Requirement, State, States};
 pub use finish::{Finish, HandledRow};
+pub use once::AtMostOnce;
 pub use set::{EventSet, SetVariant};
 
 pub(crate) use context::ActiveLease;
 pub(crate) use finish::call_and_finish;
 pub(crate) use guard::{ErasedHandler, catch_panic, run_handler};
+pub(crate) use once::Happened;
 
 use crate::event::OutboxEvent;
 use std::{future::Future, pin::Pin};

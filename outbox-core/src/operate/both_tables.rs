@@ -12,7 +12,8 @@ use crate::{
 use std::future::Future;
 
 impl Table {
-    fn listed(self, row: &mut ListedRow) {
+    /// Converts a stored row into what operators see.
+    pub fn listed(self, row: &mut ListedRow) {
         let Some((handler, name)) = split_queue_name(&row.event_type).filter(|_| self == Self::Deliveries)
         else {
             return;
@@ -25,9 +26,11 @@ impl Table {
 
     /// Converts a stored row and its history into what operators see.
     pub fn shown(self, details: RowDetails) -> RowDetails {
-        let RowDetails { mut row, attempts, replay_chain, .. } = details;
+        let RowDetails { mut row, attempts, replay_chain, mut effects, .. } = details;
         self.listed(&mut row);
+        effects.retain(|effect| row.handler.as_ref().is_none_or(|own| *own == effect.handler));
         RowDetails::new(row, attempts, replay_chain.into_iter().map(|id| self.id(id)).collect())
+            .with_effects(effects)
     }
 
     /// The same for a blocked key.

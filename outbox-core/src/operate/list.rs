@@ -308,6 +308,8 @@ pub struct RowDetails {
     pub attempts: Vec<ListedAttempt>,
     /// The original dead letter and its successive replays, oldest first, including this row. Purged rows are missing.
     pub replay_chain: Vec<RowId>,
+    /// The calls of handlers with `AtMostOnce` for its message, with their receipts.
+    pub effects: Vec<super::Effect>,
     #[doc(hidden)]
     #[deprecated(note = "use `replay_chain`")]
     pub chain: Vec<RowId>,
@@ -321,7 +323,14 @@ impl RowDetails {
     #[doc(hidden)]
     #[expect(deprecated)]
     pub fn new(row: ListedRow, attempts: Vec<ListedAttempt>, replay_chain: Vec<RowId>) -> Self {
-        Self { row, attempts, chain: replay_chain.clone(), replay_chain }
+        Self { row, attempts, chain: replay_chain.clone(), replay_chain, effects: Vec::new() }
+    }
+
+    /// For stores.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_effects(self, effects: Vec<super::Effect>) -> Self {
+        Self { effects, ..self }
     }
 }
 

@@ -16,7 +16,9 @@ mod signals;
 
 pub use crate::{
     row::{HandlerState, Lease, OperatorAction, Progress, UnreadableRow},
-    store::{HandlerSets, LiveRelay, Pause, PauseEntry, Purge, PurgeReport, PurgeTarget},
+    store::{
+        Effect, EffectState, HandlerSets, LiveRelay, Pause, PauseEntry, Purge, PurgeReport, PurgeTarget,
+    },
 };
 pub use absence::Absence;
 pub use allowed::{Refusal, RowState};

@@ -1,9 +1,13 @@
 //! The mapping of events to CloudEvents 1.0.2.
 
-use super::Outgoing;
+use super::{HEADERS_ATTRIBUTE, Outgoing};
 use crate::{event::EventName, handler::MessageContext};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use chrono::SecondsFormat;
+use serde_json::{json, value::RawValue};
 use std::collections::BTreeMap;
+
+const STRUCTURED: &str = "application/cloudevents+json";
 
 /// Builds the message. The payload is the stored text; it is never decoded.
 pub(super) fn message(
@@ -18,7 +22,7 @@ pub(super) fn message(
     let attributes = attributes(cx, &event, key.as_deref(), source);
     let (payload, content_type, attributes) = if is_structured {
         let payload = structured(&attributes, cx.payload()).into_bytes();
-        (payload, "application/cloudevents+json", BTreeMap::new())
+        (payload, STRUCTURED, BTreeMap::new())
     } else {
         (cx.payload().into(), "application/json", attributes)
     };
@@ -63,8 +67,32 @@ fn attributes(
 
 /// The event in the JSON format of CloudEvents.
 fn structured(attributes: &BTreeMap<&'static str, String>, payload: &str) -> String {
-    let attributes = serde_json::json!(attributes).to_string();
+    let attributes = json!(attributes).to_string();
     // All values are strings, so this removes only the last brace.
     let attributes = attributes.trim_end_matches('}');
     format!("{attributes},\"datacontenttype\":\"application/json\",\"data\":{payload}}}")
+}
+
+impl Outgoing {
+    /// The CloudEvent as JSON, with its headers in [`HEADERS_ATTRIBUTE`], for brokers that have few headers or none. A payload
+    /// that isn't JSON becomes `data_base64`. `None` if the message has no attributes.
+    pub fn whole_event(&self) -> Option<String> {
+        let json = serde_json::from_slice::<&RawValue>(&self.payload).map(RawValue::get);
+        let mut event = match json {
+            Ok(json) if self.content_type == STRUCTURED && json.starts_with('{') => json.to_owned(),
+            _ if self.attributes.is_empty() => return None,
+            Ok(json) => structured(&self.attributes, json),
+            Err(_) => {
+                let mut event = json!(self.attributes);
+                event["datacontenttype"] = self.content_type.into();
+                event["data_base64"] = BASE64_STANDARD.encode(&self.payload).into();
+                event.to_string()
+            }
+        };
+        if !self.headers.is_empty() {
+            let headers = json!(json!(self.headers).to_string());
+            event.insert_str(1, &format!("\"{HEADERS_ATTRIBUTE}\":{headers},"));
+        }
+        Some(event)
+    }
 }

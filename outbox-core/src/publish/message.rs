@@ -6,6 +6,9 @@ use std::{borrow::Cow, collections::BTreeMap, fmt, time::Duration};
 /// The header with those headers of an event that a broker would change or misread, as a JSON object.
 pub const PACKED_HEADERS: &str = "outbox-headers";
 
+/// The attribute with all headers of an event, as the text of a JSON object; see [`Outgoing::whole_event`].
+pub const HEADERS_ATTRIBUTE: &str = "outboxheaders";
+
 /// The prefixes of attributes in the headers of Kafka, NATS, and AMQP (two spellings).
 const PREFIXES: [&str; 4] = ["ce_", "ce-", "cloudevents_", "cloudevents:"];
 

@@ -12,7 +12,7 @@ mod publication;
 pub(crate) use checks::CHECK_TIMEOUT;
 pub use descriptor::{PublicationDescriptor, PublishedEvent};
 pub(crate) use message::attribute_name;
-pub use message::{Outgoing, PACKED_HEADERS};
+pub use message::{HEADERS_ATTRIBUTE, Outgoing, PACKED_HEADERS};
 pub(crate) use publication::AnyPublication;
 pub use publication::Publication;
 

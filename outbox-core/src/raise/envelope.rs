@@ -55,9 +55,14 @@ pub struct Envelope {
     give_up_after: Option<Duration>,
     /// Whether the caller set the ordering key.
     keyed_by_caller: bool,
+    /// Whether the store has to give it the next number of its aggregate.
+    needs_number: bool,
 }
 
 impl Envelope {
+    /// The header with the [number](crate::MessageContext::event_number) of an event among those of its aggregate.
+    pub const NUMBER_HEADER: &str = "outbox-event-number";
+
     /// Wraps an event. Its id, time and payload are fixed now.
     ///
     /// # Errors
@@ -120,6 +125,7 @@ impl Envelope {
             ordering: OrderingPolicy::None,
             give_up_after: None,
             keyed_by_caller: false,
+            needs_number: false,
         }
     }
 
@@ -165,6 +171,22 @@ impl Envelope {
     pub fn with_aggregate_version(mut self, version: Option<i64>) -> Self {
         self.aggregate_version = version;
         self
+    }
+
+    /// Lets the store give it the next number of its aggregate. A scheduled event gets none, because it can be cancelled.
+    #[doc(hidden)]
+    pub fn numbered_if(mut self, is_numbered: bool) -> Self {
+        self.needs_number = is_numbered && self.due.is_none();
+        // The longest number, so that the size of the headers is checked before one is taken.
+        if self.needs_number { self.with_header(Self::NUMBER_HEADER, i64::MAX.to_string()) } else { self }
+    }
+
+    /// The key of the aggregate whose next number it needs.
+    #[doc(hidden)]
+    pub fn counter(&self) -> Option<String> {
+        let (kind, id) =
+            self.aggregate_type.as_ref().zip(self.aggregate_id.as_ref()).filter(|_| self.needs_number)?;
+        Some(crate::event::aggregate_key(kind, id))
     }
 
     /// Sets an ordering key that replaces the event's own policy.

@@ -55,6 +55,10 @@ impl<S: OutboxStore> Engine<S> {
         &mut self.feeds[table as usize]
     }
 
+    pub(super) fn count_slow_calls(&mut self) {
+        self.feeds.iter_mut().for_each(|feed| feed.in_flight.count_slow_calls());
+    }
+
     /// Whether all claimed rows are handled and marked.
     pub(super) fn is_idle(&self) -> bool {
         !self.is_running() && self.marks.is_empty()

@@ -68,7 +68,7 @@ impl<S: OutboxStore> Feed<S> {
         let bytes = config.max_payload_bytes.saturating_sub(self.in_flight.bytes());
         let groups = self.in_flight.groups();
         let others =
-            || (0..groups.len()).filter(|group| !self.is_crowded(*group)).map(|group| groups[group].rows);
+            || (0..groups.len()).filter(|group| !self.is_crowded(*group)).map(|group| groups[group].rows());
         let waiting = others().sum::<usize>() + unmarked;
         let share = share(batch, groups.len());
         let (rows, event_rows) = match others().max() {
@@ -84,7 +84,7 @@ impl<S: OutboxStore> Feed<S> {
     pub(super) fn is_crowded(&self, group: usize) -> bool {
         let groups = self.in_flight.groups();
         let enough = groups[group].max_running.saturating_mul(8);
-        groups.len() > 1 && groups[group].rows * 2 > enough.min(self.context.config.batch_size as usize)
+        groups.len() > 1 && groups[group].rows() * 2 > enough.min(self.context.config.batch_size as usize)
     }
 
     /// Whether events that the last claim left out can be claimed again.

@@ -14,7 +14,7 @@ use crate::{
         isolation,
     },
     store::{OutboxStore, delivery::Table},
-    tuning::{FEW_ROWS, LAST_COURTESY, MAX_PUBLISHING, ROW_PAUSE},
+    tuning::{FEW_ROWS, LAST_COURTESY, MAX_PUBLISHING, ROW_PAUSE, TENANT_PATIENCE},
 };
 use std::{
     collections::HashMap,
@@ -53,15 +53,25 @@ struct Tracked {
     /// The stored ordering key.
     key: Option<String>,
     reports: Reports,
+    claimed_at: Instant,
 }
 
 /// Events that share a part of the slots and rows; see `Router::groups`.
 pub(super) struct Group {
     /// Its claimed rows. All rows of an ordering key count as one: they run one after the other, and mustn't keep the relay from
     /// claiming other keys.
-    pub(super) rows: usize,
+    rows: usize,
+    /// Those of them that had been in a call without a slot for a while, at the last count.
+    slow: usize,
     pub(super) max_running: usize,
     slots: Arc<Semaphore>,
+}
+
+impl Group {
+    /// The rows that take room from the next claim.
+    pub(super) fn rows(&self) -> usize {
+        self.rows.saturating_sub(self.slow)
+    }
 }
 
 /// The rows that a relay has claimed from one table, one task each. The number of running rows is limited.
@@ -91,7 +101,7 @@ impl<S: OutboxStore> InFlight<S> {
             let max_running = router.max_running(group_of.partition_point(|other| *other < group));
             // Rows that wait for `max_running` take no slot from others.
             let slots = Arc::new(Semaphore::new(share(concurrency, count).min(max_running)));
-            Group { rows: 0, max_running, slots }
+            Group { rows: 0, slow: 0, max_running, slots }
         };
         Self {
             groups: (0..count).map(group).collect(),
@@ -159,6 +169,20 @@ impl<S: OutboxStore> InFlight<S> {
         Some(tracked)
     }
 
+    /// Counts the slow calls of handlers without slots, so that they keep no other rows from being claimed.
+    pub(super) fn count_slow_calls(&mut self) {
+        let (router, now) = (self.context.router_of(self.table), crate::clock::now());
+        let slow = self.tracked.values().filter_map(|Tracked { task, reports, claimed_at, .. }| {
+            let is_slow =
+                now.saturating_duration_since(*claimed_at) >= TENANT_PATIENCE && reports.is_calling();
+            task.route.filter(|route| is_slow && router.has_calls_without_slot(*route))
+        });
+        self.groups.iter_mut().for_each(|group| group.slow = 0);
+        for route in slow.take(MAX_PUBLISHING * self.context.config.batch_size as usize) {
+            self.groups[self.group_of[route]].slow += 1;
+        }
+    }
+
     /// What can be claimed of rows that were running in a crash.
     pub(crate) fn recovery(&self) -> Recovery {
         let config = &self.context.config;
@@ -181,6 +205,7 @@ impl<S: OutboxStore> InFlight<S> {
     /// Queues the rows of a claim. `lease_ends` counts from before it was sent.
     pub(crate) fn start(&mut self, rows: Vec<(Task, KeyPosition)>, lease_ends: Instant) {
         let limit = StartLimit { stop: self.stop.clone(), longest: self.context.config.lease / 2 };
+        let claimed_at = crate::clock::now();
         let (mut runs, mut all_tracked) = (Vec::with_capacity(rows.len()), Vec::with_capacity(rows.len()));
         for (task, position) in rows {
             let (renewed, lease_ends) = watch::channel(lease_ends);
@@ -203,7 +228,7 @@ impl<S: OutboxStore> InFlight<S> {
                 place: task.place.clone(),
                 position,
             });
-            all_tracked.push(Tracked { task, key, reports });
+            all_tracked.push(Tracked { task, key, reports, claimed_at });
         }
         let batches = batches::form(&mut runs);
         for ((run, batch), tracked) in runs.into_iter().zip(batches).zip(all_tracked) {

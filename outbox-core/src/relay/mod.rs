@@ -372,7 +372,10 @@ async fn handle<S: OutboxStore>(engine: &mut Engine<S>, poll: &mut [PollTimer; 2
             freed.filter(|(_, is_freed)| *is_freed).for_each(|(poll, _)| poll.claim_now());
         }
         Wakeup::FlushDue => engine.flush(),
-        Wakeup::RecoveryDue => engine.recover_lost_rows().await,
+        Wakeup::RecoveryDue => {
+            engine.count_slow_calls();
+            engine.recover_lost_rows().await;
+        }
         Wakeup::ClaimDue(table) => {
             poll[table as usize].claimed(engine.claim(table).await);
             poll[table as usize].claim_by(engine.feed(table).next_permit());

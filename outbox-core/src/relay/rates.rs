@@ -9,8 +9,8 @@ use crate::{
     observe::Observers,
     router::{Caller, HandlerGates, Router},
     store::{
-        OutboxStore, PermitRequest, Permits, Rate, STORE_TIMEOUT, StoreError, delivery::Table,
-        with_time_limit,
+        Effect, EffectChange, OutboxStore, PermitRequest, Permits, Rate, STORE_TIMEOUT, StoreError,
+        delivery::Table, with_time_limit,
     },
 };
 use std::{
@@ -102,6 +102,10 @@ impl<S: OutboxStore> Caller for RelayContext<S> {
 
     fn observers(&self) -> &Observers {
         &self.observers
+    }
+
+    async fn change_effect(&self, change: &EffectChange<'_>) -> Result<Option<Effect>, StoreError> {
+        with_time_limit(STORE_TIMEOUT, self.store.change_effect(change)).await
     }
 
     fn put_off(&self, id: &str) {

@@ -160,7 +160,7 @@ impl RouterBuilder {
     /// * retry policies that are invalid, or for events without a handler
     /// * patterns that match no event, and enums with two variants for one event
     /// * invalid rates and sizes of batches, and batch handlers with `rate` or `circuit_by`
-    /// * unknown ids in `independent`, `rate`, `circuit_by` and `formerly`, and former or retired ids that are in use
+    /// * unknown ids in `independent`, `rate`, `circuit_by`, `ask_provider` and `formerly`, and former or retired ids that are in use
     pub fn build(self) -> Result<Router, RouterErrors> {
         let Self {
             mut entries,
@@ -178,7 +178,8 @@ impl RouterBuilder {
             ..
         } = self.layered();
         errors.extend(timeouts.iter().filter_map(|timeout| timeout_error(&entries, timeout)));
-        for (entry, _) in &mut entries {
+        for (entry, requirements) in &mut entries {
+            entry.is_once = requirements.iter().any(Requirement::is_once);
             set_limits(entry, &limits, &timeouts);
         }
         let events = registered_events();

@@ -1,13 +1,17 @@
 //! Calls the handlers of claimed rows.
 
-use super::{Entry, HandlerGates, Reports, Router, StartLimit, Wait, tenants::Tenant};
+use super::{
+    Entry, HandlerGates, Reports, Router, StartLimit, Wait,
+    effects::{self, Once},
+    tenants::Tenant,
+};
 use crate::{
     event::EventName,
     handler::{ActiveLease, Call, MessageContext, catch_panic, run_handler},
     observe::{Observed, Observers},
     raise::trace,
     row::{ClaimedRow, ErrorClass, Failure, HandlerReport},
-    store::Rate,
+    store::{Effect, EffectChange, Rate, StoreError},
 };
 use std::{collections::HashSet, future::Future, pin::pin, sync::Arc, time::Instant};
 use tracing::{Instrument, Span};
@@ -31,6 +35,12 @@ pub(crate) trait Caller: Sync {
 
     /// Takes a permit for a call that starts now, if there is one.
     fn permit(&self, id: &str, rate: Rate) -> impl Future<Output = bool> + Send;
+
+    /// See [`OutboxStore::change_effect`](crate::OutboxStore::change_effect).
+    fn change_effect(
+        &self,
+        change: &EffectChange<'_>,
+    ) -> impl Future<Output = Result<Option<Effect>, StoreError>> + Send;
 
     /// Notes that a row waits for its tenant, and so has used no permit.
     fn put_off(&self, id: &str);
@@ -76,7 +86,7 @@ impl Router {
                     continue;
                 }
             };
-            if entry.publication.is_none() && held.is_none() {
+            if entry.takes_slot && held.is_none() {
                 held = slot.as_mut().await;
                 if held.is_none() {
                     return cut_short();
@@ -92,13 +102,21 @@ impl Router {
                     gates.not_called(&entry.id, tenant.as_ref());
                     return cut_short();
                 }
-                let message = entry.for_call(&message);
-                let batch = entry.batch_size.map(|_| [message.clone()].into());
-                let call = Call::new(entry.id.clone(), message, batch, self.states.clone());
-                let started = Instant::now();
+                let (started, mut is_uncertain) = (Instant::now(), false);
                 reports.set_calling(true);
-                result = run_handler(&*entry.run, call).instrument(entry.span(row)).await;
+                if entry.is_once {
+                    let once = Once { entry, caller, message: &message, states: &self.states };
+                    (result, is_uncertain) = Box::pin(once.call().instrument(entry.span(row))).await;
+                } else {
+                    let message = entry.for_call(&message);
+                    let batch = entry.batch_size.map(|_| [message.clone()].into());
+                    let call = Call::new(entry.id.clone(), message, batch, self.states.clone());
+                    result = run_handler(&*entry.run, call).instrument(entry.span(row)).await;
+                }
                 gates.record(&entry.id, tenant.as_ref(), row, &mut result);
+                if is_uncertain {
+                    result = result.map_err(|failure| effects::uncertain(&failure));
+                }
                 entry.observe(caller.observers(), row, started, &result);
             } else if tenant.is_some() {
                 caller.put_off(&entry.id);
@@ -181,9 +199,7 @@ impl Router {
 
     /// Whether a row first waits for a message broker or for its tenant. Meanwhile it takes no slot.
     pub(crate) fn starts_without_slot(&self, route: Option<usize>, row: &ClaimedRow) -> bool {
-        self.pending(route, row)
-            .next()
-            .is_some_and(|entry| entry.publication.is_some() || entry.tenant_of.is_some())
+        self.pending(route, row).next().is_some_and(|entry| !entry.takes_slot || entry.tenant_of.is_some())
     }
 
     fn message(&self, dispatch: &Dispatch) -> MessageContext {
@@ -216,7 +232,7 @@ fn first_of_keys<'a>(batch: &'a [Dispatch], proceed: &[&str]) -> Vec<&'a Dispatc
 }
 
 impl Entry {
-    fn for_call(&self, message: &MessageContext) -> MessageContext {
+    pub(super) fn for_call(&self, message: &MessageContext) -> MessageContext {
         message.for_call(self.event(message.row()), self.timeout)
     }
 

@@ -1,8 +1,8 @@
-//! Rates, and circuits for single tenants.
+//! How a handler is called: its rate, its tenants, its slots, and whom the relay asks before it repeats a call.
 
 use super::{CodeLocation, Entry, RouterBuilder, RouterError};
 use crate::{
-    handler::MessageContext,
+    handler::{AtMostOnce, ErasedHandler, FromMessage, HandlerError, MessageContext},
     store::{Rate, suggestion},
 };
 use std::{fmt, sync::Arc, time::Duration};
@@ -20,6 +20,8 @@ pub(super) struct Limit {
 enum Kind {
     Rate(u32, Duration),
     CircuitBy(Arc<TenantOf>),
+    WithoutSlot,
+    Ask(Arc<ErasedHandler>),
 }
 
 impl RouterBuilder {
@@ -71,6 +73,51 @@ impl RouterBuilder {
         self.of_calls.push(Limit { id: id.to_owned(), location: CodeLocation::caller(), kind });
         self
     }
+
+    /// Lets calls of a handler run beside the relay's `concurrency`, and beside its `batch_size` once they have taken a second.
+    /// It is for a handler with [`circuit_by`](Self::circuit_by) that only waits for the network: then a hundred tenants
+    /// that begin to hang at once leave room for the others.
+    #[track_caller]
+    pub fn without_slot(mut self, id: &str) -> Self {
+        self.of_calls.push(Limit {
+            id: id.to_owned(),
+            location: CodeLocation::caller(),
+            kind: Kind::WithoutSlot,
+        });
+        self
+    }
+
+    /// Gives a handler with [`AtMostOnce`] a function that asks the provider what has happened. After a call without a result,
+    /// the next attempt runs it first, with the handler's time limit.
+    ///
+    /// | it returns | the relay |
+    /// | --- | --- |
+    /// | `Ok(Some(receipt))` | stores the receipt, and counts the handler as done without a call |
+    /// | `Ok(None)`: nothing has happened, and nothing will | calls the handler |
+    /// | an `uncertain` or `terminal` error | makes the event `uncertain` |
+    /// | another error | asks again later |
+    #[track_caller]
+    pub fn ask_provider<F, Fut>(mut self, id: &str, ask: F) -> Self
+    where
+        F: Fn(MessageContext) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<Option<String>, HandlerError>> + Send + 'static,
+    {
+        let ask: Arc<ErasedHandler> = Arc::new(move |call| {
+            let (once, answer) = (AtMostOnce::from_message(call)?, ask(call.context().clone()));
+            Ok(Box::pin(async move {
+                if let Some(receipt) = answer.await? {
+                    once.receipt(&receipt);
+                }
+                Ok(())
+            }))
+        });
+        self.of_calls.push(Limit {
+            id: id.to_owned(),
+            location: CodeLocation::caller(),
+            kind: Kind::Ask(ask),
+        });
+        self
+    }
 }
 
 impl Limit {
@@ -97,6 +144,17 @@ impl Limit {
                 entry.tenant_of = Some(tenant_of);
                 return Ok(());
             }
+            Kind::WithoutSlot => {
+                entry.takes_slot = false;
+                return Ok(());
+            }
+            Kind::Ask(_) if !entry.is_once => {
+                "`ask_provider` is for a handler with the argument `AtMostOnce`; add that".to_owned()
+            }
+            Kind::Ask(ask) => {
+                entry.ask = Some(ask);
+                return Ok(());
+            }
         };
         Err(RouterError::InvalidLimit { id, location, reason })
     }
@@ -104,6 +162,11 @@ impl Limit {
 
 impl fmt::Debug for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if matches!(self, Self::Rate(..)) { "rate" } else { "circuit_by" })
+        f.write_str(match self {
+            Self::Rate(..) => "rate",
+            Self::CircuitBy(_) => "circuit_by",
+            Self::WithoutSlot => "without_slot",
+            Self::Ask(_) => "ask_provider",
+        })
     }
 }

@@ -4,6 +4,7 @@ mod builder;
 mod calls;
 mod circuit;
 mod dispatch;
+mod effects;
 mod errors;
 mod forgotten;
 mod gates;
@@ -74,6 +75,7 @@ pub struct Router {
 
 /// One registered handler or publication.
 #[derive(Clone)]
+#[expect(clippy::struct_excessive_bools, reason = "they are settings that don't depend on each other")]
 pub(crate) struct Entry {
     /// The stored id.
     id: Arc<str>,
@@ -94,6 +96,12 @@ pub(crate) struct Entry {
     tenant_of: Option<Arc<limits::TenantOf>>,
     /// The most events of a call, if it takes batches.
     batch_size: Option<usize>,
+    /// Whether it takes `AtMostOnce`.
+    is_once: bool,
+    /// The function of `ask_provider`. It gives its answer to the `AtMostOnce` of its call.
+    ask: Option<Arc<ErasedHandler>>,
+    /// Whether a call counts for the relay's `concurrency`.
+    takes_slot: bool,
     /// `None` for handlers.
     publication: Option<Arc<dyn AnyPublication>>,
 }
@@ -113,6 +121,9 @@ impl Entry {
             rate: None,
             tenant_of: None,
             batch_size: None,
+            is_once: false,
+            ask: None,
+            takes_slot: true,
             publication: None,
         }
     }
@@ -221,6 +232,11 @@ impl Router {
         let called = self.entries_for(Some(route)).filter(|entry| is_queue || !entry.is_independent);
         let limits = called.filter_map(|entry| entry.running.as_ref());
         limits.map(|(limit, _)| *limit).min().unwrap_or(usize::MAX)
+    }
+
+    /// Whether a handler that takes no slot reads the event at this place in [`routes`](Self::routes).
+    pub(crate) fn has_calls_without_slot(&self, route: usize) -> bool {
+        self.entries_for(Some(route)).any(|entry| !entry.takes_slot && entry.publication.is_none())
     }
 
     /// The publications and handlers that read the event at this place in [`routes`](Self::routes).

@@ -203,7 +203,8 @@ impl RouterBuilder {
         }
         // A publisher ends by itself, so that it can discard the message.
         let timeout = publication.is_some().then_some(PUBLISH_TIMEOUT * 2 + CHECK_TIMEOUT);
-        let entry = Entry { timeout, publication, ..Entry::new(id, location, events, handler) };
+        let takes_slot = publication.is_none();
+        let entry = Entry { timeout, takes_slot, publication, ..Entry::new(id, location, events, handler) };
         self.entries.push((entry, requires));
     }
 }

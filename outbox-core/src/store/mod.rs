@@ -4,6 +4,7 @@
 
 mod control;
 pub mod delivery;
+mod effect;
 mod error;
 mod permits;
 mod queue;
@@ -13,6 +14,7 @@ mod registry;
 pub use crate::compat::store::*;
 pub(crate) use crate::tuning::{LOCK_TIMEOUT, STORE_TIMEOUT};
 pub use control::{Announcement, Control, FENCE, HandlerSets, LiveRelay, Pause, PauseEntry, RegistryUpdate};
+pub use effect::{Effect, EffectChange, EffectState};
 pub(crate) use error::with_time_limit;
 pub use error::{MarksHeldUp, StoreError, StoreErrorKind};
 pub use permits::{PermitRequest, Permits, Rate};
@@ -210,6 +212,19 @@ pub trait OutboxStore: Send + Sync + 'static {
         std::future::ready(Err(StoreError::new(StoreErrorKind::Setup, text)))
     }
 
+    /// Changes the record of a call if it is the expected one, and commits that. Returns the record that is stored afterwards.
+    ///
+    /// # Errors
+    ///
+    /// The database's error. Default: always [`StoreErrorKind::Setup`], so that a handler with `AtMostOnce` isn't called.
+    fn change_effect(
+        &self,
+        change: &EffectChange<'_>,
+    ) -> impl Future<Output = Result<Option<Effect>, StoreError>> + Send {
+        let text = format!("this store can't record calls; remove `AtMostOnce` from {}", change.handler);
+        std::future::ready(Err(StoreError::new(StoreErrorKind::Setup, text)))
+    }
+
     /// The events that have unfinished rows, and the [stored names](delivery::queue_name) of unfinished deliveries.
     ///
     /// # Errors
@@ -331,7 +346,7 @@ pub enum PurgeTarget {
     Dispatched,
     /// Dead letters that were skipped, or whose replay was dispatched. They are kept as long as that replay.
     Resolved,
-    /// Failed attempts of rows that are dispatched, resolved or gone.
+    /// Failed attempts and [effects](Effect) of rows that are dispatched, resolved or gone.
     History,
     /// What transactions locked to store ordered events, and that none has locked since.
     Keys,

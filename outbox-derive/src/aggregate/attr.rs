@@ -7,9 +7,10 @@ use crate::internals::attribute::AttributeSpec;
 use crate::internals::ctxt::Ctxt;
 use crate::internals::names::AGGREGATE_NAME;
 use crate::internals::setting::Single;
-use crate::internals::symbol::{AGGREGATE, CRATE, EVENTS, NAME, ROOT, TABLES, VERSION};
+use crate::internals::symbol::{AGGREGATE, CRATE, EVENTS, NAME, NUMBERED, ROOT, TABLES, VERSION};
 
-const ATTRIBUTE: AttributeSpec = AttributeSpec { name: AGGREGATE, keys: &[NAME, TABLES, VERSION, CRATE] };
+const ATTRIBUTE: AttributeSpec =
+    AttributeSpec { name: AGGREGATE, keys: &[NAME, TABLES, VERSION, NUMBERED, CRATE] };
 
 const FIELD_ATTRIBUTE: AttributeSpec = AttributeSpec { name: AGGREGATE, keys: &[ROOT, EVENTS] };
 
@@ -21,6 +22,7 @@ pub(super) struct Attrs<'a> {
     pub(super) tables: Single<Path>,
     /// The column of the root that counts its saves.
     pub(super) version: Single<Ident>,
+    pub(super) numbered: Single<()>,
     krate: Single<Path>,
 }
 
@@ -31,12 +33,14 @@ impl<'a> Attrs<'a> {
             name: Single::new(),
             tables: Single::new(),
             version: Single::new(),
+            numbered: Single::new(),
             krate: Single::new(),
         };
         attrs.aggregate = ATTRIBUTE.read(cx, &input.attrs, |setting| match setting.key {
             NAME => attrs.name.set(cx, setting, setting.name(&AGGREGATE_NAME)),
             TABLES => attrs.tables.set(cx, setting, setting.value(&["path::to::TABLE_NAMES"])),
             VERSION => attrs.version.set(cx, setting, setting.value(&["column"])),
+            NUMBERED => attrs.numbered.set(cx, setting, setting.flag()),
             _ => attrs.krate.set(cx, setting, setting.krate()),
         });
         attrs

@@ -16,6 +16,7 @@ pub(super) struct Aggregate<'a> {
     pub(super) name: LitStr,
     pub(super) tables: Option<Path>,
     pub(super) version: Option<Ident>,
+    pub(super) is_numbered: bool,
     pub(super) krate: Path,
     pub(super) parts: Parts<'a>,
 }
@@ -54,6 +55,7 @@ pub(super) fn check<'a>(cx: &Ctxt, input: &'a DeriveInput, attrs: Attrs<'_>) -> 
         name,
         tables: attrs.tables.into_value(),
         version: attrs.version.into_value(),
+        is_numbered: attrs.numbered.get().is_some(),
         krate,
         parts: parts?,
     })

@@ -20,7 +20,7 @@ pub(super) fn expand(aggregate: &Aggregate<'_>) -> TokenStream {
 
         ::core::assert!(
             __o::Settings::<#ident>::AGREE,
-            "the aggregate and the `OutboxEntity` of its root differ in name, tables or version column, so their events would lose their order; make them equal"
+            "the aggregate and the `OutboxEntity` of its root differ in name, tables, version column or numbering, so their events would lose their order; make them equal"
         );
     };
     quote! {
@@ -46,6 +46,11 @@ fn traits(aggregate: &Aggregate<'_>) -> TokenStream {
     let Aggregate { ident, name, tables, version, parts, .. } = aggregate;
     let (root, root_ty, model) = (parts.root, parts.root_ty, parts.model);
     let tables = tables.as_ref().map_or_else(|| quote!(__o::TableNames::new()), ToTokens::to_token_stream);
+    let numbered = aggregate.is_numbered.then(|| {
+        quote!(
+            const NUMBERED: bool = true;
+        )
+    });
     let version = version.as_ref().map(|column| {
         let (text, span) = (column.unraw().to_string(), generated_at(column.span()));
         let number = quote_spanned!(span=> __o::version_number(saved.#column));
@@ -98,6 +103,7 @@ fn traits(aggregate: &Aggregate<'_>) -> TokenStream {
             const AGGREGATE_TYPE: &'static str = #name;
             const TABLES: __o::TableNames = #tables;
             #version
+            #numbered
             #save
         }
     }

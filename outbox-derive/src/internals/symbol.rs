@@ -26,6 +26,7 @@ pub(crate) const EVENTS: Symbol = Symbol("events");
 pub(crate) const GIVE_UP_AFTER: Symbol = Symbol("give_up_after");
 pub(crate) const ID: Symbol = Symbol("id");
 pub(crate) const NAME: Symbol = Symbol("name");
+pub(crate) const NUMBERED: Symbol = Symbol("numbered");
 pub(crate) const ON_DEAD: Symbol = Symbol("on_dead");
 pub(crate) const ORDERING: Symbol = Symbol("ordering");
 pub(crate) const ROOT: Symbol = Symbol("root");

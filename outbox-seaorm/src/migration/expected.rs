@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn every_index_of_the_scripts_is_known_with_its_statement() {
-        for (backend, count) in [(DbBackend::Postgres, 20), (DbBackend::MySql, 16), (DbBackend::Sqlite, 18)] {
+        for (backend, count) in [(DbBackend::Postgres, 21), (DbBackend::MySql, 17), (DbBackend::Sqlite, 19)] {
             let all = indexes(backend);
             assert_eq!(all.len(), count, "{backend:?}: {all:#?}");
             let live = all.iter().find(|index| index.name == "outbox_live").unwrap();

@@ -114,15 +114,13 @@ impl Target {
     }
 }
 
-/// Splits a script into statements and removes comments. A statement ends with a `;` at the end of a line, so the body of a
-/// function has none there.
+/// Splits a script into statements and removes comments. A statement ends with a `;` at the end of a line, unless the next line
+/// is indented, as in the body of a function.
 pub(super) fn statements(script: &str) -> Vec<String> {
-    let code: String = script
-        .lines()
-        .filter(|line| !line.trim_start().starts_with("--"))
-        .flat_map(|line| [line, "\n"])
-        .collect();
-    code.split(";\n").map(str::trim).filter(|text| !text.is_empty()).map(str::to_owned).collect()
+    let lines: Vec<_> = script.lines().filter(|line| !line.trim_start().starts_with("--")).collect();
+    let statements = lines.chunk_by(|line, next| !line.ends_with(';') || next.starts_with(' '));
+    let text = |lines: &[&str]| lines.join("\n").trim().trim_end_matches(';').to_owned();
+    statements.map(text).filter(|text| !text.is_empty()).collect()
 }
 
 #[cfg(test)]
@@ -132,7 +130,7 @@ mod tests {
     #[test]
     fn scripts_are_split_into_statements_without_comments() {
         let script =
-            "-- a; comment\nCREATE TABLE a (\n  -- inside\n  b int\n);\n\nSELECT $$ BEGIN x; END $$;";
-        assert_eq!(statements(script), ["CREATE TABLE a (\n  b int\n)", "SELECT $$ BEGIN x; END $$"]);
+            "-- a; comment\nCREATE TABLE a (\n  -- inside\n  b int\n);\n\nSELECT $$ BEGIN x;\n END $$;";
+        assert_eq!(statements(script), ["CREATE TABLE a (\n  b int\n)", "SELECT $$ BEGIN x;\n END $$"]);
     }
 }

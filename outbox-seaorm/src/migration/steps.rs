@@ -22,7 +22,7 @@ const ROW_COLUMNS: &str = "id message_id event_type event_version aggregate_type
 const ATTEMPT_COLUMNS: &str = "id outbox_id message_id attempt relay handler_id error_class error fingerprint times first_failed_at failed_at";
 
 /// All migrations, oldest first.
-pub(super) const STEPS: &[Step] = &[FORMAT_2, FORMAT_3];
+pub(super) const STEPS: &[Step] = &[FORMAT_2, FORMAT_3, FORMAT_4];
 
 const FORMAT_2: Step = Step {
     name: "m20261217_000001_outbox",
@@ -74,6 +74,29 @@ const FORMAT_3: Step = Step {
         sqlite: include_str!("sql/deliveries/drop.sql"),
     },
     columns: &[("outbox_deliveries", ROW_COLUMNS), ("outbox_delivery_attempts", ATTEMPT_COLUMNS)],
+};
+
+const FORMAT_4: Step = Step {
+    name: "m20261226_000001_outbox_effects",
+    format: 4,
+    conversion: None,
+    up: Scripts {
+        postgres: include_str!("sql/effects/postgres.sql"),
+        mysql: include_str!("sql/effects/mysql.sql"),
+        sqlite: include_str!("sql/effects/sqlite.sql"),
+    },
+    down: Scripts {
+        postgres: concat!(
+            include_str!("sql/effects/drop.sql"),
+            "DROP FUNCTION IF EXISTS {index:outbox_enqueue};"
+        ),
+        mysql: include_str!("sql/effects/drop.sql"),
+        sqlite: include_str!("sql/effects/drop.sql"),
+    },
+    columns: &[
+        ("outbox_effects", "message_id handler_id state token replay receipt started_at"),
+        ("outbox_numbers", "aggregate_key last_number"),
+    ],
 };
 
 /// The table format that the migrations of this version lead to.
@@ -139,7 +162,9 @@ mod tests {
             let has = |text| statement.contains(text);
             let words: Vec<_> = statement.split_whitespace().collect();
             let is_routine = match words.as_slice() {
-                ["@if" | "@refuse", ..] | ["INSERT", "IGNORE", "INTO", "{control}", ..] => true,
+                ["@if" | "@refuse", ..]
+                | ["CREATE", "OR", "REPLACE", "FUNCTION", ..]
+                | ["INSERT", "IGNORE", "INTO", "{control}", ..] => true,
                 ["INSERT", "INTO", "{control}", ..] => has("DO NOTHING"),
                 ["CREATE", "TABLE", "IF", "NOT", "EXISTS", name, ..] => {
                     created.push(table(name));

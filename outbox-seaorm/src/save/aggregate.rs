@@ -27,6 +27,8 @@ pub trait Aggregate {
     const TABLES: TableNames;
     /// Column of the root that counts its saves, if any.
     const VERSION_COLUMN: Option<&'static str> = None;
+    /// Whether its events get [numbers](crate::MessageContext::event_number).
+    const NUMBERED: bool = false;
 
     /// Version of a saved root; `None` without a version column.
     fn version(saved: &Self::Model) -> Option<i64> {

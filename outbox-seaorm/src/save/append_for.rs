@@ -47,6 +47,7 @@ async fn append_to_row<E: OutboxEntity>(
         }
         None => (None, require_root::<Raising<E>>(tx, &root, Operation::Update, true).await?),
     };
-    insert(tx, E::TABLES, &[envelope.with_aggregate_version(version)], locks).await?;
+    insert(tx, E::TABLES, &[envelope.with_aggregate_version(version).numbered_if(E::NUMBERED)], locks)
+        .await?;
     Ok(message_id)
 }

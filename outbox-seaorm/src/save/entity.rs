@@ -27,6 +27,8 @@ pub trait OutboxEntity:
     const TABLES: TableNames = TableNames::new();
     /// The field of an integer column that counts the saves of a row.
     const VERSION_COLUMN: Option<&'static str> = None;
+    /// Whether the events of each row get [numbers](crate::MessageContext::event_number).
+    const NUMBERED: bool = false;
 }
 
 /// Compares an aggregate with its entity while the program is compiled.
@@ -42,8 +44,9 @@ pub trait WithoutEntity {
 impl<A> WithoutEntity for Settings<A> {}
 
 impl<A: Aggregate<Model: ModelTrait<Entity = E>>, E: OutboxEntity> Settings<A> {
-    /// Whether name, tables and version column are the same.
+    /// Whether name, tables, version column and numbering are the same.
     pub const AGREE: bool = is_same(Some(A::AGGREGATE_TYPE), Some(E::NAME))
+        && A::NUMBERED == E::NUMBERED
         && is_same(A::VERSION_COLUMN, E::VERSION_COLUMN)
         && is_same(A::TABLES.schema_name(), E::TABLES.schema_name())
         && is_same(Some(A::TABLES.prefix_text()), Some(E::TABLES.prefix_text()));

@@ -1,7 +1,7 @@
 //! The INSERT of new messages.
 
 use crate::{
-    save::SaveError,
+    save::{SaveError, numbers},
     sql::{
         Dialect, NEWEST, is_stored_already, is_unknown_variable,
         lists::{FEW_ROWS, one_of, statement_parts, statement_rows},
@@ -52,6 +52,7 @@ pub(super) async fn insert_guarded(
     envelopes.iter().try_for_each(Envelope::check)?;
     lock_keys_of(tx, tables, envelopes, locks).await?;
     let dialect = Dialect::of(tx.get_database_backend())?;
+    let envelopes = &*numbers::assign(tx, tables, envelopes).await.map_err(SaveError::of_outbox)?;
     for chunk in chunks(envelopes) {
         tx.execute_raw(insert_statement(dialect, tables, chunk, guard, ""))
             .await

@@ -40,7 +40,10 @@ pub(super) fn envelopes<A: Aggregate>(
     // A deletion counts as one more save, so that consumers don't take its event for an old one.
     let version = A::version(saved).map(|version| version + i64::from(operation == Operation::Delete));
     let of_root = |envelope: Envelope| {
-        envelope.with_aggregate(A::AGGREGATE_TYPE, &aggregate_id).with_aggregate_version(version)
+        envelope
+            .with_aggregate(A::AGGREGATE_TYPE, &aggregate_id)
+            .with_aggregate_version(version)
+            .numbered_if(A::NUMBERED)
     };
     Ok(events.resolve(saved)?.into_iter().map(of_root).collect())
 }

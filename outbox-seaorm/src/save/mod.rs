@@ -18,6 +18,7 @@ pub(crate) mod insert;
 mod key;
 mod last_save;
 mod member;
+mod numbers;
 mod on_save;
 mod raising;
 mod root;

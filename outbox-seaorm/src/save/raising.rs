@@ -111,6 +111,7 @@ impl<E: OutboxEntity> Aggregate for Raising<E> {
     const AGGREGATE_TYPE: &'static str = E::NAME;
     const TABLES: TableNames = E::TABLES;
     const VERSION_COLUMN: Option<&'static str> = E::VERSION_COLUMN;
+    const NUMBERED: bool = E::NUMBERED;
 
     fn version(saved: &E::Model) -> Option<i64> {
         stored_version(saved, version_column::<Self>().ok()??).ok()

@@ -32,7 +32,7 @@ impl Default for TableNames {
 
 impl TableNames {
     /// The default names: `outbox`, `outbox_attempts`, `outbox_inbox`, `outbox_keys`, `outbox_lanes`, `outbox_control`,
-    /// `outbox_deliveries`, `outbox_delivery_attempts`.
+    /// `outbox_deliveries`, `outbox_delivery_attempts`, `outbox_effects`, `outbox_numbers`.
     pub const fn new() -> Self {
         Self { schema: None, prefix: "" }
     }
@@ -123,7 +123,7 @@ pub(crate) struct QuotedNames {
 }
 
 /// The placeholder of each table in our SQL.
-const TABLES: [(&str, &str); 8] = [
+const TABLES: [(&str, &str); 10] = [
     ("outbox", "outbox"),
     ("attempts", "outbox_attempts"),
     ("inbox", "outbox_inbox"),
@@ -132,6 +132,8 @@ const TABLES: [(&str, &str); 8] = [
     ("control", "outbox_control"),
     ("deliveries", "outbox_deliveries"),
     ("delivery_attempts", "outbox_delivery_attempts"),
+    ("effects", "outbox_effects"),
+    ("numbers", "outbox_numbers"),
 ];
 
 impl QuotedNames {

@@ -58,6 +58,9 @@ pub(super) async fn check_setup(store: &SeaOrmStore) -> Result<(), StoreError> {
     for problem in problems.iter().filter(|problem| is_first && problem.effect == Effect::Risks) {
         tracing::warn!(code = problem.code, "{problem}");
     }
+    if is_first {
+        super::archive::require(store).await?;
+    }
     store.setup.has_passed.store(true, Ordering::Relaxed);
     worst
         .filter(|problem| problem.effect == Effect::Hides)

@@ -1,9 +1,10 @@
 //! Records up to when delivered rows may be deleted. A save reads that before it takes a missing row for a rollback.
 
-use super::SeaOrmStore;
+use super::{SeaOrmStore, archive};
 use crate::sql::template::{Param, Params};
+use outbox_core::spi::{Mark, Transition};
 use sea_orm::{ConnectionTrait, DbErr};
-use std::{sync::PoisonError, time::Duration};
+use std::{borrow::Cow, sync::PoisonError, time::Duration};
 use tokio::time::Instant;
 
 /// How often a store records it while its marks delete rows.
@@ -13,17 +14,38 @@ const RECORD: &str = "INSERT INTO {control} (kind, name, updated_at) VALUES ('de
     {on_conflict kind, name} updated_at = CASE WHEN {new updated_at} > {control}.updated_at
         THEN {new updated_at} ELSE {control}.updated_at END";
 
-/// Call it before a mark deletes rows. It covers the next marks too, so that they need no statement for it.
-pub(super) async fn before_marks(store: &SeaOrmStore) -> Result<(), DbErr> {
+/// Records that marks delete rows, if they do. Returns them without the deletions of events that have to be archived first.
+pub(super) async fn before_marks<'a>(
+    store: &SeaOrmStore,
+    marks: &'a [Mark],
+) -> Result<Cow<'a, [Mark]>, DbErr> {
+    let mut marks = Cow::Borrowed(marks);
+    let deletes = |mark: &Mark| *mark.transition.of_row() == Transition::Deleted;
+    let deletes_event = |mark: &Mark| deletes(mark) && !mark.id.is_delivery();
+    if marks.iter().any(deletes) && record(store).await? && marks.iter().any(deletes_event) {
+        for mark in marks.to_mut().iter_mut().filter(|mark| deletes_event(mark)) {
+            match &mut mark.transition {
+                Transition::HandOver { then, .. } => **then = Transition::Dispatched,
+                transition => *transition = Transition::Dispatched,
+            }
+        }
+    }
+    Ok(marks)
+}
+
+/// It covers the next marks too, so that they need no statement for it. Returns whether the outbox has an archive.
+async fn record(store: &SeaOrmStore) -> Result<bool, DbErr> {
     let recorded = || store.deletions_recorded.lock().unwrap_or_else(PoisonError::into_inner);
-    if recorded().is_some_and(|at| at.elapsed() < INTERVAL) {
-        return Ok(());
+    let known = recorded().filter(|(at, _)| at.elapsed() < INTERVAL);
+    if let Some((_, is_archived)) = known {
+        return Ok(is_archived || store.archive.is_some());
     }
     let asked = Instant::now();
     let params = Params::default().with("by", "marks").with("until", store.dialect.later(None, INTERVAL * 2));
     store.write(RECORD, &params, false).await?;
-    *recorded() = Some(asked);
-    Ok(())
+    let is_archived = store.archive.is_some() || archive::is_required(store, &store.db).await?;
+    *recorded() = Some((asked, is_archived));
+    Ok(is_archived)
 }
 
 /// Call it in the transaction that purges rows which were dispatched before `until`.

@@ -343,7 +343,30 @@ pub(super) async fn show(store: &SeaOrmStore, id: RowId, contents: bool) -> Resu
     let row = read(&RowReader::of(row)?, contents)?;
     let attempts = attempts(store, id).await.map_err(failed)?;
     let chain = chain(store, &row).await.map_err(failed)?;
-    Ok(RowDetails::new(row, attempts, chain))
+    let effects = super::effects::of_message(store, row.message_id).await.map_err(failed)?;
+    Ok(RowDetails::new(row, attempts, chain).with_effects(effects))
+}
+
+/// Reads rows with their contents, as operators see them.
+pub(super) async fn whole(store: &SeaOrmStore, ids: &[i64]) -> Result<Vec<ListedRow>, StoreError> {
+    let only = Params::default().with("ids", store.dialect.ids(ids.iter().copied()));
+    let params = Params::default()
+        .with("contents", Param::Sql(CONTENTS))
+        .with("conditions", Param::All(vec![("o.id {ids}", only)]))
+        .with("order", Param::Sql(order(false, false)))
+        .with("limit", i64::from(i32::MAX));
+    let listed = |row: &QueryResult| {
+        let mut row = read(&RowReader::of(row)?, true)?;
+        store.names.table.listed(&mut row);
+        Ok(row)
+    };
+    store
+        .search(LIST, &params)
+        .await
+        .map_err(|error| store_error("read rows", error))?
+        .iter()
+        .map(listed)
+        .collect()
 }
 
 async fn attempts(store: &SeaOrmStore, id: RowId) -> Result<Vec<ListedAttempt>, DbErr> {

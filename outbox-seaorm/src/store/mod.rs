@@ -1,5 +1,6 @@
 //! The store of the relay and the operators. `outbox-core` decides what happens to a row; this module writes it.
 
+mod archive;
 mod blocked;
 mod catch_up;
 pub(crate) mod check;
@@ -10,6 +11,7 @@ mod control;
 pub(crate) mod convert;
 mod deletions;
 mod deliveries;
+mod effects;
 mod history;
 mod inbound;
 mod list;
@@ -41,9 +43,9 @@ use conflict::retried;
 use outbox_core::{
     EventName, MessageId, OutboxRow, OutboxStore, StoreError,
     spi::{
-        Announcement, ClaimRequest, Claimed, Control, Mark, MarkReport, PermitRequest, Permits, Purge,
-        PurgeReport, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport, Transition,
-        delivery::Table,
+        Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, Mark, MarkReport, PermitRequest,
+        Permits, Purge, PurgeReport, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
+        RetryReport, delivery::Table,
     },
 };
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, QueryResult, Statement, Value};
@@ -75,8 +77,9 @@ pub struct SeaOrmStore {
     pinned: Option<DateTime<Utc>>,
     /// For the outbox and for the deliveries.
     claims: Arc<[ClaimState; 2]>,
-    /// When it last recorded that its marks delete rows.
-    deletions_recorded: Arc<Mutex<Option<tokio::time::Instant>>>,
+    /// When it last recorded that its marks delete rows, and whether the outbox had an archive then.
+    deletions_recorded: Arc<Mutex<Option<(tokio::time::Instant, bool)>>>,
+    archive: Option<Arc<archive::Archive>>,
 }
 
 /// What the last claims from a table have found.
@@ -122,6 +125,7 @@ impl SeaOrmStore {
                     pinned: None,
                     claims: Arc::default(),
                     deletions_recorded: Arc::default(),
+                    archive: None,
                 }
             }
             Err(error) => panic!("{error}"),
@@ -362,12 +366,10 @@ impl OutboxStore for SeaOrmStore {
     }
 
     async fn mark(&self, marks: &[Mark], now: Option<DateTime<Utc>>) -> Result<MarkReport, StoreError> {
-        if marks.iter().any(|mark| *mark.transition.of_row() == Transition::Deleted) {
-            deletions::before_marks(self)
-                .await
-                .map_err(|error| store_error("record the retention", error))?;
-        }
-        mark::mark(&self.at(now), marks).await
+        let marks = deletions::before_marks(self, marks)
+            .await
+            .map_err(|error| store_error("record the retention", error))?;
+        mark::mark(&self.at(now), &marks).await
     }
 
     async fn renew(&self, renewal: &Renewal<'_>) -> Result<RenewalReport, StoreError> {
@@ -380,13 +382,7 @@ impl OutboxStore for SeaOrmStore {
     }
 
     async fn purge(&self, purge: &Purge) -> Result<PurgeReport, StoreError> {
-        let store = self.at(purge.now);
-        let mut report = retried(|| purge::purge(&store, purge)).await?;
-        if let Some(rest) = purge::of_deliveries(purge, report.rows).filter(|_| !report.busy) {
-            let store = store.of(Table::Deliveries);
-            report.rows += retried(|| purge::purge(&store, &rest)).await?.rows;
-        }
-        Ok(report)
+        purge::all(&self.at(purge.now), purge).await
     }
 
     async fn announce(&self, announcement: &Announcement<'_>) -> Result<(), StoreError> {
@@ -421,6 +417,13 @@ impl OutboxStore for SeaOrmStore {
         let store = self.at(request.now);
         retried(|| async {
             permits::take(&store, request).await.map_err(|error| store_error("take permits", error))
+        })
+        .await
+    }
+
+    async fn change_effect(&self, change: &EffectChange<'_>) -> Result<Option<Effect>, StoreError> {
+        retried(|| async {
+            effects::change(self, change).await.map_err(|error| store_error("record a call", error))
         })
         .await
     }

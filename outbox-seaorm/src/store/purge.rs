@@ -1,8 +1,11 @@
 //! Deletes finished rows.
 
-use super::{SeaOrmStore, deletions};
+use super::{SeaOrmStore, archive, conflict::retried, deletions, effects};
 use crate::{
-    sql::{lists::one_of, template::Params},
+    sql::{
+        lists::one_of,
+        template::{Param, Params},
+    },
     store::convert::store_error,
 };
 use outbox_core::{
@@ -16,7 +19,7 @@ use sea_orm::{ConnectionTrait, DbErr, QueryResult, TryGetable};
 fn old_rows(target: PurgeTarget) -> (&'static str, &'static str) {
     match target {
         PurgeTarget::Dispatched => (
-            "SELECT id FROM {outbox} WHERE finished_at < :before AND (status = 'dispatched' OR error_class = 'too-late')
+            "SELECT id FROM {outbox} WHERE finished_at < :before AND (status = 'dispatched' OR error_class = 'too-late'):only
              ORDER BY finished_at LIMIT :limit",
             "{delete outbox} FROM {with_ids outbox}",
         ),
@@ -25,7 +28,7 @@ fn old_rows(target: PurgeTarget) -> (&'static str, &'static str) {
             // PostgreSQL would turn NOT EXISTS into a join that reads the whole table.
             "SELECT d.id FROM {outbox} AS d WHERE d.resolved_at < :before AND d.status = 'dead' AND (
                 SELECT r.id FROM {outbox} AS r
-                 WHERE r.message_id = d.message_id AND r.event_type = d.event_type AND r.resolved_at IS NULL LIMIT 1) IS NULL
+                 WHERE r.message_id = d.message_id AND r.event_type = d.event_type AND r.resolved_at IS NULL LIMIT 1) IS NULL:only
              ORDER BY d.resolved_at LIMIT :limit",
             "{delete outbox} FROM {with_ids outbox}",
         ),
@@ -47,19 +50,65 @@ fn old_rows(target: PurgeTarget) -> (&'static str, &'static str) {
 /// One purge runs at a time.
 const LOCK: &str = "SELECT name FROM {control} WHERE kind = 'lock' AND name = 'purge'{skip_locked}";
 
-pub(super) async fn purge(store: &SeaOrmStore, purge: &Purge) -> Result<PurgeReport, StoreError> {
-    let (find, delete) = old_rows(purge.target);
-    let params = Params::default()
+/// Purges all tables of a target, up to the limit.
+pub(super) async fn all(store: &SeaOrmStore, request: &Purge) -> Result<PurgeReport, StoreError> {
+    let mut report = of_table(store, request).await?;
+    if let Some(rest) = rest(request, report.rows).filter(|_| !report.busy) {
+        report.rows += of_table(&store.of(Table::Deliveries), &rest).await?.rows;
+    }
+    if let Some(rest) =
+        rest(request, report.rows).filter(|rest| !report.busy && rest.target == PurgeTarget::History)
+    {
+        report.rows += retried(|| async { effects::purge(store, &rest).await.map_err(failed) }).await?;
+    }
+    Ok(report)
+}
+
+async fn of_table(store: &SeaOrmStore, request: &Purge) -> Result<PurgeReport, StoreError> {
+    match store.archive.as_deref().filter(|_| archive::covers(request.target)) {
+        Some(function) => Box::pin(archive::purge(store, function, request)).await,
+        None => retried(|| purge(store, request, None)).await,
+    }
+}
+
+fn params(store: &SeaOrmStore, purge: &Purge, only: Option<&[i64]>) -> Params {
+    let only = only.map_or(Param::Sql(""), |ids| {
+        Param::Each(
+            " AND id {ids}",
+            vec![Params::default().with("ids", store.dialect.ids(ids.iter().copied()))],
+        )
+    });
+    Params::default()
         .with("before", store.earlier(purge.older_than))
-        .with("limit", i64::from(purge.limit));
-    let purged: Result<PurgeReport, DbErr> = async {
+        .with("limit", i64::from(purge.limit))
+        .with("only", only)
+}
+
+/// The rows that a purge would delete now.
+pub(super) async fn old_ids(store: &SeaOrmStore, purge: &Purge) -> Result<Vec<i64>, DbErr> {
+    first_column(&store.search(old_rows(purge.target).0, &params(store, purge, None)).await?)
+}
+
+/// Deletes old rows of one table. With `archived`, only those, and without waiting for its turn, which would archive them again.
+pub(super) async fn purge(
+    store: &SeaOrmStore,
+    purge: &Purge,
+    archived: Option<&[i64]>,
+) -> Result<PurgeReport, StoreError> {
+    let ((find, delete), params) = (old_rows(purge.target), params(store, purge, archived));
+    let purged: Result<Option<PurgeReport>, DbErr> = async {
         let tx = store.begin().await?;
-        if tx.query_one_raw(store.statement(LOCK, &params)).await?.is_none() {
+        if archived.is_none() && tx.query_one_raw(store.statement(LOCK, &params)).await?.is_none() {
             tx.rollback().await?;
-            return Ok(PurgeReport { rows: 0, busy: true });
+            return Ok(Some(PurgeReport { rows: 0, busy: true }));
         }
         // A transaction that skips locked rows waits for no other, so it can't deadlock.
         let found = tx.query_all_raw(store.statement(&format!("{find}{{skip_locked}}"), &params)).await?;
+        let loses_events = !found.is_empty() && archived.is_none() && archive::covers(purge.target);
+        if loses_events && archive::is_required(store, &tx).await? {
+            tx.rollback().await?;
+            return Ok(None);
+        }
         let mut rows = 0;
         if !found.is_empty() {
             let params = if purge.target == PurgeTarget::Keys {
@@ -74,14 +123,18 @@ pub(super) async fn purge(store: &SeaOrmStore, purge: &Purge) -> Result<PurgeRep
             }
         }
         tx.commit().await?;
-        Ok(PurgeReport { rows, busy: false })
+        Ok(Some(PurgeReport { rows, busy: false }))
     }
     .await;
-    purged.map_err(|error| store_error("purge finished rows", error))
+    purged.map_err(failed)?.ok_or_else(archive::refusal)
 }
 
-/// The rest of a purge that has found so many rows in the outbox.
-pub(super) fn of_deliveries(purge: &Purge, found: u64) -> Option<Purge> {
+fn failed(error: DbErr) -> StoreError {
+    store_error("purge finished rows", error)
+}
+
+/// What is left of a purge for the next table, after it has found so many rows.
+fn rest(purge: &Purge, found: u64) -> Option<Purge> {
     let limit = purge.limit.saturating_sub(u32::try_from(found).unwrap_or(u32::MAX));
     (limit > 0 && purge.target != PurgeTarget::Keys).then_some(Purge { limit, ..*purge })
 }
@@ -97,16 +150,19 @@ impl SeaOrmStore {
     ///
     /// The database's error.
     pub async fn purgeable(&self, purge: &Purge) -> Result<u64, StoreError> {
-        let events = self.at(purge.now).count_old(purge).await?;
-        let Some(rest) = of_deliveries(purge, events) else { return Ok(events) };
-        Ok(events + self.view(Table::Deliveries, purge.now).count_old(&rest).await?)
+        let store = self.at(purge.now);
+        let mut found = store.count_old(purge).await?;
+        if let Some(rest) = rest(purge, found) {
+            found += store.of(Table::Deliveries).count_old(&rest).await?;
+        }
+        if let Some(rest) = rest(purge, found).filter(|rest| rest.target == PurgeTarget::History) {
+            found += effects::old(&store, &rest).await.map_err(failed)?.len() as u64;
+        }
+        Ok(found)
     }
 
     async fn count_old(&self, purge: &Purge) -> Result<u64, StoreError> {
-        let (find, _) = old_rows(purge.target);
-        let params = Params::default()
-            .with("before", self.earlier(purge.older_than))
-            .with("limit", i64::from(purge.limit));
+        let ((find, _), params) = (old_rows(purge.target), params(self, purge, None));
         let sql = format!("SELECT COUNT(*) AS n FROM ({find}) AS finished");
         let counted = self.db.query_one_raw(self.statement(&sql, &params)).await;
         let counted = counted.and_then(|row| row.map_or(Ok(0), |row| row.try_get::<i64>("", "n")));

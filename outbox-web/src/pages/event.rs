@@ -47,6 +47,7 @@ pub(crate) async fn show(Extension(cx): Cx, Path(id): Path<String>) -> Result<Ma
                 div {
                     (timeline(&details, cause.as_ref(), snapshot))
                     (handlers(&details, &relatives, snapshot))
+                    (effects(&details))
                     (payload(&cx, row))
                 }
                 div {
@@ -177,6 +178,27 @@ fn handler_state(details: &RowDetails, id: &str, state: Option<&str>) -> Markup 
         (Some(other), _) => badge(Tone::Bad, Some(CROSS), other),
         (None, 0) => badge(Tone::Plain, None, "not finished"),
         (None, n) => badge(Tone::Bad, Some(CROSS), &format!("failed {}", plural(n, "time"))),
+    }
+}
+
+fn effects(details: &RowDetails) -> Markup {
+    html! {
+        @if !details.effects.is_empty() {
+            section.card #effects {
+                div.head { h2 { "Effects that mustn’t repeat" } }
+                table.cards {
+                    thead { tr { th { "Handler" } th { "Effect" } th { "Called" } th { "Receipt" } } }
+                    tbody { @for effect in &details.effects {
+                        tr {
+                            th scope="row" { code { (effect.handler) } }
+                            td data-title="Effect" { (effect.state.as_str()) }
+                            td data-title="Called" { (date(effect.started_at)) }
+                            td data-title="Receipt" { @if let Some(receipt) = &effect.receipt { code { (receipt) } } @else { span.muted { "none" } } }
+                        }
+                    } }
+                }
+            }
+        }
     }
 }
 

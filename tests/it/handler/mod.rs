@@ -14,3 +14,6 @@ mod inbox;
 
 /// Handlers of several events.
 mod sets;
+
+/// Effects that mustn't repeat, and their receipts.
+mod at_most_once;

@@ -14,3 +14,6 @@ mod otel;
 
 /// An outbox with deliveries.
 pub(crate) mod handed_over;
+
+/// The archive before a purge.
+mod archive;

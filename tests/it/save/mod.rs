@@ -41,3 +41,9 @@ mod plain;
 
 /// Scheduled events that are cancelled or moved.
 mod schedule;
+
+/// Numbers for the events of an aggregate.
+mod numbers;
+
+/// Events of triggers and other languages.
+mod from_sql;

@@ -20,10 +20,10 @@ use crate::{
         Status,
     },
     store::{
-        Announcement, ClaimRequest, Claimed, Control, FENCE, HandlerSets, LiveRelay, Mark, MarkReport,
-        OutboxStore, Pause, PauseEntry, PermitRequest, Permits, Purge, PurgeReport, PurgeTarget, Registry,
-        RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport, Selection, StoreError,
-        delivery::Table,
+        Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, FENCE, HandlerSets, LiveRelay,
+        Mark, MarkReport, OutboxStore, Pause, PauseEntry, PermitRequest, Permits, Purge, PurgeReport,
+        PurgeTarget, Registry, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport, Selection,
+        StoreError, delivery::Table,
     },
 };
 use chrono::{DateTime, TimeDelta, Utc};
@@ -65,6 +65,8 @@ struct Tables {
     positions: BTreeMap<String, Positions>,
     /// The last permit of each handler with a rate.
     permits: BTreeMap<String, i64>,
+    /// By message and handler. They aren't purged.
+    effects: BTreeMap<(MessageId, String), Effect>,
     last_id: i64,
 }
 
@@ -266,6 +268,15 @@ impl OutboxStore for MemoryStore {
             *last = taken_until;
         }
         Ok(permits)
+    }
+
+    async fn change_effect(&self, change: &EffectChange<'_>) -> Result<Option<Effect>, StoreError> {
+        let (effects, key) = (&mut self.lock().effects, (change.message_id, change.handler.to_owned()));
+        if effects.get(&key).map(|effect| effect.token) == change.from {
+            effects.remove(&key);
+            effects.extend(change.to.map(|effect| (key.clone(), effect.clone())));
+        }
+        Ok(effects.get(&key).cloned())
     }
 
     async fn unfinished_events(&self) -> Result<BTreeSet<EventName>, StoreError> {

@@ -164,9 +164,10 @@ impl OutboxOperator for MemoryStore {
 
     async fn show(&self, id: RowId, contents: bool) -> Result<RowDetails, OperateError> {
         let table = Table::of(id);
-        self.shown(table, table.id(id), contents)
-            .map(|row| table.shown(row))
-            .map_err(|error| table.refused(error))
+        let details = self.shown(table, table.id(id), contents).map_err(|error| table.refused(error))?;
+        let (tables, message) = (self.lock(), details.row.message_id);
+        let effects = tables.effects.iter().filter(|((id, _), _)| *id == message);
+        Ok(table.shown(details.with_effects(effects.map(|(_, effect)| effect.clone()).collect())))
     }
 
     async fn pause(&self, pause: &Pause, by: &str, reason: Option<&str>) -> Result<(), OperateError> {

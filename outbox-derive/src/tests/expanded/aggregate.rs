@@ -62,7 +62,7 @@ const _: () = {
     use __o::WithoutEntity as _;
     ::core::assert!(
         __o::Settings:: < Order > ::AGREE,
-        "the aggregate and the `OutboxEntity` of its root differ in name, tables or version column, so their events would lose their order; make them equal"
+        "the aggregate and the `OutboxEntity` of its root differ in name, tables, version column or numbering, so their events would lose their order; make them equal"
     );
     #[allow(dead_code)]
     impl Order {

@@ -1,0 +1,133 @@
+//! Calls handlers with [`AtMostOnce`]: records each call before it begins, and decides what an unfinished record means.
+
+use super::{Caller, Entry};
+use crate::{
+    handler::{AtMostOnce, Call, ErasedHandler, Happened, MessageContext, States, run_handler},
+    row::{ErrorClass, Failure, LeaseToken},
+    store::{Effect, EffectChange, EffectState},
+};
+use chrono::{SubsecRound, Utc};
+use std::sync::Arc;
+
+/// How often the end of a call is written before the relay goes on without it.
+const TRIES: usize = 3;
+
+const UNFINISHED: &str = "an earlier call has ended without a result";
+
+/// One attempt of a handler.
+pub(super) struct Once<'a, C> {
+    pub(super) entry: &'a Entry,
+    pub(super) caller: &'a C,
+    pub(super) message: &'a MessageContext,
+    pub(super) states: &'a Arc<States>,
+}
+
+/// Turns the failure of a call that may have had its effect into a dead letter.
+pub(super) fn uncertain(failure: &Failure) -> Failure {
+    let advice = "the effect may have happened; check that, then skip the event, or replay it to call the handler again";
+    Failure::new(ErrorClass::Uncertain, &format!("{advice}: {}", failure.error))
+}
+
+impl<C: Caller> Once<'_, C> {
+    /// Returns the result, and whether a failure is [`uncertain`]. Until then it keeps its class, so that timeouts open the
+    /// circuit. Otherwise a provider that hangs would turn a whole backlog into dead letters.
+    pub(super) async fn call(self) -> (Result<(), Failure>, bool) {
+        let started = Effect::started(&self.entry.id, self.message.row().replay, Utc::now().trunc_subsecs(6));
+        let mut from = None;
+        loop {
+            if crate::clock::now() >= self.message.lease_ends() {
+                let failure = Failure::new(
+                    ErrorClass::LeaseExpired,
+                    "the lease was lost before the handler could start",
+                );
+                return (Err(failure), false);
+            }
+            match self.change(from, Some(&started)).await {
+                Ok(Some(stored)) if stored.token == started.token => return self.run(started).await,
+                Ok(Some(earlier)) => {
+                    from = Some(earlier.token);
+                    if let Some(ended) = self.instead_of_a_call(earlier).await {
+                        return ended;
+                    }
+                }
+                Ok(None) => from = None,
+                Err(failure) => {
+                    // The record may be stored although its answer was lost.
+                    drop(self.change(Some(started.token), None).await);
+                    return (Err(failure), false);
+                }
+            }
+        }
+    }
+
+    /// Returns `None` if the handler may be called in spite of an earlier record.
+    async fn instead_of_a_call(&self, earlier: Effect) -> Option<(Result<(), Failure>, bool)> {
+        let failure = match (earlier.state, &self.entry.ask) {
+            (EffectState::Done, _) => return Some((Ok(()), false)),
+            // An operator has seen the dead letter.
+            (EffectState::Uncertain, _) if self.message.row().replay > earlier.replay => return None,
+            (EffectState::Started, Some(ask)) => {
+                let answer = AtMostOnce::default();
+                match self.invoke(&**ask, &answer).await {
+                    Ok(()) => {
+                        let receipt = Some(answer.observed().receipt?);
+                        self.end(Effect { receipt, ..earlier }, Some(EffectState::Done)).await;
+                        return Some((Ok(()), false));
+                    }
+                    Err(failure) if failure.class.is_final() => failure,
+                    Err(failure) => return Some((Err(failure), false)),
+                }
+            }
+            _ => Failure::new(ErrorClass::Uncertain, UNFINISHED),
+        };
+        self.end(earlier, Some(EffectState::Uncertain)).await;
+        Some((Err(failure), true))
+    }
+
+    async fn run(&self, started: Effect) -> (Result<(), Failure>, bool) {
+        let once = AtMostOnce::default();
+        let mut result = self.invoke(&*self.entry.run, &once).await;
+        let observed = once.observed();
+        let state = match (&mut result, observed.happened) {
+            (Ok(()), _) => Some(EffectState::Done),
+            (Err(_), Happened::No) => None,
+            // The next attempt finds the record, and asks.
+            (Err(failure), Happened::Perhaps) if self.entry.ask.is_some() => {
+                if failure.class.is_final() {
+                    failure.class = ErrorClass::Transient;
+                }
+                return (result, false);
+            }
+            (Err(_), _) => Some(EffectState::Uncertain),
+        };
+        self.end(Effect { receipt: observed.receipt, ..started }, state).await;
+        (result, state == Some(EffectState::Uncertain))
+    }
+
+    async fn invoke(&self, function: &ErasedHandler, once: &AtMostOnce) -> Result<(), Failure> {
+        let call =
+            Call::new(self.entry.id.clone(), self.entry.for_call(self.message), None, self.states.clone());
+        run_handler(function, call.with_once(once.clone())).await
+    }
+
+    /// If this fails, the record stays `Started`, which repeats nothing.
+    async fn end(&self, effect: Effect, state: Option<EffectState>) {
+        let from = effect.token;
+        // A call that is reported as uncertain keeps its token, so that it can still record its success.
+        let token = if state == Some(EffectState::Done) { LeaseToken::new() } else { from };
+        let to = state.map(|state| Effect { state, token, replay: self.message.row().replay, ..effect });
+        for _ in 0..TRIES {
+            if self.change(Some(from), to.as_ref()).await.is_ok() {
+                return;
+            }
+        }
+        tracing::error!(receipt = to.and_then(|to| to.receipt), "the end of a call can't be recorded");
+    }
+
+    async fn change(&self, from: Option<LeaseToken>, to: Option<&Effect>) -> Result<Option<Effect>, Failure> {
+        let change =
+            EffectChange { message_id: self.message.message_id(), handler: &self.entry.id, from, to };
+        let not_called = |error| Failure::new(ErrorClass::Unavailable, &format!("not called: {error}"));
+        self.caller.change_effect(&change).await.map_err(not_called)
+    }
+}

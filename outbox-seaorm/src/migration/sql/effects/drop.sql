@@ -1,0 +1,2 @@
+DROP TABLE IF EXISTS {numbers};
+DROP TABLE IF EXISTS {effects};

@@ -1,0 +1,47 @@
+//! Numbers the events of an aggregate without gaps.
+//!
+//! The counter changes in the transaction of the events. So a rollback returns its numbers, and its lock makes numbers follow
+//! the order of the commits.
+
+use super::insert::despite_snapshot;
+use crate::sql::{
+    Dialect,
+    names::TableNames,
+    template::{Params, statement},
+};
+use outbox_core::Envelope;
+use sea_orm::{ConnectionTrait, DbErr};
+use std::{borrow::Cow, collections::BTreeMap};
+
+const TAKE: &str = "INSERT INTO {numbers} (aggregate_key, last_number) VALUES (:key, :count)
+    {on_conflict aggregate_key} last_number = {numbers}.last_number + {new last_number}";
+
+const LAST: &str = "SELECT last_number FROM {numbers} WHERE aggregate_key = :key";
+
+/// Gives the next numbers to the events that need one. Without such events, it runs no statement.
+pub(super) async fn assign<'a>(
+    tx: &impl ConnectionTrait,
+    tables: TableNames,
+    envelopes: &'a [Envelope],
+) -> Result<Cow<'a, [Envelope]>, DbErr> {
+    // Sorted, so that two transactions can't deadlock.
+    let mut counters = BTreeMap::<String, Vec<usize>>::new();
+    for (place, key) in
+        envelopes.iter().enumerate().filter_map(|(place, event)| Some((place, event.counter()?)))
+    {
+        counters.entry(key).or_default().push(place);
+    }
+    let (mut envelopes, dialect) = (Cow::Borrowed(envelopes), Dialect::of(tx.get_database_backend())?);
+    for (key, places) in counters {
+        let count = i64::try_from(places.len()).unwrap_or(i64::MAX);
+        let params = Params::default().with("key", key).with("count", count);
+        let [take, last] = [TAKE, LAST]
+            .map(|sql| statement(dialect.backend, &tables.for_backend(dialect.backend), sql, &params));
+        despite_snapshot(dialect, take, |take| tx.execute_raw(take)).await?;
+        let last: i64 = tx.query_one_raw(last).await?.ok_or(DbErr::RecordNotInserted)?.try_get_by_index(0)?;
+        for (place, number) in places.into_iter().zip(last - count + 1..) {
+            envelopes.to_mut()[place].headers.insert(Envelope::NUMBER_HEADER.to_owned(), number.to_string());
+        }
+    }
+    Ok(envelopes)
+}

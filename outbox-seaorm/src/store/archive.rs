@@ -1,0 +1,140 @@
+//! Hands rows to an archive before a purge deletes them.
+//!
+//! No transaction is open while the archive writes: it can be slow, and SQLite has one writer. So two purges can archive the same
+//! row. A row of `outbox_control` keeps stores without the archive from deleting anything.
+
+use super::{SeaOrmStore, convert::store_error, list, purge};
+use crate::sql::template::Params;
+use outbox_core::{
+    StoreError,
+    operate::ListedRow,
+    spi::{Purge, PurgeReport, PurgeTarget, StoreErrorKind},
+};
+use sea_orm::{ConnectionTrait, DbErr, QueryResult};
+use std::{error::Error, pin::Pin, sync::Arc};
+
+type BoxError = Box<dyn Error + Send + Sync>;
+
+pub(super) type Archive =
+    dyn Fn(Vec<ListedRow>) -> Pin<Box<dyn Future<Output = Result<(), BoxError>> + Send>> + Send + Sync;
+
+/// The payloads of one call.
+const MAX_BYTES: i64 = 8 * 1024 * 1024;
+
+const REQUIRE: &str = "INSERT INTO {control} (kind, name, updated_at) VALUES ('archive', 'required', :now)
+    {on_conflict kind, name} updated_at = {new updated_at}";
+const IS_REQUIRED: &str = "SELECT name FROM {control} WHERE kind = 'archive' AND name = 'required'";
+const END: &str = "DELETE FROM {control} WHERE kind = 'archive' AND name = 'required'";
+
+const SIZES: &str = "SELECT o.id, o.payload_bytes FROM {outbox} AS o{by_id} WHERE o.id {ids} ORDER BY o.id";
+
+impl SeaOrmStore {
+    /// Gives dispatched rows and resolved dead letters to a function before a purge deletes them. Return `Ok` only when the
+    /// archive has stored them durably. After an error or a crash the rows stay, and come again.
+    ///
+    /// A call gets up to 1,000 rows with their payloads, or about 8 MiB. A row can come twice, so use its `id` as the key. A
+    /// relay gives a purge 30 seconds.
+    ///
+    /// **From then on, stores without an archive refuse to purge these rows,** until [`end_archive`](Self::end_archive).
+    #[must_use]
+    pub fn with_archive<F, Fut, E>(mut self, archive: F) -> Self
+    where
+        F: Fn(Vec<ListedRow>) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<(), E>> + Send + 'static,
+        E: Into<BoxError>,
+    {
+        self.archive = Some(Arc::new(move |rows| {
+            let archived = archive(rows);
+            Box::pin(async move { archived.await.map_err(Into::into) })
+        }));
+        self
+    }
+
+    /// Lets purges delete rows without an archive, until a store with one purges again.
+    ///
+    /// # Errors
+    ///
+    /// The database's error.
+    pub async fn end_archive(&self) -> Result<(), StoreError> {
+        self.write(END, &Params::default(), false)
+            .await
+            .map(drop)
+            .map_err(|error| store_error("end the archive", error))
+    }
+}
+
+/// Whether a purge of this kind deletes events.
+pub(super) fn covers(target: PurgeTarget) -> bool {
+    matches!(target, PurgeTarget::Dispatched | PurgeTarget::Resolved)
+}
+
+/// Tells other stores that this one has an archive, if it has.
+pub(super) async fn require(store: &SeaOrmStore) -> Result<(), StoreError> {
+    if store.archive.is_some() {
+        store.write(REQUIRE, &store.now(), false).await.map_err(failed)?;
+    }
+    Ok(())
+}
+
+pub(super) async fn is_required(store: &SeaOrmStore, db: &impl ConnectionTrait) -> Result<bool, DbErr> {
+    Ok(db.query_one_raw(store.statement(IS_REQUIRED, &Params::default())).await?.is_some())
+}
+
+/// The error of a purge without the archive.
+pub(super) fn refusal() -> StoreError {
+    StoreError::new(
+        StoreErrorKind::Other,
+        "no rows were purged, because this outbox is archived first: give each relay the archive or `Retention::dispatched = None`, \
+         and use `outbox purge --archive FILE`. To end the archive, run `outbox purge --without-archive` once",
+    )
+}
+
+pub(super) async fn purge(
+    store: &SeaOrmStore,
+    archive: &Archive,
+    purge: &Purge,
+) -> Result<PurgeReport, StoreError> {
+    require(store).await?;
+    let mut report = PurgeReport::default();
+    for ids in parts(store, purge).await.map_err(failed)? {
+        let rows = list::whole(store, &ids).await?;
+        if rows.is_empty() {
+            continue; // Another purge was faster.
+        }
+        archive(rows).await.map_err(|error| {
+            StoreError::new(StoreErrorKind::Other, "the archive has failed, so its rows were not purged")
+                .with_source(error)
+        })?;
+        report.rows += super::retried(|| purge::purge(store, purge, Some(&ids))).await?.rows;
+    }
+    Ok(report)
+}
+
+/// The ids of the old rows, for each call.
+async fn parts(store: &SeaOrmStore, purge: &Purge) -> Result<Vec<Vec<i64>>, DbErr> {
+    let (mut parts, old) = (Vec::new(), purge::old_ids(store, purge).await?);
+    for ids in old.chunks(1_000) {
+        let sizes = store
+            .search(SIZES, &Params::default().with("ids", store.dialect.ids(ids.iter().copied())))
+            .await?;
+        let read = |row: &QueryResult| {
+            Ok::<_, DbErr>((row.try_get("", "id")?, row.try_get::<i32>("", "payload_bytes")?))
+        };
+        let (mut part, mut bytes) = (Vec::new(), 0);
+        for row in &sizes {
+            let (id, size) = read(row)?;
+            part.push(id);
+            bytes += i64::from(size);
+            if bytes >= MAX_BYTES {
+                parts.push(std::mem::take(&mut part));
+                bytes = 0;
+            }
+        }
+        parts.extend(Some(part).filter(|part| !part.is_empty()));
+    }
+    Ok(parts)
+}
+
+fn failed(error: DbErr) -> StoreError {
+    store_error("archive finished rows", error)
+}

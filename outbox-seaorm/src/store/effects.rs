@@ -1,0 +1,93 @@
+//! The records of calls that mustn't repeat.
+
+use super::SeaOrmStore;
+use crate::sql::{lists::one_of, template::Params};
+use outbox_core::{
+    MessageId,
+    spi::{Effect, EffectChange, EffectState, LeaseToken, Purge},
+};
+use sea_orm::{DbErr, QueryResult};
+use uuid::Uuid;
+
+const ADD: &str = "INSERT INTO {effects} (message_id, handler_id, state, token, replay, receipt, started_at)
+    VALUES (:message_id, :handler, :state, :token, :replay, :receipt, :started_at)
+    {on_conflict message_id, handler_id} token = {effects}.token";
+
+const REPLACE: &str = "UPDATE {effects}
+       SET state = :state, token = :token, replay = :replay, receipt = :receipt, started_at = :started_at
+     WHERE message_id = :message_id AND handler_id = :handler AND token = :from";
+
+const DELETE: &str =
+    "DELETE FROM {effects} WHERE message_id = :message_id AND handler_id = :handler AND token = :from";
+
+const OF_MESSAGE: &str = "SELECT handler_id, state, token, replay, receipt, started_at FROM {effects}
+     WHERE message_id = :message_id ORDER BY handler_id";
+
+/// A record stays while a row of its message can still be delivered or replayed.
+const OLD: &str = "SELECT e.message_id FROM {effects} AS e WHERE e.started_at < :before
+       AND (SELECT o.id FROM {outbox} AS o
+             WHERE o.message_id = e.message_id AND o.status <> 'dispatched' AND o.resolved_at IS NULL LIMIT 1) IS NULL
+       AND (SELECT d.id FROM {deliveries} AS d
+             WHERE d.message_id = e.message_id AND d.status <> 'dispatched' AND d.resolved_at IS NULL LIMIT 1) IS NULL
+     ORDER BY e.started_at LIMIT :limit";
+
+const PURGE: &str = "DELETE FROM {effects} WHERE message_id IN (:messages) AND started_at < :before";
+
+pub(super) async fn change(store: &SeaOrmStore, change: &EffectChange<'_>) -> Result<Option<Effect>, DbErr> {
+    let EffectChange { message_id, handler, from, to } = *change;
+    let mut params = Params::default()
+        .with("message_id", message_id.as_uuid())
+        .with("handler", handler)
+        .with("from", from.map(|token| token.0));
+    if let Some(effect) = to {
+        params = params
+            .with("state", effect.state.as_str())
+            .with("token", effect.token.0)
+            .with("replay", effect.replay.cast_signed())
+            .with("receipt", effect.receipt.clone())
+            .with("started_at", store.dialect.time(effect.started_at));
+    }
+    let sql = match (from, to) {
+        (None, Some(_)) => ADD,
+        (Some(_), Some(_)) => REPLACE,
+        (_, None) => DELETE,
+    };
+    if store.write(sql, &params, false).await? == 1 && from.is_some() {
+        return Ok(to.cloned());
+    }
+    Ok(of_message(store, message_id).await?.into_iter().find(|effect| effect.handler == handler))
+}
+
+pub(super) async fn of_message(store: &SeaOrmStore, id: MessageId) -> Result<Vec<Effect>, DbErr> {
+    let read = |row: &QueryResult| {
+        let (handler, replay): (String, i32) = (row.try_get("", "handler_id")?, row.try_get("", "replay")?);
+        let mut effect = Effect::started(&handler, replay.cast_unsigned(), row.try_get("", "started_at")?);
+        effect.state = EffectState::stored(&row.try_get::<String>("", "state")?);
+        (effect.token, effect.receipt) = (LeaseToken(row.try_get("", "token")?), row.try_get("", "receipt")?);
+        Ok(effect)
+    };
+    store
+        .search(OF_MESSAGE, &Params::default().with("message_id", id.as_uuid()))
+        .await?
+        .iter()
+        .map(read)
+        .collect()
+}
+
+/// The messages of the records that a purge of the history deletes, once for each record.
+pub(super) async fn old(store: &SeaOrmStore, purge: &Purge) -> Result<Vec<Uuid>, DbErr> {
+    let params = Params::default()
+        .with("before", store.earlier(purge.older_than))
+        .with("limit", i64::from(purge.limit));
+    store.search(OLD, &params).await?.iter().map(|row| row.try_get_by_index(0)).collect()
+}
+
+pub(super) async fn purge(store: &SeaOrmStore, purge: &Purge) -> Result<u64, DbErr> {
+    let messages = old(store, purge).await?;
+    // MariaDB turns a list of 1,000 into a join.
+    for messages in messages.chunks(500) {
+        let params = Params::default().with("before", store.earlier(purge.older_than));
+        store.write(PURGE, &params.with("messages", one_of(messages.iter().copied())), true).await?;
+    }
+    Ok(messages.len() as u64)
+}

@@ -1,0 +1,280 @@
+use outbox_core::{
+    AtMostOnce, ErrorClass, HandlerError, MessageContext, OutboxOperator, OutboxRow, OutboxStore, Relay,
+    RelayConfig, Router, RouterBuilder, State, Status,
+    operate::{EffectState, Purge, PurgeTarget},
+    testing::MemoryStore,
+};
+use outbox_seaorm::SeaOrmStore;
+use outbox_tests::{
+    command::outbox,
+    database::TestDatabase,
+    events::{OrderPlaced, placed, placed_many},
+    for_each_database,
+    running::{Running, fast},
+    subject::{Memory, Sql, Subject},
+    wait::until,
+};
+use sea_orm::ConnectionTrait;
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+const ID: &str = "payments.charge";
+
+#[derive(Clone, Copy, Debug)]
+enum Call {
+    Succeeds,
+    Hangs,
+    Panics,
+    IsRefused,
+    HasNoAnswer,
+    FailsAfterItsReceipt,
+}
+
+/// What the next calls do, and how many were made. Later ones succeed.
+#[derive(Clone, Default)]
+struct Provider(Arc<Mutex<(Vec<Call>, usize)>>);
+
+impl Provider {
+    fn with(calls: &[Call]) -> Self {
+        Self(Arc::new(Mutex::new((calls.to_vec(), 0))))
+    }
+
+    fn calls(&self) -> usize {
+        self.0.lock().unwrap().1
+    }
+
+    fn router(&self) -> RouterBuilder {
+        Router::builder().state(self.clone()).on(ID, charge).timeout(ID, Duration::from_millis(100))
+    }
+}
+
+async fn charge(
+    _: OrderPlaced,
+    once: AtMostOnce,
+    State(provider): State<Provider>,
+) -> Result<(), HandlerError> {
+    let call = {
+        let (script, calls) = &mut *provider.0.lock().unwrap();
+        *calls += 1;
+        script.get(*calls - 1).copied().unwrap_or(Call::Succeeds)
+    };
+    match call {
+        Call::Hangs => std::future::pending().await,
+        Call::Panics => panic!("in the middle of the call"),
+        Call::IsRefused => Err(HandlerError::transient("connection refused")),
+        Call::HasNoAnswer => Err(HandlerError::uncertain("connection reset")),
+        Call::Succeeds | Call::FailsAfterItsReceipt => {
+            once.receipt("ch_1 <b>\0");
+            if matches!(call, Call::Succeeds) {
+                Ok(())
+            } else {
+                Err(HandlerError::transient("the disk is full"))
+            }
+        }
+    }
+}
+
+fn relay<S: OutboxStore + Clone>(store: &S, router: RouterBuilder) -> Relay<S> {
+    let mut config = fast();
+    (config.retry.base, config.circuit.base) = (Duration::from_millis(1), Duration::from_millis(1));
+    Relay::new(store.clone(), router.build().unwrap()).with_config(config)
+}
+
+/// Runs a relay until all rows are finished. Returns the newest one.
+async fn finish(subject: &impl Subject, router: RouterBuilder) -> OutboxRow {
+    let running = Running::start(relay(subject.store(), router));
+    until("all are finished", || async { subject.rows().await.iter().all(|row| row.finished_at.is_some()) })
+        .await;
+    running.stop().await;
+    subject.rows().await.pop().unwrap()
+}
+
+async fn effect(subject: &impl Subject, row: &OutboxRow) -> (EffectState, Option<String>) {
+    let [effect] = subject.store().show(row.id, false).await.unwrap().effects.try_into().unwrap();
+    (effect.state, effect.receipt)
+}
+
+fn class(row: &OutboxRow) -> Option<ErrorClass> {
+    row.last_error.as_ref().map(|(class, _)| *class)
+}
+
+/// Drops a relay during its call, as a crash does, and releases the row.
+async fn crash(subject: &impl Subject, provider: &Provider) {
+    let [id] = subject.append(&[placed(1)]).await.try_into().unwrap();
+    let relay = relay(subject.store(), provider.router().timeout(ID, Duration::from_hours(1)));
+    tokio::select! {
+        _ = relay.pass() => unreachable!("the call hangs"),
+        () = until("it is called", || async { provider.calls() == 1 }) => {}
+    }
+    subject.store().release_at(id, Some(chrono::Utc::now() + Duration::from_hours(1))).await.unwrap();
+}
+
+async fn each_end_of_a_call(subject: &impl Subject) {
+    let receipt = || Some("ch_1 <b>".to_owned());
+    for (call, calls, expected) in [
+        (Call::Succeeds, 1, (EffectState::Done, receipt())),
+        (Call::IsRefused, 2, (EffectState::Done, receipt())),
+        (Call::Hangs, 1, (EffectState::Uncertain, None)),
+        (Call::Panics, 1, (EffectState::Uncertain, None)),
+        (Call::HasNoAnswer, 1, (EffectState::Uncertain, None)),
+        (Call::FailsAfterItsReceipt, 1, (EffectState::Uncertain, receipt())),
+    ] {
+        let provider = Provider::with(&[call]);
+        subject.append(&[placed(1)]).await;
+        let row = finish(subject, provider.router()).await;
+        let expected_class = (expected.0 == EffectState::Uncertain).then_some(ErrorClass::Uncertain);
+        assert_eq!(
+            (provider.calls(), class(&row), effect(subject, &row).await),
+            (calls, expected_class, expected),
+            "{call:?}"
+        );
+    }
+    let provider = Provider::with(&[Call::Hangs]);
+    crash(subject, &provider).await;
+    let row = finish(subject, provider.router()).await;
+    assert_eq!((provider.calls(), class(&row)), (1, Some(ErrorClass::Uncertain)));
+    subject.store().replay(row.id, "ann", Some("the provider has nothing")).await.unwrap();
+    let row = finish(subject, provider.router()).await;
+    assert_eq!(
+        (provider.calls(), row.status, effect(subject, &row).await),
+        (2, Status::Dispatched, (EffectState::Done, receipt()))
+    );
+}
+
+for_each_database!(
+    only_an_operator_repeats_a_call_that_may_have_had_its_effect,
+    records_are_shown_and_purged_with_the_history
+);
+
+async fn only_an_operator_repeats_a_call_that_may_have_had_its_effect(database: &TestDatabase) {
+    each_end_of_a_call(&Sql::new(database)).await;
+}
+
+#[tokio::test]
+async fn the_store_in_memory_records_calls_too() {
+    each_end_of_a_call(&Memory::default()).await;
+}
+
+async fn records_are_shown_and_purged_with_the_history(database: &TestDatabase) {
+    let (subject, provider) = (Sql::new(database), Provider::with(&[Call::Succeeds, Call::Hangs]));
+    let [id] = subject.append(&[placed(1)]).await.try_into().unwrap();
+    finish(&subject, provider.router()).await;
+    // The relay has died after the call, before the mark.
+    database
+        .db
+        .execute_unprepared(
+            "UPDATE outbox SET status = 'pending', finished_at = NULL, handler_progress = NULL",
+        )
+        .await
+        .unwrap();
+    assert_eq!((finish(&subject, provider.router()).await.status, provider.calls()), (Status::Dispatched, 1));
+    assert!(outbox(database, &["show", &id.to_string()]).await.success().out.contains("ch_1 <b>"));
+    let shown = outbox(database, &["--json", "show", &id.to_string()]).await.success().json();
+    assert_eq!([&shown["effects"][0]["state"], &shown["effects"][0]["receipt"]], ["done", "ch_1 <b>"]);
+
+    subject.append(&[placed(2)]).await;
+    finish(&subject, provider.router()).await;
+    let now = Some(chrono::Utc::now() + Duration::from_hours(1));
+    let (store, purge) = (
+        SeaOrmStore::new(database.db.clone()),
+        Purge { target: PurgeTarget::History, older_than: Duration::ZERO, limit: 10, now },
+    );
+    assert_eq!((store.purgeable(&purge).await.unwrap(), store.purge(&purge).await.unwrap().rows), (1, 1));
+    assert_eq!(
+        (
+            database.count("outbox_effects").await,
+            database.count("outbox_effects WHERE state = 'uncertain'").await
+        ),
+        (1, 1)
+    );
+}
+
+#[tokio::test]
+async fn the_provider_is_asked_before_a_call_is_repeated() {
+    type Answer = fn(u32) -> Result<Option<String>, HandlerError>;
+    let cases: [(Answer, _, _); 4] = [
+        (|_| Ok(Some("found".to_owned())), 1, (EffectState::Done, Some("found"))),
+        (|_| Ok(None), 2, (EffectState::Done, Some("ch_1 <b>"))),
+        (|_| Err(HandlerError::uncertain("it can't tell")), 1, (EffectState::Uncertain, None)),
+        (
+            |attempt| {
+                if attempt < 4 { Err(HandlerError::transient("busy")) } else { Ok(Some("late".to_owned())) }
+            },
+            1,
+            (EffectState::Done, Some("late")),
+        ),
+    ];
+    for (answer, calls, expected) in cases {
+        for (first, crashes) in [(Call::Hangs, true), (Call::Hangs, false), (Call::HasNoAnswer, false)] {
+            let (subject, provider) = (Memory::default(), Provider::with(&[first]));
+            if crashes {
+                crash(&subject, &provider).await
+            } else {
+                drop(subject.append(&[placed(1)]).await)
+            }
+            let ask = move |message: MessageContext| std::future::ready(answer(message.attempt()));
+            let row = finish(&subject, provider.router().ask_provider(ID, ask)).await;
+            let (state, receipt) = effect(&subject, &row).await;
+            assert_eq!((provider.calls(), (state, receipt.as_deref())), (calls, expected), "{first:?}");
+            assert_eq!(class(&row), (state == EffectState::Uncertain).then_some(ErrorClass::Uncertain));
+        }
+    }
+}
+
+/// The operator sees a dead letter of another class, and can't know that a call was made.
+#[tokio::test]
+async fn a_replay_repeats_no_call_that_was_never_reported_as_uncertain() {
+    let (subject, provider) = (Memory::default(), Provider::with(&[Call::Hangs]));
+    crash(&subject, &provider).await;
+    let dead = finish(
+        &subject,
+        Router::builder().on(ID, |_: OrderPlaced| async { Err(HandlerError::terminal("another build")) }),
+    )
+    .await;
+    subject.store().replay(dead.id, "ann", None).await.unwrap();
+    assert_eq!(
+        (class(&finish(&subject, provider.router()).await), provider.calls()),
+        (Some(ErrorClass::Uncertain), 1)
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_provider_that_hangs_does_not_turn_a_backlog_into_dead_letters() {
+    let (store, provider) = (MemoryStore::default(), Provider::with(&[Call::Hangs; 500]));
+    store.append_envelopes(&placed_many(500)).unwrap();
+    let relay =
+        Relay::new(store.clone(), provider.router().build().unwrap()).with_config(RelayConfig::default());
+    relay.run(tokio::time::sleep(Duration::from_secs(10))).await.unwrap();
+    assert!((10..100).contains(&provider.calls()), "{}", provider.calls());
+}
+
+#[tokio::test]
+async fn a_layer_that_retries_repeats_no_call() {
+    #[derive(Clone)]
+    struct Again(u32);
+    impl<Q: Clone, A, E> tower::retry::Policy<Q, A, E> for Again {
+        type Future = std::future::Ready<()>;
+
+        fn retry(&mut self, _: &mut Q, result: &mut Result<A, E>) -> Option<Self::Future> {
+            self.0 = self.0.checked_sub(1).filter(|_| result.is_err())?;
+            Some(std::future::ready(()))
+        }
+
+        fn clone_request(&mut self, request: &Q) -> Option<Q> {
+            Some(request.clone())
+        }
+    }
+    let (subject, provider) = (Memory::default(), Provider::with(&[Call::IsRefused, Call::HasNoAnswer]));
+    subject.append(&[placed(1)]).await;
+    let row = finish(&subject, provider.router().layer(tower::retry::RetryLayer::new(Again(5)))).await;
+    assert_eq!((class(&row), row.attempts, provider.calls()), (Some(ErrorClass::Uncertain), 1, 2));
+}
+
+#[test]
+fn only_a_handler_with_the_argument_can_ask() {
+    let router = Router::builder().on(ID, |_: OrderPlaced| async { Ok::<_, HandlerError>(()) });
+    let error = router.ask_provider(ID, |_| async { Ok(None) }).build().unwrap_err().to_string();
+    assert!(error.contains("is for a handler with the argument `AtMostOnce`"), "{error}");
+}
