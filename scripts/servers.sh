@@ -27,6 +27,8 @@
 #   OUTBOX_TEST_NATS_URL         nats://host:port, with JetStream
 #   OUTBOX_TEST_RABBITMQ_URL     amqp://user:password@host:port
 #   OUTBOX_TEST_KAFKA_URL        host:port
+#   OUTBOX_TEST_ELASTICMQ_URL    http://127.0.0.1:port of this emulator of SQS
+#   OUTBOX_TEST_MOTO_URL         the same for the emulator of SNS and EventBridge
 #   OUTBOX_TEST_CHROMIUM_URL     http://host:port of chromedriver
 #   OUTBOX_TEST_…_IMAGE          run this image, for example OUTBOX_TEST_MYSQL_IMAGE=mysql:8.4
 #   OUTBOX_TEST_POSTGRES_HOME    run the PostgreSQL that was unpacked here, for example /opt/postgresql-18
@@ -39,7 +41,7 @@
 set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-servers=(postgres pgbouncer mysql nats rabbitmq kafka chromium)
+servers=(postgres pgbouncer mysql nats rabbitmq kafka elasticmq moto chromium)
 
 temporary=    # the directory of the private servers
 password=     # of the servers started here

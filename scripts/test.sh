@@ -7,7 +7,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # A shell that was open before rustup was installed does not have cargo on its PATH.
 command -v cargo >/dev/null || export PATH="${HOME:-}/.cargo/bin:$PATH"
 
-# Without --workspace, which would make cargo ignore -p. All packages except those with Loco are the default here.
+# Without --workspace, which would make cargo ignore -p. All packages except those with Loco or apalis are the default here.
 test=(cargo test --locked)
 build=("${test[@]}" --no-run)
 for argument in "$@"; do
@@ -19,4 +19,4 @@ done
 
 # Otherwise the first test of upgrades builds them, and slows down the tests beside it.
 scripts/release.sh build
-exec scripts/servers.sh run "${build[@]}" -- bash -c "${test[*]} && ${test[*]} -p outbox-loco -p loco-app"
+exec scripts/servers.sh run "${build[@]}" -- bash -c "${test[*]} && ${test[*]} -p outbox-loco -p loco-app -p job-queue"

@@ -11,13 +11,13 @@ has_java_17() {
   [ "${version:-0}" -ge 17 ]
 }
 
-# download_jars NAME DIRECTORY: the dependencies that NAME.xml lists.
+# download_jars NAME DIRECTORY [PROPERTY…]: the dependencies that NAME.xml lists.
 download_jars() {
   [ ! -d "$2" ] || return 0
   say "downloading $("$1_title") into $2"
   mvn --batch-mode --quiet --strict-checksums --file "$here/servers/$1.xml" dependency:copy-dependencies \
     -Dkafka.version="$kafka_version" -Ddebezium.version="$debezium_version" -DincludeScope=runtime \
-    -DoutputDirectory="$2.$$" &&
+    -DoutputDirectory="$2.$$" "${@:3}" &&
     chmod -R a+rX "$2.$$" && mv "$2.$$" "$2"
 }
 

@@ -5,11 +5,14 @@ Usage: client.py BROKER URL DESTINATION, with a request in JSON as input; see te
 
 import asyncio
 import json
+import re
 import socket
 import struct
 import sys
 import time
+import uuid
 
+import boto3
 import confluent_kafka
 import nats
 import pika
@@ -17,6 +20,7 @@ from cloudevents.core.bindings import http, kafka, rabbitmq
 from cloudevents.core.v1.event import CloudEvent
 
 TIMEOUT = 120
+NOT_FOR_SQS = re.compile("[^\t\n\r -\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 
 
 def as_bytes(value):
@@ -161,12 +165,77 @@ def read_nats(url, stream, count):
         yield http.from_http_event(http.HTTPMessage(message.headers, message.data)), message.headers
 
 
+def aws(service, url):
+    """With all of these given, boto3 asks no other address."""
+    return boto3.client(service, "us-east-1", endpoint_url=url, aws_access_key_id="test", aws_secret_access_key="test")
+
+
+def for_sqs(message):
+    """The attributes and the body, without what SQS can't carry."""
+    if "event" in message:
+        record = encoded(http, message)
+        headers, body = [(name.encode(), value.encode()) for name, value in record.headers.items()], record.body
+    else:
+        headers, body = parts(message)
+    attributes = {}
+    for name, value in headers:
+        if value and re.fullmatch(rb"[A-Za-z0-9_-]+", name):
+            text = value.decode(errors="surrogateescape")
+            typed = {"DataType": "Binary", "BinaryValue": value} if NOT_FOR_SQS.search(text) else None
+            attributes[name.decode()] = typed or {"DataType": "String", "StringValue": text}
+    return attributes, NOT_FOR_SQS.sub("?", body.decode(errors="replace")) or "?"
+
+
+def send_sqs(url, queue, messages, _settings):
+    sqs = aws("sqs", url)
+    queue = sqs.get_queue_url(QueueName=f"{queue}.fifo")["QueueUrl"]
+    for attributes, body in map(for_sqs, messages):
+        ids = {"MessageGroupId": "python", "MessageDeduplicationId": str(uuid.uuid4())}
+        sqs.send_message(QueueUrl=queue, MessageBody=body, MessageAttributes=attributes, **ids)
+
+
+def send_sns(url, topic, messages, _settings):
+    sns = aws("sns", url)
+    for attributes, body in map(for_sqs, messages):
+        ids = {"MessageGroupId": "python", "MessageDeduplicationId": str(uuid.uuid4())}
+        arn = f"arn:aws:sns:us-east-1:123456789012:{topic}.fifo"
+        sns.publish(TopicArn=arn, Message=body, MessageAttributes=attributes, **ids)
+
+
+def send_eventbridge(url, bus, messages, _settings):
+    events = aws("events", url)
+    for message in messages:
+        entry = {"Source": "python", "DetailType": message["event"]["type"], "Detail": json.dumps(message["data"])}
+        assert events.put_events(Entries=[{"EventBusName": bus, **entry}])["FailedEntryCount"] == 0
+
+
+def read_sqs(url, queue, count):
+    """Also what SNS and EventBridge have sent to the queue."""
+    sqs = aws("sqs", url)
+    [queue] = sqs.list_queues(QueueNamePrefix=queue)["QueueUrls"]
+    for _ in range(count):
+        [message] = sqs.receive_message(QueueUrl=queue, MessageAttributeNames=["All"], WaitTimeSeconds=20)["Messages"]
+        sqs.delete_message(QueueUrl=queue, ReceiptHandle=message["ReceiptHandle"])
+        body, outer = message["Body"], json.loads(message["Body"])
+        headers = {name: value["StringValue"] for name, value in message.get("MessageAttributes", {}).items()}
+        if "TopicArn" in outer:
+            body = outer["Message"]
+            headers = {name: value["Value"] for name, value in outer["MessageAttributes"].items()}
+        elif "detail" in outer:
+            body, headers = json.dumps(outer["detail"]), json.loads(outer["detail"]["outboxheaders"])
+        structured = http.HTTPMessage({"content-type": "application/cloudevents+json"}, body.encode())
+        yield http.from_http_event(structured), headers
+
+
 def main():
     broker, url, destination = sys.argv[1:]
     send, read = {
+        "eventbridge": (send_eventbridge, read_sqs),
         "kafka": (send_kafka, read_kafka),
         "nats": (send_nats, read_nats),
         "rabbitmq": (send_rabbitmq, read_rabbitmq),
+        "sns": (send_sns, read_sqs),
+        "sqs": (send_sqs, read_sqs),
     }[broker]
     request, answer = json.load(sys.stdin), []
     if "send" in request:

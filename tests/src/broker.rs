@@ -20,6 +20,9 @@ pub trait Broker: Send + Sync {
     /// The payload of the smallest message that the broker rejects.
     const TOO_LARGE: usize;
 
+    /// A part of the advice for a missing destination.
+    const REMEDY: &str = "declare";
+
     /// Connects to the server, to create destinations and read messages.
     fn connect(url: &str) -> impl Future<Output = Self> + Send;
 

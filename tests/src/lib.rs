@@ -47,6 +47,7 @@ mod pages {
 
     pages! {
         readme "README.md"
+        backup "docs/backup.md"
         brokers "docs/brokers.md"
         change_events "docs/change-events.md"
         compatibility "docs/compatibility.md"

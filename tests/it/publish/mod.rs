@@ -1,5 +1,6 @@
 //! Publishing to message brokers.
 
+mod aws;
 mod brokers;
 mod checks;
 mod conformance;
@@ -11,3 +12,4 @@ mod nats_streams;
 mod publication;
 mod rabbitmq;
 mod restart;
+mod webhooks;

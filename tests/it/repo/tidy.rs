@@ -10,10 +10,12 @@ use std::{
 };
 
 /// The crates that are published.
-const PUBLISHED: [&str; 10] = [
+const PUBLISHED: [&str; 12] = [
+    "brokers/outbox-aws",
     "brokers/outbox-kafka",
     "brokers/outbox-nats",
     "brokers/outbox-rabbitmq",
+    "brokers/outbox-webhooks",
     "outbox-cli",
     "outbox-contracts",
     "outbox-core",

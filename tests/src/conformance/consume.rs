@@ -57,13 +57,11 @@ fn assert_handled(handled: &Handled, events: &[Envelope]) {
 /// A consumer that starts again continues where the last one ended.
 pub async fn received_events_are_handled_once_and_in_order<B: Broker>(_: &B, destination: &str) {
     let (store, handled, events) = (MemoryStore::default(), Handled::default(), numbered(0..900));
-    for part in events.chunks(300) {
+    for (part, end) in events.chunks(300).zip([300, 600, 900]) {
         publish::<B>(destination, part).await;
         let consumer = Running::consume(consumer::<B>(&B::url(), destination, (&store, &handled)));
-        let last = part[299].message_id;
         until("all are handled", || async {
-            store.rows().iter().any(|row| row.envelope.message_id == last)
-                && store.rows().iter().all(|row| row.status == Status::Dispatched)
+            store.rows().len() == end && store.rows().iter().all(|row| row.status == Status::Dispatched)
         })
         .await;
         consumer.stop().await;

@@ -1,0 +1,239 @@
+//! Joins the messages that are published at the same time into requests.
+//!
+//! A relay publishes the next message of an ordering key only after the one before was confirmed. So a request has at most one
+//! of each key, and no message can pass one that has failed beside it.
+
+use crate::{
+    entry::Entry,
+    fault::{Fault, Kind},
+};
+use outbox_core::publish::{Outgoing, PUBLISH_TIMEOUT, PublishError};
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::{
+    sync::{Semaphore, oneshot},
+    time::{sleep, timeout},
+};
+
+/// The same in all three services.
+pub(crate) const MAX_ENTRIES: usize = 10;
+/// How long a request that isn't full waits for more messages.
+const LINGER: Duration = Duration::from_millis(3);
+/// Requests at once, for each destination.
+const MAX_REQUESTS: usize = 32;
+/// Time limit for one message, shorter than that of the relay. It includes the retries of the SDK.
+const TIMEOUT: Duration = PUBLISH_TIMEOUT.saturating_sub(Duration::from_secs(1));
+/// How many destinations are remembered.
+const MAX_DESTINATIONS: usize = 10_000;
+
+pub(crate) type Outcome = Result<(), Fault>;
+
+/// One service of AWS.
+pub(crate) trait Service: Send + Sync + 'static {
+    const NAME: &str;
+    /// The size of a message, and of a request, unless a check has found another one.
+    const MAX_BYTES: usize;
+
+    fn bytes(entry: &Entry) -> usize {
+        entry.bytes()
+    }
+
+    /// Whether a destination keeps the order of a group.
+    fn keeps_order(destination: &str) -> bool {
+        is_fifo(destination)
+    }
+
+    /// Makes one request. Returns a result for each entry.
+    fn send(
+        &self,
+        destination: &str,
+        entries: &[Entry],
+    ) -> impl Future<Output = Result<Vec<Outcome>, Fault>> + Send;
+}
+
+#[allow(clippy::case_sensitive_file_extension_comparisons)]
+pub(crate) fn is_fifo(destination: &str) -> bool {
+    destination.ends_with(".fifo")
+}
+
+/// Sorts the answers of SQS and SNS by their ids, which are the places of the entries. Only a listed success counts as one.
+pub(crate) fn by_id<'a>(entries: usize, answers: impl Iterator<Item = (&'a str, Outcome)>) -> Vec<Outcome> {
+    let mut outcomes = vec![Err(Fault::temporary("the answer has no result for the message")); entries];
+    for (id, answer) in answers {
+        if let Some(outcome) = id.parse().ok().and_then(|place: usize| outcomes.get_mut(place)) {
+            *outcome = answer;
+        }
+    }
+    outcomes
+}
+
+/// What is known of each destination, in bounded memory.
+pub(crate) struct Remembered<T>(Mutex<HashMap<String, T>>);
+
+impl<T> Default for Remembered<T> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<T: Clone> Remembered<T> {
+    pub(crate) fn get(&self, destination: &str) -> Option<T> {
+        lock(&self.0).get(destination).cloned()
+    }
+
+    /// Returns whether the destination is new.
+    pub(crate) fn set(&self, destination: &str, value: T) -> bool {
+        let mut all = lock(&self.0);
+        if all.len() >= MAX_DESTINATIONS {
+            all.clear();
+        }
+        all.insert(destination.to_owned(), value).is_none()
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+type Waiting = (Entry, oneshot::Sender<Outcome>);
+
+pub(crate) struct Batches<S> {
+    pub(crate) service: S,
+    /// The sizes that destinations accept.
+    pub(crate) limits: Remembered<usize>,
+    /// The destinations that were reported for losing the order.
+    reported: Remembered<()>,
+    /// A destination is here while a task collects its messages.
+    waiting: Mutex<HashMap<String, VecDeque<Waiting>>>,
+}
+
+impl<S: Service> Batches<S> {
+    pub(crate) fn new(service: S) -> Arc<Self> {
+        Arc::new(Self {
+            service,
+            limits: Remembered::default(),
+            reported: Remembered::default(),
+            waiting: Mutex::default(),
+        })
+    }
+
+    fn limit(&self, destination: &str) -> usize {
+        self.limits.get(destination).unwrap_or(S::MAX_BYTES)
+    }
+
+    pub(crate) async fn publish(self: &Arc<Self>, message: Outgoing) -> Result<(), PublishError> {
+        let (entry, destination) = (Entry::of(&message)?, message.destination);
+        drop(message.payload);
+        let (bytes, payload, limit) = (S::bytes(&entry), entry.payload_bytes, self.limit(&destination));
+        if bytes > limit {
+            return Err(PublishError::rejected(format!(
+                "the message has {bytes} bytes, {payload} of them its payload, and {} accepts {limit} for {destination:?}; \
+                 raise its `MaximumMessageSize` if it has one, or store the large part elsewhere",
+                S::NAME
+            )));
+        }
+        if entry.has_key && !S::keeps_order(&destination) && self.reported.set(&destination, ()) {
+            tracing::warn!(
+                destination,
+                "ordered events can arrive in any order; only FIFO queues and topics keep it"
+            );
+        }
+        let (done, outcome) = oneshot::channel();
+        let collect = || {
+            tokio::spawn(self.clone().collect(destination.clone()));
+            VecDeque::new()
+        };
+        lock(&self.waiting).entry(destination.clone()).or_insert_with(collect).push_back((entry, done));
+        let late = || Err(Fault::temporary("it didn't confirm the message in time"));
+        let outcome = timeout(TIMEOUT, outcome).await.ok().and_then(Result::ok).unwrap_or_else(late);
+        outcome.map_err(|Fault { kind, text }| {
+            let size = if kind == Kind::Invalid {
+                format!(" (the message has {bytes} bytes)")
+            } else {
+                String::new()
+            };
+            Fault { kind, text: format!("{} {destination:?}: {text}{size}", S::NAME) }.into()
+        })
+    }
+
+    /// Starts requests until no message waits.
+    async fn collect(self: Arc<Self>, destination: String) {
+        let requests = Arc::new(Semaphore::new(MAX_REQUESTS));
+        loop {
+            if lock(&self.waiting).get(&destination).is_some_and(|waiting| waiting.len() < MAX_ENTRIES) {
+                sleep(LINGER).await;
+            }
+            let request = requests.clone().acquire_owned().await;
+            let Some(batch) = self.take(&destination, requests.available_permits() == MAX_REQUESTS - 1)
+            else {
+                return;
+            };
+            if batch.is_empty() {
+                continue;
+            }
+            let (batches, destination) = (self.clone(), destination.clone());
+            tokio::spawn(async move {
+                batches.send(&destination, batch).await;
+                drop(request);
+            });
+        }
+    }
+
+    /// The next messages that fit into a request. `None` ends the task of an idle destination.
+    fn take(&self, destination: &str, is_idle: bool) -> Option<Vec<Waiting>> {
+        let (mut room, mut batch) = (self.limit(destination), Vec::new());
+        let mut all = lock(&self.waiting);
+        let waiting = all.get_mut(destination)?;
+        while batch.len() < MAX_ENTRIES
+            && let Some(next) = waiting.pop_front_if(|(entry, _)| batch.is_empty() || S::bytes(entry) <= room)
+        {
+            // The relay may have published it again since, and the next one of its key.
+            if !next.1.is_closed() {
+                room = room.saturating_sub(S::bytes(&next.0));
+                batch.push(next);
+            }
+        }
+        if batch.is_empty() && is_idle {
+            all.remove(destination);
+            return None;
+        }
+        Some(batch)
+    }
+
+    /// Ends the request when nobody waits for it any more.
+    async fn send(&self, destination: &str, batch: Vec<Waiting>) {
+        let (entries, mut callers): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
+        let abandoned = async {
+            for caller in &mut callers {
+                caller.closed().await;
+            }
+        };
+        let outcomes = tokio::select! {
+            () = abandoned => return,
+            outcomes = self.outcomes(destination, &entries) => outcomes,
+        };
+        for (caller, outcome) in callers.into_iter().zip(outcomes) {
+            drop(caller.send(outcome));
+        }
+    }
+
+    async fn outcomes(&self, destination: &str, entries: &[Entry]) -> Vec<Outcome> {
+        match self.service.send(destination, entries).await {
+            Ok(outcomes) => outcomes,
+            // One bad message can fail a whole request.
+            Err(fault) if fault.kind == Kind::Invalid && entries.len() > 1 => {
+                let mut outcomes = Vec::new();
+                for alone in entries.chunks(1) {
+                    outcomes.extend(
+                        self.service.send(destination, alone).await.unwrap_or_else(|fault| vec![Err(fault)]),
+                    );
+                }
+                outcomes
+            }
+            Err(fault) => vec![Err(fault); entries.len()],
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! Publishes to queues of SQS.
+
+mod received;
+mod subscription;
+
+pub use subscription::Subscription;
+
+use crate::{
+    batches::{Batches, Outcome, Remembered, Service, by_id, is_fifo},
+    entry::Entry,
+    fault::Fault,
+};
+use aws_sdk_sqs::{
+    Client,
+    error::BuildError,
+    types::{MessageAttributeValue, QueueAttributeName, SendMessageBatchRequestEntry},
+};
+use outbox_core::publish::{DestinationProblem, Outgoing, PublishError, Publisher};
+use std::{fmt, sync::Arc};
+
+/// Publishes events to standard and FIFO queues, and receives them. A destination is the name, the URL or the ARN of a queue.
+/// Clones share their requests.
+#[derive(Clone)]
+pub struct Sqs(Arc<Batches<Queues>>);
+
+struct Queues {
+    client: Client,
+    urls: Remembered<String>,
+}
+
+impl Sqs {
+    /// Uses your client, with its region, credentials and retries.
+    pub fn new(client: Client) -> Self {
+        Self(Batches::new(Queues { client, urls: Remembered::default() }))
+    }
+
+    /// Subscribes a [`Consumer`](outbox_core::consume::Consumer) to a queue. All instances of the service receive.
+    pub fn subscribe(&self, queue: &str) -> Subscription {
+        Subscription::new(self.clone(), queue)
+    }
+
+    /// Reads a number among the attributes of a queue.
+    async fn number(&self, queue: &str, name: QueueAttributeName) -> Result<Option<usize>, Fault> {
+        let request =
+            self.0.service.client.get_queue_attributes().queue_url(self.0.service.url(queue).await?);
+        let answer = request.attribute_names(QueueAttributeName::All).send().await?;
+        Ok(answer.attributes().and_then(|attributes| attributes.get(&name)?.parse().ok()))
+    }
+}
+
+/// The account and the name in a name or an ARN.
+fn parts(queue: &str) -> Option<(Option<&str>, &str)> {
+    let (account, name) = match queue.split(':').collect::<Vec<_>>()[..] {
+        [name] => (None, name),
+        ["arn", _, "sqs", _, account, name] => (Some(account), name),
+        _ => return None,
+    };
+    let stem = name.strip_suffix(".fifo").unwrap_or(name);
+    let is_valid = !stem.is_empty()
+        && name.len() <= 80
+        && stem.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte));
+    is_valid.then_some((account, name))
+}
+
+fn is_url(queue: &str) -> bool {
+    queue.starts_with("https://") || queue.starts_with("http://")
+}
+
+impl Queues {
+    async fn url(&self, queue: &str) -> Result<String, Fault> {
+        if let Some(url) = self.urls.get(queue).or_else(|| is_url(queue).then(|| queue.to_owned())) {
+            return Ok(url);
+        }
+        let invalid = "the name of a queue has up to 80 letters, digits, `-` and `_`, and can end in `.fifo`; choose one with `.to(…)`";
+        let (account, name) = parts(queue).ok_or_else(|| Fault::invalid(invalid))?;
+        let request = self
+            .client
+            .get_queue_url()
+            .queue_name(name)
+            .set_queue_owner_aws_account_id(account.map(str::to_owned));
+        let url = request.send().await?.queue_url.ok_or_else(|| Fault::temporary("the answer has no URL"))?;
+        self.urls.set(queue, url.clone());
+        Ok(url)
+    }
+}
+
+fn request_entry(
+    place: usize,
+    entry: &Entry,
+    is_fifo: bool,
+) -> Result<SendMessageBatchRequestEntry, BuildError> {
+    let mut built = SendMessageBatchRequestEntry::builder().id(place.to_string()).message_body(&entry.body);
+    for (name, value) in &entry.attributes {
+        built = built.message_attributes(
+            name,
+            MessageAttributeValue::builder().data_type("String").string_value(value).build()?,
+        );
+    }
+    if is_fifo {
+        built = built.message_group_id(&entry.group).message_deduplication_id(&entry.deduplication_id);
+    }
+    built.build()
+}
+
+impl Service for Queues {
+    const NAME: &str = "SQS";
+    const MAX_BYTES: usize = 1024 * 1024;
+
+    async fn send(&self, queue: &str, entries: &[Entry]) -> Result<Vec<Outcome>, Fault> {
+        let built =
+            entries.iter().enumerate().map(|(place, entry)| request_entry(place, entry, is_fifo(queue)));
+        let built = built.collect::<Result<_, _>>().map_err(Fault::invalid)?;
+        let answer = self
+            .client
+            .send_message_batch()
+            .queue_url(self.url(queue).await?)
+            .set_entries(Some(built))
+            .send()
+            .await?;
+        let failed = answer.failed().iter().map(|failed| {
+            (failed.id(), Err(Fault::of_code(failed.code(), failed.message(), failed.sender_fault())))
+        });
+        Ok(by_id(entries.len(), answer.successful().iter().map(|sent| (sent.id(), Ok(()))).chain(failed)))
+    }
+}
+
+impl Publisher for Sqs {
+    async fn publish(&self, message: Outgoing) -> Result<(), PublishError> {
+        self.0.publish(message).await
+    }
+
+    async fn check(&self, queues: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+        let mut problems = Vec::new();
+        for queue in queues {
+            match self.number(queue, QueueAttributeName::MaximumMessageSize).await {
+                Ok(limit) => drop(self.0.limits.set(queue, limit.unwrap_or(Queues::MAX_BYTES))),
+                Err(fault) => problems.push(fault.problem(queue, "aws sqs create-queue")?),
+            }
+        }
+        Ok(problems)
+    }
+
+    fn is_valid_destination(&self, queue: &str) -> bool {
+        is_url(queue) || parts(queue).is_some()
+    }
+}
+
+impl fmt::Debug for Sqs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sqs").finish_non_exhaustive()
+    }
+}

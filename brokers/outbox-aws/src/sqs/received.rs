@@ -1,0 +1,88 @@
+//! Reads a message of SQS, and unpacks what SNS and EventBridge have put around it.
+
+use crate::{batches::is_fifo, entry::UNORDERED};
+use aws_sdk_sqs::types::{Message, MessageSystemAttributeName as System};
+use outbox_core::consume::{Received, bytes_as_text};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use std::collections::BTreeMap;
+
+/// What SNS sends to a subscription without raw delivery.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Notification {
+    r#type: String,
+    #[serde(rename = "TopicArn")]
+    _topic: String,
+    message_id: String,
+    message: String,
+    #[serde(default)]
+    message_attributes: BTreeMap<String, Attribute>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Attribute {
+    value: String,
+}
+
+/// What EventBridge sends to a target.
+#[derive(Deserialize)]
+struct BusEvent {
+    id: String,
+    source: String,
+    #[serde(rename = "detail-type")]
+    detail_type: String,
+    time: String,
+    detail: Box<RawValue>,
+}
+
+#[derive(Deserialize)]
+struct CloudEvent {
+    #[serde(rename = "specversion")]
+    _version: String,
+}
+
+/// Serde also reads a struct from a list.
+fn object<'a, T: Deserialize<'a>>(text: &'a str) -> Option<T> {
+    serde_json::from_str(text).ok().filter(|_| text.trim_start().starts_with('{'))
+}
+
+pub(super) fn read(queue: &str, message: Message) -> Received {
+    let (mut body, mut id) = (message.body.unwrap_or_default(), message.message_id.unwrap_or_default());
+    let attributes = message.message_attributes.into_iter().flatten().map(|(name, value)| {
+        (
+            name,
+            value
+                .string_value
+                .or(value.binary_value.map(|bytes| bytes_as_text(bytes.as_ref())))
+                .unwrap_or_default(),
+        )
+    });
+    let mut headers: BTreeMap<_, _> = attributes.collect();
+    if let Some(outer) = object::<Notification>(&body).filter(|outer| outer.r#type == "Notification") {
+        headers.extend(outer.message_attributes.into_iter().map(|(name, attribute)| (name, attribute.value)));
+        (body, id) = (outer.message, outer.message_id);
+    }
+    if let Some(BusEvent { id: own, source, detail_type, time, detail }) = object(&body) {
+        if object::<CloudEvent>(detail.get()).is_none() {
+            let attributes =
+                [("ce-id", own.clone()), ("ce-source", source), ("ce-type", detail_type), ("ce-time", time)];
+            headers.extend(attributes.map(|(name, value)| (name.to_owned(), value)));
+        }
+        (body, id) = (detail.get().to_owned(), own);
+    }
+    // It identifies a message that has no id of its own.
+    headers.entry("message-id".to_owned()).or_insert(id);
+    let (mut received, mut system) = (Received::new(queue, body), message.attributes.unwrap_or_default());
+    received.headers = headers;
+    // In a standard queue, a group is a tenant and has no order.
+    received.key = system
+        .remove(&System::MessageGroupId)
+        .filter(|group| is_fifo(queue) && !group.starts_with(UNORDERED));
+    system
+        .get(&System::SentTimestamp)
+        .and_then(|sent| sent.parse().ok())
+        .into_iter()
+        .fold(received, Received::published)
+}

@@ -1,0 +1,188 @@
+//! Receives the messages of a queue.
+//!
+//! A FIFO queue hands out a group from its oldest message that isn't deleted, and a message is deleted only when it is stored.
+//! So several requests and instances can't change the order, also if a visibility timeout ends. They only receive copies.
+
+use super::{Sqs, received};
+use crate::{
+    batches::MAX_ENTRIES,
+    fault::{Fault, Kind},
+};
+use aws_sdk_sqs::{
+    config::timeout::TimeoutConfig,
+    types::{DeleteMessageBatchRequestEntry, Message, MessageSystemAttributeName, QueueAttributeName},
+};
+use outbox_core::consume::{BATCH_BYTES, Positions, Received, Source, SourceError};
+use std::{collections::VecDeque, fmt, time::Duration};
+use tokio::{task::JoinSet, time::timeout};
+
+/// How long a request waits for a message, in seconds.
+const WAIT: u16 = 10;
+/// The time limit of each request. Without it, a connection that has vanished would stop the consumer.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// How many requests receive at once during a backlog of small messages.
+const MAX_REQUESTS: usize = 8;
+
+/// A subscription to a queue; see [`Sqs::subscribe`].
+pub struct Subscription {
+    sqs: Sqs,
+    queue: String,
+    url: String,
+    visibility: i32,
+    /// They outlive a call of `receive`, so that cancelling it loses no answer.
+    requests: JoinSet<Result<Vec<Message>, Fault>>,
+    has_backlog: bool,
+    /// Each with its receipt handle.
+    arrived: VecDeque<(Received, String)>,
+    to_delete: Vec<String>,
+}
+
+impl From<Fault> for SourceError {
+    fn from(Fault { kind, text }: Fault) -> Self {
+        match kind {
+            Kind::Missing => Self::rejected(format!(
+                "the queue doesn't exist; create it, or check the region and the account ({text})"
+            )),
+            Kind::Denied | Kind::Invalid => Self::rejected(text),
+            Kind::Temporary => Self::unavailable(text),
+        }
+    }
+}
+
+async fn in_time<T, E: Into<Fault>>(request: impl Future<Output = Result<T, E>>) -> Result<T, Fault> {
+    timeout(TIMEOUT, request)
+        .await
+        .map_err(|_| Fault::temporary("SQS didn't answer in time"))?
+        .map_err(Into::into)
+}
+
+impl Subscription {
+    pub(super) fn new(sqs: Sqs, queue: &str) -> Self {
+        Self {
+            sqs,
+            queue: queue.to_owned(),
+            url: String::new(),
+            visibility: 30,
+            requests: JoinSet::new(),
+            has_backlog: false,
+            arrived: VecDeque::new(),
+            to_delete: Vec::new(),
+        }
+    }
+
+    /// How long a received message is hidden, instead of the queue's setting; 1 s to 12 h, default 30 s. It only has to be stored
+    /// in this time, not handled. If an instance stops, its messages come back after it.
+    #[must_use]
+    pub fn visibility_timeout(self, time: Duration) -> Self {
+        Self { visibility: i32::try_from(time.as_secs()).unwrap_or(i32::MAX).clamp(1, 12 * 3_600), ..self }
+    }
+
+    fn request(&mut self) {
+        let request = self.sqs.0.service.client.receive_message().queue_url(&self.url);
+        let request = request
+            .max_number_of_messages(10)
+            .wait_time_seconds(WAIT.into())
+            .visibility_timeout(self.visibility);
+        let request = request
+            .message_attribute_names("All")
+            .message_system_attribute_names(MessageSystemAttributeName::All);
+        // The application's limits may be shorter than the wait.
+        let limits = TimeoutConfig::builder()
+            .read_timeout(TIMEOUT)
+            .operation_attempt_timeout(TIMEOUT)
+            .operation_timeout(TIMEOUT);
+        let request = request
+            .customize()
+            .config_override(aws_sdk_sqs::Config::builder().timeout_config(limits.build()));
+        self.requests.spawn(async { Ok(in_time(request.send()).await?.messages.unwrap_or_default()) });
+    }
+
+    fn add(&mut self, messages: Vec<Message>) {
+        let bytes: usize = messages.iter().map(|message| message.body().map_or(0, str::len)).sum();
+        self.has_backlog = messages.len() == MAX_ENTRIES && bytes * MAX_REQUESTS < BATCH_BYTES;
+        for mut message in messages {
+            let handle = message.receipt_handle.take().unwrap_or_default();
+            self.arrived.push_back((received::read(&self.queue, message), handle));
+        }
+    }
+}
+
+fn lost(error: tokio::task::JoinError) -> SourceError {
+    SourceError::unavailable(error)
+}
+
+impl Source for Subscription {
+    fn name(&self) -> &str {
+        self.queue.rsplit(['/', ':']).next().unwrap_or(&self.queue)
+    }
+
+    async fn connect(&mut self, _: &Positions) -> Result<(), SourceError> {
+        self.disconnect().await;
+        self.behind().await?;
+        self.url = in_time(self.sqs.0.service.url(&self.queue)).await?;
+        Ok(())
+    }
+
+    async fn receive(&mut self, limit: usize) -> Result<Vec<Received>, SourceError> {
+        while self.arrived.is_empty() {
+            while self.requests.len() < if self.has_backlog { MAX_REQUESTS } else { 1 } {
+                self.request();
+            }
+            let mut next = self.requests.join_next().await;
+            while let Some(answer) = next {
+                self.add(answer.map_err(lost)??);
+                next = self.requests.try_join_next();
+            }
+        }
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while let Some((message, handle)) =
+            self.arrived.pop_front_if(|_| batch.len() < limit && bytes < BATCH_BYTES)
+        {
+            bytes += message.size();
+            batch.push(message);
+            self.to_delete.push(handle);
+        }
+        Ok(batch)
+    }
+
+    async fn acknowledge(&mut self) -> Result<(), SourceError> {
+        let mut requests = JoinSet::new();
+        for handles in std::mem::take(&mut self.to_delete).chunks(MAX_ENTRIES) {
+            let mut request = self.sqs.0.service.client.delete_message_batch().queue_url(&self.url);
+            for (place, handle) in handles.iter().enumerate() {
+                let entry =
+                    DeleteMessageBatchRequestEntry::builder().id(place.to_string()).receipt_handle(handle);
+                request = request.entries(entry.build().map_err(Fault::invalid)?);
+            }
+            requests.spawn(in_time(request.send()));
+        }
+        while let Some(answer) = requests.join_next().await {
+            if let Some(failed) = answer.map_err(lost)??.failed().first() {
+                tracing::warn!(
+                    queue = self.queue,
+                    code = failed.code(),
+                    "a stored message can't be deleted; its copy will be ignored"
+                );
+            }
+        }
+        Ok(())
+    }
+
+    async fn disconnect(&mut self) {
+        (self.requests, self.has_backlog) = (JoinSet::new(), false);
+        self.arrived.clear();
+        self.to_delete.clear();
+    }
+
+    async fn behind(&mut self) -> Result<u64, SourceError> {
+        let waiting =
+            in_time(self.sqs.number(&self.queue, QueueAttributeName::ApproximateNumberOfMessages)).await?;
+        Ok(waiting.unwrap_or(0) as u64)
+    }
+}
+
+impl fmt::Debug for Subscription {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Subscription").field("queue", &self.queue).finish_non_exhaustive()
+    }
+}

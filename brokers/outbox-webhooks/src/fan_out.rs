@@ -1,0 +1,53 @@
+//! Stores a request for each endpoint of an event. From then on, each has its own order, retries and dead letter.
+
+use crate::{Endpoints, endpoint::Lookups, request};
+use futures_util::future::join_all;
+use outbox_core::{
+    consume::{InboundStore, LocalPublisher},
+    publish::{DestinationProblem, Outgoing, PublishError, Publisher},
+};
+use std::{collections::BTreeSet, sync::Arc};
+
+/// The endpoints whose copies of a payload are in memory at once have about so many bytes.
+const MAX_BYTES: usize = 1024 * 1024;
+
+pub(crate) struct FanOut<S, E> {
+    rows: LocalPublisher<S>,
+    lookups: Arc<Lookups<E>>,
+}
+
+impl<S: InboundStore, E> FanOut<S, E> {
+    pub(crate) fn new(store: S, lookups: Arc<Lookups<E>>) -> Self {
+        Self { rows: LocalPublisher::new(store).keep_unhandled(), lookups }
+    }
+}
+
+impl<S: InboundStore, E: Endpoints> Publisher for FanOut<S, E> {
+    async fn publish(&self, event: Outgoing) -> Result<(), PublishError> {
+        let turn = self.lookups.turn().await;
+        let ids = self.lookups.endpoints.of_event(&event).await.map_err(|error| {
+            let text = format!("the endpoints of the event can't be found: {error}");
+            if error.class().is_final() {
+                PublishError::rejected(text)
+            } else {
+                PublishError::unavailable(text)
+            }
+        })?;
+        drop(turn);
+        let ids = Vec::from_iter(BTreeSet::from_iter(ids));
+        if ids.iter().any(|id| id.is_empty() || id.len() > 200 || id.contains('\0')) {
+            return Err(PublishError::rejected(
+                "the id of an endpoint must have 1 to 200 bytes, without NUL",
+            ));
+        }
+        for ids in ids.chunks((MAX_BYTES / (event.payload.len() + 1024)).max(1)) {
+            let stored = join_all(ids.iter().map(|id| self.rows.publish(request::row(&event, id)))).await;
+            stored.into_iter().collect::<Result<(), _>>()?;
+        }
+        Ok(())
+    }
+
+    async fn check(&self, _: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+        Ok(Vec::new())
+    }
+}

@@ -1,0 +1,78 @@
+//! How a request to one endpoint is stored: as a row of the outbox with the payload of its event.
+
+use chrono::{SecondsFormat, Utc};
+use outbox_core::{
+    DecodeError, Envelope, MessageContext, MessageId, OrderingPolicy, OutboxEvent, publish::Outgoing,
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use std::time::Duration;
+
+/// The headers of the row: the ids of the endpoint and of the event, the event's name, and when the row was made.
+pub(crate) const ENDPOINT: &str = "webhook-endpoint";
+pub(crate) const ID: &str = "webhook-id";
+const EVENT: &str = "webhook-event";
+const SINCE: &str = "webhook-since";
+
+/// The event `outbox.webhook`: a request to one endpoint. Name it to give requests their own retry policy.
+///
+/// No pattern matches it, so `"*"` doesn't publish requests to a broker, or to endpoints again.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct WebhookRequest;
+
+impl OutboxEvent for WebhookRequest {
+    const EVENT_TYPE: &'static str = "outbox.webhook";
+    const EVENT_VERSION: u16 = 1;
+    const ORDERING: OrderingPolicy = OrderingPolicy::None;
+    // Customers can't resolve a dead letter, so it mustn't keep later events from them.
+    const PROCEEDS: bool = true;
+
+    fn decode(_: u16, _: &str) -> Result<Self, DecodeError> {
+        Ok(Self)
+    }
+}
+
+/// The row for an endpoint. It keeps the aggregate of the event, so whoever deletes the events of a person deletes it too. Its
+/// id is the same in each attempt, so it is stored once.
+pub(crate) fn row(event: &Outgoing, endpoint: &str) -> Outgoing {
+    let mut row = event.clone();
+    row.key = event.key.as_ref().map(|key| format!("webhook={endpoint:?}/{key}"));
+    row.attributes.retain(|name, _| !["source", "partitionkey"].contains(name));
+    row.attributes.extend([
+        ("id", MessageId::from_name(&format!("{} {endpoint}", event.deduplication_id())).to_string()),
+        ("type", WebhookRequest::NAME.to_string()),
+        ("causationid", event.message_id.to_string()),
+    ]);
+    row.headers.retain(|name, _| ["traceparent", "tracestate", Envelope::NUMBER_HEADER].contains(&&**name));
+    let headers = [
+        (ENDPOINT, endpoint.to_owned()),
+        (ID, event.message_id.to_string()),
+        (EVENT, event.event.to_string()),
+        (SINCE, Utc::now().timestamp().to_string()),
+    ];
+    row.headers.extend(headers.map(|(name, value)| (name.to_owned(), value)));
+    row
+}
+
+pub(crate) fn age(row: &MessageContext) -> Duration {
+    let since = row.header(SINCE).and_then(|since| since.parse::<i64>().ok());
+    since.map_or(Duration::ZERO, |since| {
+        Duration::from_secs(Utc::now().timestamp().saturating_sub(since).try_into().unwrap_or(0))
+    })
+}
+
+/// The body that Standard Webhooks recommends. The payload stays as it is stored.
+pub(crate) fn body(row: &MessageContext) -> String {
+    let timestamp = row.occurred_at().to_rfc3339_opts(SecondsFormat::Micros, true);
+    let subject =
+        row.aggregate_type().zip(row.aggregate_id()).map(|(kind, id)| json!(format!("{kind}/{id}")));
+    let subject = subject.map(|subject| format!(",\"subject\":{subject}")).unwrap_or_default();
+    let number = row.event_number().map(|number| format!(",\"event_number\":{number}")).unwrap_or_default();
+    format!(
+        "{{\"type\":{},\"timestamp\":\"{timestamp}\"{subject}{number},\"data\":{}}}",
+        json!(row.header(EVENT)),
+        row.payload()
+    )
+}

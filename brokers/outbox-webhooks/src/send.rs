@@ -1,0 +1,69 @@
+//! Sends one request, and decides by its answer.
+
+use crate::{
+    Endpoints,
+    client::{Answer, Client, NoAnswer},
+    endpoint::Lookups,
+    request,
+};
+use outbox_core::{ErrorClass, HandlerError, MessageContext};
+use std::{sync::Arc, time::Duration};
+
+pub(crate) struct Sender<E> {
+    pub(crate) client: Client,
+    pub(crate) endpoints: Arc<Lookups<E>>,
+    pub(crate) give_up_after: Duration,
+}
+
+impl<E: Endpoints> Sender<E> {
+    pub(crate) async fn send(self: Arc<Self>, row: MessageContext) -> Result<(), HandlerError> {
+        let (Some(endpoint), Some(id)) = (row.header(request::ENDPOINT), row.header(request::ID)) else {
+            return Err(HandlerError::terminal("the row lacks the headers of a webhook"));
+        };
+        let Err(error) = self.try_once(&row, endpoint, id).await else { return Ok(()) };
+        let text = format!("endpoint {endpoint:?}: {error}");
+        let named = match error.class() {
+            class if class.is_final() => HandlerError::terminal(text),
+            _ if request::age(&row) >= self.give_up_after => {
+                HandlerError::terminal(format!("{text}; given up after {:?}", self.give_up_after))
+            }
+            ErrorClass::Unavailable => HandlerError::unavailable(text),
+            _ => HandlerError::transient(text),
+        };
+        Err(error.delay().into_iter().fold(named, HandlerError::retry_after))
+    }
+
+    async fn try_once(&self, row: &MessageContext, endpoint: &str, id: &str) -> Result<(), HandlerError> {
+        let turn = self.endpoints.turn().await;
+        let Some(found) = self.endpoints.endpoints.find(endpoint).await? else {
+            tracing::info!(
+                endpoint,
+                webhook_id = id,
+                "the endpoint is deleted or disabled, so its request is dropped"
+            );
+            return Ok(());
+        };
+        drop(turn);
+        let Answer { status, retry_after } = match self.client.post(&found, id, request::body(row)).await {
+            Ok(answer) => answer,
+            Err(NoAnswer::Refused(text)) => return Err(HandlerError::terminal(text)),
+            Err(NoAnswer::Failed(text)) => return Err(HandlerError::unavailable(text)),
+        };
+        let text = format!("it answered {status}");
+        let error = match status.as_u16() {
+            200..300 => return Ok(()),
+            410 => {
+                let _turn = self.endpoints.turn().await;
+                self.endpoints.endpoints.gone(endpoint).await?;
+                HandlerError::terminal(text)
+            }
+            429 | 502..=504 => HandlerError::unavailable(text),
+            300..400 => {
+                HandlerError::transient(format!("{text}, and redirects aren't followed; correct its URL"))
+            }
+            _ => HandlerError::transient(text),
+        };
+        // Without a wait, an endpoint could use up all attempts of its request at once.
+        Err(retry_after.filter(|delay| !delay.is_zero()).into_iter().fold(error, HandlerError::retry_after))
+    }
+}
