@@ -58,6 +58,7 @@ jobs:
       fail-fast: false
       matrix:
         include:
+          - check: features
           - check: docsrs
           - check: msrv
           - check: oldest
