@@ -353,7 +353,7 @@ pub(crate) struct Purge {
     /// Delete resolved dead letters instead of dispatched rows
     #[arg(long, conflicts_with = "history")]
     pub(crate) resolved: bool,
-    /// Delete failed attempts of finished rows instead of dispatched rows
+    /// Delete failed attempts of finished rows, and receipts of deleted rows, instead of dispatched rows
     #[arg(long)]
     pub(crate) history: bool,
     /// Append the rows to this file as JSON Lines before deleting them; from then on, purges without an archive are refused

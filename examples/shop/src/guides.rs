@@ -139,6 +139,33 @@ pub async fn post(_url: &str, _idempotency_key: MessageId, _body: &str) -> io::R
     Ok(204)
 }
 
+/// Stands for a payment. Returns its id.
+///
+/// # Errors
+///
+/// Those of the client.
+pub async fn pay(reference: MessageId) -> io::Result<String> {
+    Ok(format!("payment-{reference}"))
+}
+
+/// Stands for the search for a payment.
+///
+/// # Errors
+///
+/// Those of the client.
+pub async fn find_payment(_reference: MessageId) -> io::Result<Option<String>> {
+    Ok(None)
+}
+
+/// Stands for the client of an archive.
+///
+/// # Errors
+///
+/// Those of the client.
+pub async fn upload(_rows: Vec<outbox_seaorm::operate::ListedRow>) -> io::Result<()> {
+    Ok(())
+}
+
 /// Stands for a question to a payment service.
 ///
 /// # Errors

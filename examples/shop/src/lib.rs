@@ -4,7 +4,8 @@ mod guides;
 
 pub use guides::{
     CreateOrders, CustomerOutdated, Mailer, Migrator, OrderCancelled, OrderShipped, Parcel, PaymentOverdue,
-    PaymentPending, checkouts, from_your_vault, is_paid, parcels, post, received_events,
+    PaymentPending, checkouts, find_payment, from_your_vault, is_paid, parcels, pay, post, received_events,
+    upload,
 };
 
 use outbox_seaorm::{Aggregate, EventBuffer, OutboxEvent};

@@ -76,7 +76,8 @@ pub struct Retention {
     pub dispatched: Option<Duration>,
     /// Dead letters that were skipped, or whose replay was dispatched and is deleted; default `None`: forever.
     pub resolved: Option<Duration>,
-    /// Failed attempts and receipts of rows that are dispatched, resolved or deleted; default 30 days. `None`: forever.
+    /// Failed attempts of rows that are dispatched, resolved or deleted, and receipts of deleted rows;
+    /// default 30 days. `None`: forever.
     pub history: Option<Duration>,
     /// Write `..Retention::default()`: later versions add settings.
     #[doc(hidden)]

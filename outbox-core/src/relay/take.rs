@@ -1,6 +1,7 @@
 //! Starts the rows of a claim.
 
 use super::{
+    context::RelayContext,
     engine::Engine,
     hand_over::HandOvers,
     in_flight::{Finished, Task},
@@ -67,7 +68,10 @@ impl<S: OutboxStore> Engine<S> {
                 hand_over,
                 place,
             };
-            let unstarted = too_late(&row).or(hand_overs.is_none().then_some(Transition::Release));
+            let is_late = row.time_left == Some(Duration::ZERO);
+            let late =
+                if is_late { Some(Box::pin(too_late(&context, table, route, &row)).await) } else { None };
+            let unstarted = late.or(hand_overs.is_none().then_some(Transition::Release));
             if let Some(transition) = unstarted {
                 stopped.extend(key.filter(|_| transition != Transition::TooLate));
                 self.uncalled += 1;
@@ -136,12 +140,26 @@ impl<S: OutboxStore> Engine<S> {
     }
 }
 
-/// The end of a row whose `give_up_after` is over. If a handler has refused it, an operator has to see that.
-fn too_late(row: &ClaimedRow) -> Option<Transition> {
-    let is_refused = row.progress.values().any(|state| *state == HandlerState::Refused);
-    let transition =
-        || if is_refused { Transition::Dead(AttemptOutcome::default()) } else { Transition::TooLate };
-    (row.time_left == Some(Duration::ZERO)).then(transition)
+/// The end of a row whose `give_up_after` is over. If a handler has refused it, or may have had an effect that mustn't repeat, an
+/// operator has to see that.
+async fn too_late<S: OutboxStore>(
+    context: &RelayContext<S>,
+    table: Table,
+    route: Option<usize>,
+    row: &ClaimedRow,
+) -> Transition {
+    match context.router_of(table).unfinished_calls(route, row, context).await {
+        Ok(reports) if !reports.is_empty() => context.decide(row, &reports),
+        Ok(_) if row.progress.values().any(|state| *state == HandlerState::Refused) => {
+            Transition::Dead(AttemptOutcome::default())
+        }
+        Ok(_) => Transition::TooLate,
+        Err(error) => {
+            // Under the name of the claim, so that the relay is healthy again after the next one.
+            context.record("claim", Err::<(), _>(error));
+            Transition::Release
+        }
+    }
 }
 
 /// Whether a row has to wait for an earlier one of its key that can't be read.

@@ -1,10 +1,10 @@
 //! Calls handlers with [`AtMostOnce`]: records each call before it begins, and decides what an unfinished record means.
 
-use super::{Caller, Entry};
+use super::{Caller, Entry, Router};
 use crate::{
     handler::{AtMostOnce, Call, ErasedHandler, Happened, MessageContext, States, run_handler},
-    row::{ErrorClass, Failure, LeaseToken},
-    store::{Effect, EffectChange, EffectState},
+    row::{ClaimedRow, ErrorClass, Failure, HandlerReport, LeaseToken},
+    store::{Effect, EffectChange, EffectState, StoreError},
 };
 use chrono::{SubsecRound, Utc};
 use std::sync::Arc;
@@ -26,6 +26,38 @@ pub(super) struct Once<'a, C> {
 pub(super) fn uncertain(failure: &Failure) -> Failure {
     let advice = "the effect may have happened; check that, then skip the event, or replay it to call the handler again";
     Failure::new(ErrorClass::Uncertain, &format!("{advice}: {}", failure.error))
+}
+
+impl Router {
+    /// Reports the calls that earlier claims of a row have left without a result, for a row that calls no handler any more.
+    pub(crate) async fn unfinished_calls(
+        &self,
+        route: Option<usize>,
+        row: &ClaimedRow,
+        caller: &impl Caller,
+    ) -> Result<Vec<HandlerReport>, StoreError> {
+        let mut reports = Vec::new();
+        for entry in self.pending(route, row).filter(|entry| entry.is_once && row.claims > 1) {
+            let read = EffectChange {
+                message_id: row.envelope.message_id,
+                handler: &entry.id,
+                from: None,
+                to: None,
+            };
+            let Some(earlier) =
+                caller.change_effect(&read).await?.filter(|earlier| earlier.state != EffectState::Done)
+            else {
+                continue;
+            };
+            let reported = Effect { state: EffectState::Uncertain, replay: row.replay, ..earlier };
+            caller
+                .change_effect(&EffectChange { from: Some(reported.token), to: Some(&reported), ..read })
+                .await?;
+            let result = Err(uncertain(&Failure::new(ErrorClass::Uncertain, UNFINISHED)));
+            reports.push(HandlerReport { handler: Some(entry.id.to_string()), result });
+        }
+        Ok(reports)
+    }
 }
 
 impl<C: Caller> Once<'_, C> {

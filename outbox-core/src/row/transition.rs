@@ -150,20 +150,22 @@ pub struct AttemptOutcome {
     pub progress: Progress,
     /// The failures of this attempt, for the history.
     pub failed: Vec<FailedAttempt>,
-    /// The row's new last error; `None` keeps the current one. A temporary error never replaces a rejection, because
+    /// The row's new last error; `None` keeps the current one. Only an uncertain effect replaces a rejection, because
     /// the rejection is why the row will become a dead letter.
     pub last_error: Option<(ErrorClass, String)>,
 }
 
 impl AttemptOutcome {
-    /// Creates an outcome. Its last error is the first rejection, or else the first failure that asked for a delay, or
+    /// Creates an outcome. Its last error is an uncertain effect, because replays of many rows leave those out; or else the first
+    /// rejection, or else the first failure that asked for a delay, or
     /// else the first one. Failures that use no attempt are left out of the history, so their text names the handler.
     pub fn new(progress: Progress, mut failed: Vec<FailedAttempt>) -> Self {
         let rank = |failed: &&FailedAttempt| match failed.class {
-            class if class.is_final() => 0,
-            ErrorClass::Delayed => 1,
-            class if class.uses_no_attempt() => 3,
-            _ => 2,
+            ErrorClass::Uncertain => 0,
+            class if class.is_final() => 1,
+            ErrorClass::Delayed => 2,
+            class if class.uses_no_attempt() => 4,
+            _ => 3,
         };
         let text = |FailedAttempt { handler, class, error }: &FailedAttempt| match handler {
             Some(handler) if class.uses_no_attempt() => {
@@ -245,7 +247,7 @@ fn outcome(row: &ClaimedRow, reports: &[HandlerReport]) -> AttemptOutcome {
     }
     let mut outcome = AttemptOutcome::new(progress, failed);
     if row.progress.values().any(|state| *state == HandlerState::Refused) {
-        outcome.last_error.take_if(|(class, _)| !class.is_final());
+        outcome.last_error.take_if(|(class, _)| *class != ErrorClass::Uncertain);
     } else if is_unhandled(&outcome.progress, reports) {
         outcome.last_error = Some((ErrorClass::Unroutable, NOTHING_REPORTED.to_owned()));
     }

@@ -346,7 +346,7 @@ pub enum PurgeTarget {
     Dispatched,
     /// Dead letters that were skipped, or whose replay was dispatched. They are kept as long as that replay.
     Resolved,
-    /// Failed attempts and [effects](Effect) of rows that are dispatched, resolved or gone.
+    /// Failed attempts of rows that are dispatched, resolved or gone, and [effects](Effect) of messages that are gone.
     History,
     /// What transactions locked to store ordered events, and that none has locked since.
     Keys,

@@ -109,7 +109,7 @@ struct Existing {
 
 async fn indexes(cx: &Context<'_>) -> CheckResult {
     let mut existing = Vec::new();
-    for (table, name) in GROWING.into_iter().chain([("keys", "outbox_keys")]) {
+    for (table, name) in GROWING.into_iter().chain([("keys", "outbox_keys"), ("effects", "outbox_effects")]) {
         let rows = cx
             .store
             .db

@@ -23,12 +23,10 @@ const DELETE: &str =
 const OF_MESSAGE: &str = "SELECT handler_id, state, token, replay, receipt, started_at FROM {effects}
      WHERE message_id = :message_id ORDER BY handler_id";
 
-/// A record stays while a row of its message can still be delivered or replayed.
+/// A record stays as long as any row of its message, from which an operator could make another call.
 const OLD: &str = "SELECT e.message_id FROM {effects} AS e WHERE e.started_at < :before
-       AND (SELECT o.id FROM {outbox} AS o
-             WHERE o.message_id = e.message_id AND o.status <> 'dispatched' AND o.resolved_at IS NULL LIMIT 1) IS NULL
-       AND (SELECT d.id FROM {deliveries} AS d
-             WHERE d.message_id = e.message_id AND d.status <> 'dispatched' AND d.resolved_at IS NULL LIMIT 1) IS NULL
+       AND (SELECT o.id FROM {outbox} AS o WHERE o.message_id = e.message_id LIMIT 1) IS NULL
+       AND (SELECT d.id FROM {deliveries} AS d WHERE d.message_id = e.message_id LIMIT 1) IS NULL
      ORDER BY e.started_at LIMIT :limit";
 
 const PURGE: &str = "DELETE FROM {effects} WHERE message_id IN (:messages) AND started_at < :before";

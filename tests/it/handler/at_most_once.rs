@@ -8,7 +8,7 @@ use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
     command::outbox,
     database::TestDatabase,
-    events::{OrderPlaced, placed, placed_many},
+    events::{CodeRequested, OrderPlaced, placed, placed_many},
     for_each_database,
     running::{Running, fast},
     subject::{Memory, Sql, Subject},
@@ -181,6 +181,8 @@ async fn records_are_shown_and_purged_with_the_history(database: &TestDatabase) 
         SeaOrmStore::new(database.db.clone()),
         Purge { target: PurgeTarget::History, older_than: Duration::ZERO, limit: 10, now },
     );
+    assert_eq!(store.purge(&purge).await.unwrap().rows, 0, "a catch-up could repeat the call");
+    store.purge(&Purge { target: PurgeTarget::Dispatched, ..purge }).await.unwrap();
     assert_eq!((store.purgeable(&purge).await.unwrap(), store.purge(&purge).await.unwrap().rows), (1, 1));
     assert_eq!(
         (
@@ -277,4 +279,44 @@ fn only_a_handler_with_the_argument_can_ask() {
     let router = Router::builder().on(ID, |_: OrderPlaced| async { Ok::<_, HandlerError>(()) });
     let error = router.ask_provider(ID, |_| async { Ok(None) }).build().unwrap_err().to_string();
     assert!(error.contains("is for a handler with the argument `AtMostOnce`"), "{error}");
+}
+
+/// Replays of many rows leave out the class `uncertain`.
+#[tokio::test]
+async fn the_rejection_of_another_handler_hides_no_uncertain_effect() {
+    for rejected_in in [1, 2] {
+        let (subject, provider) = (Memory::default(), Provider::with(&[Call::HasNoAnswer]));
+        subject.append(&[placed(1)]).await;
+        let mail = move |_: OrderPlaced, message: MessageContext| async move {
+            Err(if message.attempt() < rejected_in {
+                HandlerError::transient("busy")
+            } else {
+                HandlerError::terminal("no address")
+            })
+        };
+        let router = Router::builder().on("mail.send", mail).state(provider).on(ID, charge);
+        assert_eq!(class(&finish(&subject, router).await), Some(ErrorClass::Uncertain), "{rejected_in}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_event_that_is_too_late_hides_no_uncertain_effect() {
+    let (subject, provider) = (Memory::default(), Provider::with(&[Call::Hangs]));
+    let events = [1, 2].map(|account_id| outbox_core::Envelope::new(&CodeRequested { account_id }).unwrap());
+    let send = |_: CodeRequested, once: AtMostOnce, state: State<Provider>| {
+        charge(OrderPlaced { order_id: 1, total_cents: 1 }, once, state)
+    };
+    let router = || Router::builder().state(provider.clone()).on(ID, send);
+    subject.append(&events[..1]).await;
+    let crashing = relay(subject.store(), router());
+    tokio::time::timeout(Duration::from_secs(1), crashing.pass()).await.unwrap_err();
+    subject.append(&events[1..]).await;
+    tokio::time::advance(Duration::from_hours(24)).await;
+    finish(&subject, router()).await;
+    let rows = subject.rows().await;
+    let ends = rows.iter().map(|row| (class(row).unwrap(), row.resolved_at.is_some()));
+    assert_eq!(
+        (ends.collect(), provider.calls()),
+        (vec![(ErrorClass::Uncertain, false), (ErrorClass::TooLate, true)], 1)
+    );
 }
