@@ -13,11 +13,17 @@ const MISSING: [&str; 5] = [
     "ResourceNotFoundException",
 ];
 
-const DENIED: [&str; 4] =
-    ["AccessDenied", "AccessDeniedException", "AuthorizationError", "NotAuthorizedForSourceException"];
+const DENIED: [&str; 6] = [
+    "AccessDenied",
+    "AccessDeniedException",
+    "AuthorizationError",
+    "InvalidAccountIdException",
+    "NotAuthorizedForDetailTypeException",
+    "NotAuthorizedForSourceException",
+];
 
 /// Only these blame the message. After an unknown error of a whole request, its messages wait.
-const INVALID: [&str; 13] = [
+const INVALID: [&str; 14] = [
     "AWS.SimpleQueueService.BatchRequestTooLong",
     "BatchRequestTooLong",
     "InvalidArgument",
@@ -29,6 +35,7 @@ const INVALID: [&str; 13] = [
     "MalformedDetail",
     "MessageTooLong",
     "ParameterValueInvalid",
+    "RedactionFailure",
     "ValidationError",
     "ValidationException",
 ];

@@ -57,13 +57,19 @@ impl<E: Endpoints> Sender<E> {
                 self.endpoints.endpoints.gone(endpoint).await?;
                 HandlerError::terminal(text)
             }
-            429 | 502..=504 => HandlerError::unavailable(text),
+            // A gateway also answers 502 or 504 for one request that its server can't handle, so these need that request's backoff.
+            429 | 503 => {
+                return Err(retry_after
+                    .into_iter()
+                    .fold(HandlerError::unavailable(text), HandlerError::retry_after));
+            }
             300..400 => {
                 HandlerError::transient(format!("{text}, and redirects aren't followed; correct its URL"))
             }
             _ => HandlerError::transient(text),
         };
-        // Without a wait, an endpoint could use up all attempts of its request at once.
-        Err(retry_after.filter(|delay| !delay.is_zero()).into_iter().fold(error, HandlerError::retry_after))
+        // With short waits, an endpoint could use up all attempts of a request in minutes.
+        let backoff = Duration::from_secs(1 << row.attempt().min(12)).min(Duration::from_hours(1));
+        Err(retry_after.into_iter().fold(error, |error, delay| error.retry_after(delay.max(backoff))))
     }
 }

@@ -211,6 +211,10 @@ async fn a_destination_that_would_drop_messages_is_an_error_at_the_start() {
         (start_error(buses.accept_loss(), &name).await, "starts"),
         (start_error(unseen.clone(), &name).await, "allow `events:DescribeEventBus`"),
         (start_error(unseen.accept_loss(), &name).await, "starts"),
+        (
+            start_error(Sqs::new(sqs(&url)), "arn:aws:sqs:eu-west-1:123456789012:a").await,
+            "the queue is in eu-west-1",
+        ),
         (start_error(Sqs::new(sqs(&url)), "orders.order-placed").await, "choose one with `.to(…)`"),
     ] {
         assert!(error.contains(expected), "{expected}: {error}");

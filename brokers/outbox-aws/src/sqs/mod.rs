@@ -66,8 +66,23 @@ fn is_url(queue: &str) -> bool {
     queue.starts_with("https://") || queue.starts_with("http://")
 }
 
+/// The region in an ARN, or in a URL of AWS.
+fn region(queue: &str) -> Option<&str> {
+    let of_url =
+        || queue.strip_prefix("https://sqs.")?.split_once(".amazonaws.com").map(|(region, _)| region);
+    queue.strip_prefix("arn:").and_then(|arn| arn.split(':').nth(2)).or_else(of_url)
+}
+
 impl Queues {
     async fn url(&self, queue: &str) -> Result<String, Fault> {
+        // The client asks only its own region, which can have a queue of the same name.
+        if let Some((wanted, own)) =
+            region(queue).zip(self.client.config().region()).filter(|(wanted, own)| *wanted != own.as_ref())
+        {
+            return Err(Fault::invalid(format!(
+                "the queue is in {wanted}, and the client in {own}; use a client of its region"
+            )));
+        }
         if let Some(url) = self.urls.get(queue).or_else(|| is_url(queue).then(|| queue.to_owned())) {
             return Ok(url);
         }

@@ -70,10 +70,10 @@ impl Subscription {
         }
     }
 
-    /// How long a received message is hidden, instead of the queue's setting; 1 s to 12 h, default 30 s. It only has to be stored
+    /// How long a received message is hidden, instead of the queue's visibility timeout; 1 s to 12 h, default 30 s. It only has to be stored
     /// in this time, not handled. If an instance stops, its messages come back after it.
     #[must_use]
-    pub fn visibility_timeout(self, time: Duration) -> Self {
+    pub fn hide_for(self, time: Duration) -> Self {
         Self { visibility: i32::try_from(time.as_secs()).unwrap_or(i32::MAX).clamp(1, 12 * 3_600), ..self }
     }
 

@@ -72,7 +72,7 @@ async fn delete_queue(url: &str, name: &str) {
 }
 
 fn subscribe(url: &str, queue: &str) -> Subscription {
-    Sqs::new(sqs(url)).subscribe(queue).visibility_timeout(Duration::from_secs(3))
+    Sqs::new(sqs(url)).subscribe(queue).hide_for(Duration::from_secs(3))
 }
 
 /// Takes all messages of a queue. `event` finds the CloudEvent in a body.

@@ -28,9 +28,9 @@ async fn the_status_decides_whether_a_request_is_done_waits_or_uses_an_attempt()
         ("410", (Status::Dead, 1)),
         ("429", waits),
         ("500", retried),
-        ("502", waits),
+        ("502", retried),
         ("503", waits),
-        ("504", waits),
+        ("504", retried),
     ];
     let (store, table) = (stored(&[numbered(1)]), server.table(&cases.map(|(code, _)| code)));
     let rows = try_once(&store, local(&store, table.clone())).await;
@@ -101,4 +101,20 @@ async fn a_body_without_an_end_is_a_success() {
     let rows = tokio::time::timeout(outbox_tests::wait::TIMEOUT, try_once(&store, webhooks)).await.unwrap();
     assert_eq!(rows["endless"].status, Status::Dispatched);
     endless.await.unwrap();
+}
+
+#[tokio::test]
+async fn a_short_retry_after_does_not_use_up_the_attempts_in_minutes() {
+    let server = Server::start(|_, _| {
+        Some((StatusCode::INTERNAL_SERVER_ERROR, [("retry-after", "1")]).into_response())
+    })
+    .await;
+    let store = stored(&[numbered(1)]);
+    let (relay, mut now) =
+        (relay(&store, local(&store, server.table(&["a"]))), Utc::now() + Duration::from_secs(1));
+    while server.of("a").len() < 13 {
+        now += Duration::from_hours(2);
+        relay.pass_at(Some(now)).await.unwrap();
+    }
+    assert!((store.rows()[1].available_at - now).num_minutes() >= 59);
 }
