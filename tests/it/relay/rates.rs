@@ -37,6 +37,7 @@ async fn relays_share_a_rate_and_use_no_attempt_for_the_wait(database: &TestData
             .count("outbox_deliveries WHERE status = 'pending' AND attempts = 0 AND last_error IS NULL")
             .await
             == 37
+            && log.count("crm.sync") >= 3
     })
     .await;
     for relay in relays {

@@ -100,11 +100,16 @@ fn the_application_clock_is_read_in_few_places() {
     assert_eq!(
         found,
         [
+            // The time of a signature, and the age of a request.
+            "brokers/outbox-webhooks/src/client.rs",
+            "brokers/outbox-webhooks/src/request.rs",
             // An operator's "two hours ago".
             "outbox-cli/src/values.rs",
             "outbox-core/src/consume/jump.rs",
             "outbox-core/src/observe/mod.rs",
             "outbox-core/src/raise/envelope.rs",
+            // When a call began, for an operator who looks for it at the provider.
+            "outbox-core/src/router/effects.rs",
             // Compares it with the database's clock.
             "outbox-seaorm/src/doctor/server.rs",
             // The age of a message id, which has the time of this clock.
