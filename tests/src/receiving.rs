@@ -65,6 +65,12 @@ impl<S: InboundStore> Service<S> {
         consumer.run(self.until(number)).await.unwrap();
     }
 
+    /// Runs an instance until so many events are handled. It needs no order.
+    pub async fn run_until_all(&self, source: impl Source, count: usize) {
+        let consumer = self.consumer(source).relay(|relay| relay.with_config(crate::running::fast()));
+        consumer.run(until("all are handled", async || self.numbers().len() >= count)).await.unwrap();
+    }
+
     /// The numbers of the handled events, in the order of the calls.
     pub fn numbers(&self) -> Vec<u32> {
         self.handled.lock().unwrap().iter().map(|(number, _)| *number).collect()

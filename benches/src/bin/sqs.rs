@@ -1,6 +1,6 @@
 //! Counts the requests to SQS for each event of a backlog, checks included.
 //!
-//! Usage: `scripts/servers.sh run -- cargo run --release -p outbox-benches --bin sqs -- URL`. It empties the outbox of that database.
+//! Usage: `scripts/servers.sh run -- cargo run -p outbox-benches --bin sqs -- URL`. It empties the outbox of that database.
 
 #![allow(clippy::print_stdout)] // It prints its results.
 

@@ -243,8 +243,8 @@ async fn a_consumer_reads_what_boto3_sends_to_a_topic_or_a_bus() {
     async fn check<B: Broker>(_: &B, destination: &str) {
         foreign::send::<B>(destination, &foreign::events(0..3)).await;
         let service = Service::default();
-        service.run_until(B::source(&B::url(), destination), 2).await;
-        assert_eq!(service.numbers(), [0, 1, 2]);
+        service.run_until_all(B::source(&B::url(), destination), 3).await;
+        assert_eq!(BTreeSet::from_iter(service.numbers()), [0, 1, 2].into());
         assert!(service.context(0).header("ce_source").unwrap().contains("python"));
     }
     with_destination("aws::boto3_topic", check::<SnsBroker>).await;

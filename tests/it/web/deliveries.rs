@@ -93,3 +93,21 @@ async fn a_key_that_a_delivery_blocks_shows_the_later_ones_of_that_handler() {
 async fn last(database: &TestDatabase, handler: &str) -> RowId {
     RowId(deliveries(database, handler).await.pop().unwrap().parse().unwrap())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_receipt_is_shown_as_text() {
+    let database = database("web::receipt").await;
+    let subject = Sql::new(&database);
+    subject.append(&[placed(1)]).await;
+    let charge = async |_: outbox_tests::events::OrderPlaced, once: outbox_core::AtMostOnce| {
+        once.receipt("ch_1 <b>paid</b>");
+        Ok::<_, outbox_core::HandlerError>(())
+    };
+    let router = outbox_core::Router::builder().on("payments.charge", charge).build().unwrap();
+    outbox_core::Relay::new(subject.store().clone(), router).pass().await.unwrap();
+    let (service, browser) = (Service::start(console(&database), Some(ann())).await, Browser::open().await);
+    browser.goto(&service.url("events/1")).await;
+    browser.sees("ch_1 <b>paid</b>").await;
+    browser.close().await;
+    database.drop().await;
+}

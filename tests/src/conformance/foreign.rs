@@ -232,7 +232,7 @@ pub async fn any_headers_that_a_save_accepts_arrive_unchanged<B: Broker>(_: &B, 
     publish(publication(B::publisher(&B::url()), destination), &events[..150]).await;
     publish(publication(B::publisher(&B::url()), destination).structured(), &events[150..]).await;
     let service = Service::default();
-    service.run_until(B::source(&B::url(), destination), 199).await;
+    service.run_until_all(B::source(&B::url(), destination), 200).await;
     for (event, number) in events.iter().zip(0..) {
         let cx = service.context(number);
         let mut headers = cx.headers().clone();
