@@ -212,9 +212,9 @@ async fn the_provider_is_asked_before_a_call_is_repeated() {
         for (first, crashes) in [(Call::Hangs, true), (Call::Hangs, false), (Call::HasNoAnswer, false)] {
             let (subject, provider) = (Memory::default(), Provider::with(&[first]));
             if crashes {
-                crash(&subject, &provider).await
+                crash(&subject, &provider).await;
             } else {
-                drop(subject.append(&[placed(1)]).await)
+                subject.append(&[placed(1)]).await;
             }
             let ask = move |message: MessageContext| std::future::ready(answer(message.attempt()));
             let row = finish(&subject, provider.router().ask_provider(ID, ask)).await;

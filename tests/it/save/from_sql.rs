@@ -170,9 +170,9 @@ async fn it_waits_for_a_writer_of_the_same_key_in_both_directions(database: &Tes
             tokio::spawn(async move {
                 let tx = db.begin().await.unwrap();
                 if is_sql {
-                    drop(tx.execute_unprepared(&sql).await.unwrap())
+                    tx.execute_unprepared(&sql).await.unwrap();
                 } else {
-                    _ = append(&tx, CustomerMoved { customer_id: 7 }).await.unwrap()
+                    append(&tx, CustomerMoved { customer_id: 7 }).await.unwrap();
                 }
                 tx
             })
