@@ -9,7 +9,7 @@
 
 #![allow(clippy::print_stdout)]
 
-use apalis::prelude::{BoxDynError, TaskBuilder, TaskSink, WorkerBuilder, WorkerContext};
+use apalis::prelude::{BackendExt, BoxDynError, TaskBuilder, TaskSink, WorkerBuilder, WorkerContext};
 use apalis_sqlite::{SqlitePool, SqliteStorage};
 use outbox_seaorm::{
     HandlerError, MessageContext, OutboxEvent, Relay, Router, SeaOrmStore, State, append, migrate,
@@ -17,6 +17,7 @@ use outbox_seaorm::{
 use schemars::JsonSchema;
 use sea_orm::{Database, DatabaseConnection, TransactionTrait};
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
 #[outbox(name = "orders.order-placed", version = 1, ordering = none)]
@@ -62,7 +63,8 @@ async fn main() -> Result<(), BoxDynError> {
     let (db, jobs) = databases().await?;
     let router = Router::builder().state(jobs.clone()).on("invoices.enqueue", enqueue).build()?;
     let relay = Relay::new(SeaOrmStore::new(db), router).spawn().await?;
-    WorkerBuilder::new("invoices").backend(SqliteStorage::new(&jobs)).build(render).run().await?;
+    let queue = SqliteStorage::new(&jobs).poll_with_interval(Duration::from_millis(100));
+    WorkerBuilder::new("invoices").backend(queue).build(render).run().await?;
     Ok(relay.shutdown().await?)
 }
 
