@@ -101,7 +101,7 @@ pub(crate) struct Answer {
     pub(crate) retry_after: Option<Duration>,
 }
 
-/// Why there is no answer, without the URL.
+/// Why a request got no answer. The text never contains the URL.
 pub(crate) enum NoAnswer {
     Refused(String),
     Failed(String),

@@ -34,8 +34,8 @@ impl OutboxEvent for WebhookRequest {
     }
 }
 
-/// The row for an endpoint. It keeps the aggregate of the event, so whoever deletes the events of a person deletes it too. Its
-/// id is the same in each attempt, so it is stored once.
+/// The row for an endpoint. It has the aggregate of its event, so erasing the events of a person erases it too.
+/// Its id is the same in each attempt, so it is stored once.
 pub(crate) fn row(event: &Outgoing, endpoint: &str) -> Outgoing {
     let mut row = event.clone();
     row.key = event.key.as_ref().map(|key| format!("webhook={endpoint:?}/{key}"));

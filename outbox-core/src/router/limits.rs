@@ -74,9 +74,9 @@ impl RouterBuilder {
         self
     }
 
-    /// Lets calls of a handler run beside the relay's `concurrency`, and beside its `batch_size` once they have taken a second.
-    /// It is for a handler with [`circuit_by`](Self::circuit_by) that only waits for the network: then a hundred tenants
-    /// that begin to hang at once leave room for the others.
+    /// Calls of this handler don't count for the relay's `concurrency`. After a second, they don't count for its `batch_size`
+    /// either. Use it for a handler with [`circuit_by`](Self::circuit_by) that only waits for the network. Then tenants that
+    /// hang leave room for the others.
     #[track_caller]
     pub fn without_slot(mut self, id: &str) -> Self {
         self.of_calls.push(Limit {

@@ -71,7 +71,7 @@ pub struct EffectChange<'a> {
     pub message_id: MessageId,
     /// The stored id of the handler.
     pub handler: &'a str,
-    /// Nothing changes unless the stored record has this token. `None` expects that there is none.
+    /// The change is made only if the stored record has this token. With `None`, only if no record is stored.
     pub from: Option<LeaseToken>,
     /// The new record.
     pub to: Option<&'a Effect>,
