@@ -98,6 +98,10 @@ pub(crate) const MAX_WAIT: Duration = LINGER;
 
 // ---- Batches, rates and tenants
 
+/// So many claimed rows of a key are published at once, at least, if the broker keeps their order.
+pub(crate) const MIN_PUBLISHED_RUN: usize = 8;
+/// How long the messages of such a run are encoded, at most. The others are published one by one.
+pub(crate) const RUN_ENCODING: Duration = SECOND;
 /// How many rows of failed batches are remembered.
 pub(crate) const MAX_SPOILED: usize = 10_000;
 /// Unused permits are kept for this part of a rate's period, and at least this long. So many more calls can fall into a period.

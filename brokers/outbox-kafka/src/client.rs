@@ -21,6 +21,9 @@ use std::{
 /// Time limit of questions to the cluster. Shorter than that of a relay's check, so that its error has the reason.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(8);
 
+/// How long the client may try to send a message. The same is in `FIXED`.
+pub(crate) const MESSAGE_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// Settings that the promises of this crate depend on.
 const FIXED: [(&str, &str); 5] = [
     // Retries inside the client create no duplicates.
@@ -57,7 +60,7 @@ const DEFAULTS: [(&str, &str); 4] = [
 /// change it; the client's own default is 45 seconds.
 const SESSION_TIMEOUT: (&str, &str) = ("session.timeout.ms", "10000");
 
-type Producer = FutureProducer<Callbacks>;
+pub(crate) type Producer = FutureProducer<Callbacks>;
 type Admin = AdminClient<DefaultClientContext>;
 
 /// A producer that connects when it's needed, and is replaced after a fatal error, for example when the cluster has
@@ -157,6 +160,11 @@ impl Client {
         }
     }
 
+    /// The settings of a producer.
+    pub(crate) fn config(&self) -> ClientConfig {
+        self.batches.config.clone()
+    }
+
     pub(crate) fn admin(&self) -> Result<Arc<Admin>, PublishError> {
         // The admin client of rdkafka never asks for a token.
         if self.callbacks.tokens.is_some() {
@@ -178,6 +186,10 @@ fn is_protocol(scheme: &str) -> bool {
 }
 
 async fn send(producer: &Producer, message: &Outgoing) -> Result<(), KafkaError> {
+    producer.send(record(message), Duration::ZERO).await.map(drop).map_err(|(error, _)| error)
+}
+
+pub(crate) fn record(message: &Outgoing) -> FutureRecord<'_, String, Vec<u8>> {
     let mut headers =
         OwnedHeaders::new().insert(Header { key: "content-type", value: Some(message.content_type) });
     for (name, value) in &message.attributes {
@@ -192,7 +204,7 @@ async fn send(producer: &Producer, message: &Outgoing) -> Result<(), KafkaError>
     }
     let mut record = FutureRecord::to(&message.destination).payload(&message.payload).headers(headers);
     record.key = message.key.as_ref();
-    producer.send(record, Duration::ZERO).await.map(drop).map_err(|(error, _)| error)
+    record
 }
 
 pub(crate) fn is_too_large(result: &Result<(), KafkaError>) -> bool {
@@ -225,7 +237,7 @@ pub(crate) fn publish_error(error: KafkaError) -> PublishError {
 }
 
 /// The values are replaced as a whole, so they are valid even after a panic.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -2,6 +2,7 @@
 
 mod client;
 mod context;
+mod in_order;
 mod member;
 mod record;
 mod subscription;
@@ -11,6 +12,7 @@ pub use context::Token;
 pub use subscription::Subscription;
 
 use client::{Client, is_too_large};
+use in_order::InOrder;
 use outbox_core::publish::{DestinationProblem, Outgoing, PublishError, Publisher};
 use std::{collections::BTreeSet, error::Error, sync::Arc};
 
@@ -18,6 +20,7 @@ use std::{collections::BTreeSet, error::Error, sync::Arc};
 #[derive(Clone, Debug)]
 pub struct Kafka {
     client: Arc<Client>,
+    in_order: Arc<InOrder>,
     declares: bool,
     lossy: BTreeSet<String>,
 }
@@ -46,8 +49,12 @@ impl Kafka {
     ///
     /// If a setting is unknown or invalid, or could lose messages.
     pub fn with_settings(brokers: &str, settings: &[(&str, &str)]) -> Result<Self, PublishError> {
-        let client = Arc::new(Client::new(brokers, settings, None)?);
-        Ok(Self { client, declares: false, lossy: BTreeSet::new() })
+        Client::new(brokers, settings, None).map(Self::of)
+    }
+
+    fn of(client: Client) -> Self {
+        let in_order = Arc::new(InOrder::new(client.config(), client.callbacks.clone()));
+        Self { client: Arc::new(client), in_order, declares: false, lossy: BTreeSet::new() }
     }
 
     /// As [`with_settings`](Self::with_settings), for a login with tokens (`OAUTHBEARER`), such as those of OIDC or
@@ -68,8 +75,7 @@ impl Kafka {
     ) -> Result<Self, PublishError> {
         let settings =
             [&[("security.protocol", "SASL_SSL"), ("sasl.mechanism", "OAUTHBEARER")], settings].concat();
-        let client = Arc::new(Client::new(brokers, &settings, Some(Arc::new(token)))?);
-        Ok(Self { client, declares: false, lossy: BTreeSet::new() })
+        Client::new(brokers, &settings, Some(Arc::new(token))).map(Self::of)
     }
 
     /// Creates missing topics when a relay or a consumer starts, with the cluster's default for partitions and replicas.
@@ -117,6 +123,14 @@ impl Publisher for Kafka {
             )),
             error => error,
         })
+    }
+
+    fn keeps_order(&self) -> bool {
+        self.in_order.is_available()
+    }
+
+    async fn publish_in_order(&self, messages: Vec<Outgoing>) -> usize {
+        self.in_order.send(&messages).await
     }
 
     async fn check(&self, destinations: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {

@@ -25,7 +25,8 @@ pub const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);
 ///
 /// A relay calls [`publish`](Self::publish) for many messages at once, so they share the client's connection and its
 /// round trips. Messages with the same ordering key are the exception: the next one is published only after the one
-/// before it was confirmed. So a publisher can send messages in any order, and needs no batches of its own.
+/// before it was confirmed, unless the publisher [`keeps_order`](Self::keeps_order). So a publisher can send messages in any
+/// order, and needs no batches of its own.
 ///
 /// A message can be published several times, always with the same [`message_id`](Outgoing::message_id).
 pub trait Publisher: Send + Sync + 'static {
@@ -39,6 +40,20 @@ pub trait Publisher: Send + Sync + 'static {
     ///
     /// Anything but a confirmation.
     fn publish(&self, message: Outgoing) -> impl Future<Output = Result<(), PublishError>> + Send;
+
+    /// Whether [`publish_in_order`](Self::publish_in_order) can be used now. Default: no.
+    fn keeps_order(&self) -> bool {
+        false
+    }
+
+    /// Sends messages with the same key and destination, without waiting for each confirmation. Returns how many are confirmed,
+    /// counted from the first. The relay passes the others to [`publish`](Self::publish), which reports what is wrong.
+    ///
+    /// Implement it only if the broker guarantees that it stores no message without all those before it. The time limit is that
+    /// of `publish`, also if the future is dropped.
+    fn publish_in_order(&self, _messages: Vec<Outgoing>) -> impl Future<Output = usize> + Send {
+        std::future::ready(0)
+    }
 
     /// Looks for destinations that are missing or could lose messages. A relay calls it when it starts, before the first
     /// message to a destination, and every ten seconds while it publishes there. Messages wait while there is a problem.
@@ -68,6 +83,14 @@ pub trait Publisher: Send + Sync + 'static {
 impl<P: Publisher> Publisher for Arc<P> {
     async fn publish(&self, message: Outgoing) -> Result<(), PublishError> {
         P::publish(self, message).await
+    }
+
+    fn keeps_order(&self) -> bool {
+        P::keeps_order(self)
+    }
+
+    async fn publish_in_order(&self, messages: Vec<Outgoing>) -> usize {
+        P::publish_in_order(self, messages).await
     }
 
     async fn check(&self, destinations: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {

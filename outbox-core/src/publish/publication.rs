@@ -6,11 +6,18 @@ use super::{
 };
 use crate::{
     event::{EventSelection, OutboxEvent},
-    handler::{Call, ErasedHandler, HandlerError, MessageContext},
+    handler::{Call, ErasedHandler, HandlerError, HandlerFuture, MessageContext},
     row::HandlerState,
+    tuning::RUN_ENCODING,
 };
-use std::{collections::BTreeSet, fmt, future::Future, pin::Pin, sync::Arc};
-use tokio::time::timeout;
+use std::{
+    collections::BTreeSet,
+    fmt,
+    future::Future,
+    pin::Pin,
+    sync::{Arc, OnceLock},
+};
+use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Publishes events to a message broker.
@@ -223,6 +230,13 @@ impl<P: Publisher> Publication<P> {
 pub(crate) trait AnyPublication: Send + Sync {
     fn describe(&self) -> PublicationDescriptor;
 
+    fn keeps_order(&self) -> bool;
+
+    /// Publishes the first messages of an ordering key, as long as they have one key and one destination. Sets how many are
+    /// confirmed.
+    fn publish_run(self: Arc<Self>, run: &[MessageContext], confirmed: Arc<OnceLock<usize>>)
+    -> HandlerFuture;
+
     /// The check that a relay makes when it starts.
     fn check(
         &self,
@@ -230,6 +244,37 @@ pub(crate) trait AnyPublication: Send + Sync {
 }
 
 impl<P: Publisher> AnyPublication for Publication<P> {
+    fn keeps_order(&self) -> bool {
+        self.publisher.keeps_order()
+    }
+
+    fn publish_run(
+        self: Arc<Self>,
+        run: &[MessageContext],
+        confirmed: Arc<OnceLock<usize>>,
+    ) -> HandlerFuture {
+        let run = run.to_vec();
+        Box::pin(async move {
+            let (mut messages, started) = (Vec::<Outgoing>::new(), Instant::now());
+            for cx in run.iter().take_while(|_| started.elapsed() < RUN_ENCODING) {
+                let Ok(message) = self.encoded(self.message(cx)).await else { break };
+                let first = messages.first().unwrap_or(&message);
+                if message.key.is_none()
+                    || (&message.key, &message.destination) != (&first.key, &first.destination)
+                {
+                    break;
+                }
+                messages.push(message);
+            }
+            if let [first, _, ..] = &messages[..] {
+                self.checks.pass(&self.publisher, &first.destination).await.map_err(handler_error)?;
+                let sent = messages.len();
+                let _ = confirmed.set(self.publisher.publish_in_order(messages).await.min(sent));
+            }
+            Ok(())
+        })
+    }
+
     fn describe(&self) -> PublicationDescriptor {
         let events = self.events.events.iter().flat_map(|event| {
             let versions = event.readable().filter(|name| name.name == event.event_type);

@@ -52,7 +52,7 @@ pub(crate) enum BatchEnd {
     NotStarted,
     /// Rows have its result, or are behind one that has failed.
     Reported,
-    /// Only single calls can show which rows fail.
+    /// Rows without a report need a call of their own.
     Singly,
 }
 
@@ -137,9 +137,7 @@ impl Router {
         if !caller.gates().is_callable(&entry.id) {
             return BatchEnd::Singly;
         }
-        let messages: Arc<[_]> =
-            batch.iter().map(|dispatch| entry.for_call(&self.message(dispatch))).collect();
-        let call = Call::new(entry.id.clone(), messages[0].clone(), Some(messages), self.states.clone());
+        let call = self.call_for(entry, batch);
         let span = tracing::info_span!("outbox.handle_batch", handler = &*entry.id, events = batch.len());
         let started = Instant::now();
         let set_calling = |is_calling| {
@@ -183,8 +181,15 @@ impl Router {
         BatchEnd::Reported
     }
 
+    pub(super) fn call_for(&self, entry: &Entry, batch: &[Dispatch]) -> Call {
+        let messages: Arc<[_]> =
+            batch.iter().map(|dispatch| entry.for_call(&self.message(dispatch))).collect();
+        Call::new(entry.id.clone(), messages[0].clone(), Some(messages), self.states.clone())
+    }
+
+    /// Whether rows can share a call.
     pub(crate) fn has_batches(&self) -> bool {
-        self.entries.iter().any(|entry| entry.batch_size.is_some())
+        self.entries.iter().any(|entry| entry.batch_size.is_some() || entry.publication.is_some())
     }
 
     /// The handler of a delivery and the size of its batches, if the row can be part of one. A row that has failed or was in a
@@ -247,12 +252,12 @@ impl Entry {
     }
 
     /// Waits until `max_running` allows another call. Returns `None` if that takes too long.
-    async fn running(&self, limit: &StartLimit) -> Option<impl Sized + Send> {
+    pub(super) async fn running(&self, limit: &StartLimit) -> Option<impl Sized + Send> {
         let Some((_, running)) = &self.running else { return Some(None) };
         limit.wait(running.acquire()).await.map(Result::ok)
     }
 
-    fn observe(
+    pub(super) fn observe(
         &self,
         observers: &Observers,
         row: &ClaimedRow,
@@ -264,7 +269,7 @@ impl Entry {
     }
 
     /// The tracing span of one call, linked to the trace of the event.
-    fn span(&self, row: &ClaimedRow) -> Span {
+    pub(super) fn span(&self, row: &ClaimedRow) -> Span {
         let ClaimedRow { id, envelope, attempts, claims, .. } = row;
         let span = tracing::info_span!(
             "outbox.handle",

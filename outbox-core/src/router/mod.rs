@@ -16,6 +16,7 @@ mod queues;
 mod register;
 mod registry;
 mod reports;
+mod runs;
 mod start_limit;
 mod subscriptions;
 mod tenants;

@@ -12,4 +12,5 @@ mod nats_streams;
 mod publication;
 mod rabbitmq;
 mod restart;
+mod runs;
 mod webhooks;

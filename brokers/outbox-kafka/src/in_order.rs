@@ -1,0 +1,131 @@
+//! Sends several messages of a key without waiting for each confirmation.
+//!
+//! A broker stores the messages of an idempotent producer only in the order of their numbers. But there are three ways for a
+//! message to pass one that has failed:
+//!
+//! * After a refusal, the client numbers the waiting messages anew. `enable.gapless.guarantee` makes it stop instead.
+//! * It does the same after the time limit of a message. So this producer has none, and is discarded when a run takes too long.
+//! * A broker accepts any number from a producer that it doesn't know. So the first message of a run is confirmed first.
+
+use crate::{
+    client::{MESSAGE_TIMEOUT, Producer, lock, record},
+    context::Callbacks,
+};
+use outbox_core::publish::Outgoing;
+use rdkafka::{
+    ClientConfig,
+    config::FromClientConfigAndContext,
+    producer::{DeliveryFuture, Producer as _, PurgeConfig},
+};
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+use tokio::time::{Instant, timeout_at};
+
+const SETTINGS: [(&str, &str); 2] = [("enable.gapless.guarantee", "true"), ("message.timeout.ms", "0")];
+
+/// After a failure, messages are sent one by one for this long. A new producer would probably fail too.
+const PAUSE: Duration = Duration::from_mins(1);
+
+pub(crate) struct InOrder {
+    config: ClientConfig,
+    callbacks: Callbacks,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    producer: Option<Arc<Producer>>,
+    failed_at: Option<Instant>,
+}
+
+impl State {
+    fn is_paused(&self) -> bool {
+        self.failed_at.is_some_and(|at| at.elapsed() < PAUSE)
+    }
+}
+
+impl InOrder {
+    pub(crate) fn new(mut config: ClientConfig, callbacks: Callbacks) -> Self {
+        for (name, value) in SETTINGS {
+            config.set(name, value);
+        }
+        Self { config, callbacks, state: Mutex::default() }
+    }
+
+    pub(crate) fn is_available(&self) -> bool {
+        !lock(&self.state).is_paused()
+    }
+
+    /// Returns how many of the first messages are confirmed.
+    pub(crate) async fn send(&self, messages: &[Outgoing]) -> usize {
+        let (Some((first, rest)), Some(producer)) = (messages.split_first(), self.producer()) else {
+            return 0;
+        };
+        let mut run = Run { sender: self, producer, unconfirmed: messages.len() };
+        let send = async {
+            run.send(std::slice::from_ref(first)).await?;
+            run.send(rest).await
+        };
+        let _ = timeout_at(Instant::now() + MESSAGE_TIMEOUT, send).await;
+        messages.len() - run.unconfirmed
+    }
+
+    fn producer(&self) -> Option<Arc<Producer>> {
+        let mut state = lock(&self.state);
+        if state.producer.is_none() && !state.is_paused() {
+            let created = Producer::from_config_and_context(&self.config, self.callbacks.clone());
+            state.failed_at = created.is_err().then(Instant::now);
+            state.producer = created.ok().map(Arc::new);
+        }
+        state.producer.clone()
+    }
+}
+
+/// Discards the producer unless all messages are confirmed, also if its future is dropped.
+struct Run<'a> {
+    sender: &'a InOrder,
+    producer: Arc<Producer>,
+    unconfirmed: usize,
+}
+
+impl Run<'_> {
+    fn is_current(&self, state: &State) -> bool {
+        state.producer.as_ref().is_some_and(|current| Arc::ptr_eq(current, &self.producer))
+    }
+
+    async fn send(&mut self, messages: &[Outgoing]) -> Option<()> {
+        let deliveries = self.enqueue(messages);
+        let is_whole = deliveries.len() == messages.len();
+        for delivery in deliveries {
+            delivery.await.ok()?.ok()?;
+            self.unconfirmed -= 1;
+        }
+        is_whole.then_some(())
+    }
+
+    /// Stops at the first message that the client refuses. Under the lock, because a purge in between would leave a gap.
+    fn enqueue(&self, messages: &[Outgoing]) -> Vec<DeliveryFuture> {
+        let state = lock(&self.sender.state);
+        let messages = if self.is_current(&state) { messages } else { &[] };
+        messages.iter().map_while(|message| self.producer.send_result(record(message)).ok()).collect()
+    }
+}
+
+impl Drop for Run<'_> {
+    fn drop(&mut self) {
+        let mut state = lock(&self.sender.state);
+        if self.unconfirmed > 0 && self.is_current(&state) {
+            *state = State { producer: None, failed_at: Some(Instant::now()) };
+            self.producer.purge(PurgeConfig::default().queue().inflight().non_blocking());
+        }
+    }
+}
+
+/// Shows no settings, because they contain passwords.
+impl std::fmt::Debug for InOrder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("InOrder").field("is_available", &self.is_available()).finish_non_exhaustive()
+    }
+}
