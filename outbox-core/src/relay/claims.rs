@@ -41,6 +41,7 @@ impl<S: OutboxStore> Engine<S> {
     pub(crate) async fn claim(&mut self, table: Table) -> ClaimResult {
         // Otherwise a claim that fails before it finds out would be repeated at once.
         self.feed_mut(table).left_out = false;
+        self.feed_mut(table).holds_all_keys = false;
         self.feed_mut(table).paced.retain(|_, until| *until > Instant::now());
         // Most relays have no queues, and don't ask for deliveries.
         if table == Table::Deliveries && self.context.plan().open(table).is_empty() {
@@ -103,7 +104,7 @@ impl<S: OutboxStore> Engine<S> {
         };
         Ok(match claimed {
             0 if rated_rows == 0 => ClaimResult::Empty,
-            1.. if claimed >= rows.min(event_rows) => ClaimResult::Full,
+            1.. if claimed >= rows.min(event_rows) && !self.feed(table).holds_all_keys => ClaimResult::Full,
             _ => ClaimResult::Partial,
         })
     }
@@ -218,7 +219,7 @@ impl<S: OutboxStore> Engine<S> {
                 Ok(claimed) => {
                     let is_full = limits.may_grow()
                         && claimed.rows.len() >= limits.rows.min(limits.event_rows) as usize;
-                    if !limits.is_exact {
+                    if is_full || !(limits.is_exact || self.feed(table).waits_for_brokers()) {
                         self.feed_mut(table).sizer.claimed(is_full, is_idle, claimed.oldest);
                     }
                     count += self.take(table, claimed, token, asked).await;
@@ -254,9 +255,13 @@ impl<S: OutboxStore> Engine<S> {
         let is_full =
             limits.may_grow() && claimed.rows.len() * 4 >= limits.rows.min(limits.event_rows) as usize;
         // A smaller claim has no meaning while marks are being written: their keys wait for them.
-        if is_full || (self.marks.is_empty() && !limits.is_exact) {
+        if is_full || (self.marks.is_empty() && !limits.is_exact && !self.feed(table).waits_for_brokers()) {
             let feed = self.feed_mut(table);
             feed.ordered_sizer.claimed(is_full, feed.in_flight.is_idle_except_publishing(), claimed.oldest);
+        }
+        if limits.may_grow() {
+            let has_marks = !self.marks.is_empty();
+            self.feed_mut(table).note_keys(&claimed.rows, has_marks);
         }
         Ok(self.take(table, claimed, token, asked).await)
     }

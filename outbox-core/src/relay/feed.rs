@@ -6,10 +6,15 @@ use super::{
     in_flight::{InFlight, share},
 };
 use crate::{
+    row::ClaimedRow,
     store::{OutboxStore, delivery::Table},
-    tuning::{CONTROL_INTERVAL, RATE_SLACK},
+    tuning::{CONTROL_INTERVAL, FULL_LOOK, RATE_SLACK},
 };
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::time::Instant;
 
 /// The claims from one table. The outbox and the deliveries each have their own slots and rows, so neither holds up the other.
@@ -22,6 +27,10 @@ pub(super) struct Feed<S> {
     pub(super) ordered_first: bool,
     /// Whether the last claim left out events that held enough rows.
     pub(super) left_out: bool,
+    /// When an ordered claim last found nothing while rows of this relay were unfinished. They hold all keys then.
+    pub(super) held_all_keys: Option<Instant>,
+    /// Whether the last ordered claim has probably taken all keys again, so that the next one has to wait for their marks.
+    pub(super) holds_all_keys: bool,
     /// Handlers with a rate whose rows aren't claimed before a time.
     pub(super) paced: BTreeMap<Arc<str>, Instant>,
 }
@@ -45,6 +54,8 @@ impl<S: OutboxStore> Feed<S> {
             ordered_sizer: ClaimSizer::ordered(),
             ordered_first: true,
             left_out: false,
+            held_all_keys: None,
+            holds_all_keys: false,
             paced: BTreeMap::new(),
         }
     }
@@ -54,6 +65,16 @@ impl<S: OutboxStore> Feed<S> {
     pub(super) fn pace(&mut self, handler: &Arc<str>, from: Instant, wait: Duration) {
         let wait = wait.min(CONTROL_INTERVAL) + (RATE_SLACK / 2).mul_f64(fastrand::f64());
         self.paced.insert(handler.clone(), from + wait);
+    }
+
+    /// Notes the rows of an ordered claim. If a backlog has few keys, a claim right after it would search the queue in vain.
+    pub(super) fn note_keys(&mut self, rows: &[ClaimedRow], has_marks: bool) {
+        if rows.is_empty() && (has_marks || !self.in_flight.is_empty()) {
+            self.held_all_keys = Some(Instant::now());
+        } else if self.held_all_keys.is_some_and(|at| at.elapsed() < FULL_LOOK) {
+            let keys: HashSet<_> = rows.iter().map(|row| &row.envelope.ordering_key).collect();
+            self.holds_all_keys = !rows.is_empty() && keys.len() * 2 <= rows.len();
+        }
     }
 
     /// When rows of a handler with a rate can be claimed again.
@@ -90,6 +111,12 @@ impl<S: OutboxStore> Feed<S> {
     /// Whether events that the last claim left out can be claimed again.
     pub(super) fn has_room_again(&self) -> bool {
         self.left_out && !(0..self.in_flight.groups().len()).any(|group| self.is_crowded(group))
+    }
+
+    /// Whether the last claim left out events only because their rows wait for message brokers. Then its size says nothing about
+    /// the backlog.
+    pub(super) fn waits_for_brokers(&self) -> bool {
+        self.left_out && self.in_flight.is_idle_except_publishing()
     }
 
     /// Whether handlers are faster than claims. Then claims are larger, and rows that still run don't count.

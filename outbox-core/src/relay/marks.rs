@@ -62,7 +62,10 @@ impl PendingMark {
     /// Whether its write lets relays claim rows of a table.
     fn frees(&self, table: Table) -> bool {
         let hands_over = table == Table::Deliveries && !self.mark.transition.handed_over().is_empty();
-        hands_over || (self.is_ordered && Table::of(self.mark.id) == table)
+        // The key stays claimed while the later rows of a run do.
+        let goes_on = matches!(self.mark.transition.of_row(), Transition::Dispatched | Transition::Deleted)
+            && self.place.as_ref().is_some_and(|place| !place.0.is_last());
+        hands_over || (self.is_ordered && !goes_on && Table::of(self.mark.id) == table)
     }
 }
 
@@ -365,4 +368,25 @@ async fn write_one_by_one<S: OutboxStore>(
         }
     }
     written
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::row::{AttemptOutcome, LeaseToken, RowId};
+
+    #[test]
+    fn a_key_is_claimed_again_only_when_its_run_has_ended() {
+        let frees = |transition, place: &Place| {
+            let mark = Mark { id: RowId(1), token: LeaseToken::new(), transition, is_replay: false };
+            PendingMark::new(mark, None, true, Some(place.clone())).frees(Table::Outbox)
+        };
+        let first = Place::default();
+        let last = first.next();
+        assert!(!frees(Transition::Dispatched, &first));
+        assert!(frees(Transition::Dispatched, &last));
+        assert!(
+            frees(Transition::Release, &first) && frees(Transition::Dead(AttemptOutcome::default()), &first)
+        );
+    }
 }

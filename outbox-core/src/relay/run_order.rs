@@ -14,6 +14,8 @@ struct Run {
     /// How many of their marks are stored.
     written: AtomicUsize,
     is_broken: AtomicBool,
+    /// The index of its last row.
+    last: AtomicUsize,
 }
 
 /// The place of a row in its run.
@@ -25,7 +27,12 @@ pub(crate) struct Place {
 
 impl Place {
     pub(super) fn next(&self) -> Self {
+        self.run.last.fetch_max(self.index + 1, SeqCst);
         Self { run: self.run.clone(), index: self.index + 1 }
+    }
+
+    pub(super) fn is_last(&self) -> bool {
+        self.run.last.load(SeqCst) == self.index
     }
 
     /// Whether an earlier mark of the run may be lost.
