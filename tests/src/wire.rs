@@ -31,6 +31,7 @@ pub enum Moment {
 struct State {
     server: String,
     connections: usize,
+    requests: usize,
     /// Connections with a lower number are silent.
     silent: usize,
     /// The requests that still pass.
@@ -101,6 +102,11 @@ impl Wire {
         self.state().connections
     }
 
+    /// The number of requests so far. A request is all that a client sends until it gets an answer.
+    pub fn requests(&self) -> usize {
+        self.state().requests
+    }
+
     async fn connect(self, mut client: TcpStream) {
         let (number, server) = {
             let mut state = self.state();
@@ -119,11 +125,12 @@ impl Wire {
 
     async fn forward(&self, client: &mut TcpStream, server: &mut TcpStream, number: usize) -> Option<()> {
         let (mut up, mut down) = (vec![0; 64 * 1024], vec![0; 64 * 1024]);
-        let (mut has_sent_text, mut loses_answer) = (false, false);
+        let (mut has_sent_text, mut loses_answer, mut is_answered) = (false, false, true);
         loop {
             tokio::select! {
                 read = client.read(&mut up) => {
                     let request = &up[..read.ok().filter(|bytes| *bytes > 0)?];
+                    self.state().requests += usize::from(std::mem::take(&mut is_answered));
                     loses_answer |= self.state().passes(request, number, &mut has_sent_text)? == Some(Moment::After);
                     server.write_all(request).await.ok()?;
                 }
@@ -132,6 +139,7 @@ impl Wire {
                     if self.state().is_slow {
                         tokio::time::sleep(Duration::from_micros(500)).await;
                     }
+                    is_answered = true;
                     client.write_all(&down[..bytes]).await.ok()?;
                 }
             }

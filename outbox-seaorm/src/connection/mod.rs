@@ -1,10 +1,13 @@
 //! Keeps broken connections out of pools: those that a cancelled call has left half-way, that have fallen silent, or that
-//! lead to a server which is no longer the primary.
+//! lead to a server which is no longer the primary. Keeps working ones while there is much to do.
 
 mod close;
 mod driver;
+mod kept;
 mod pool;
+mod statements;
 mod transaction;
+mod writer;
 
 pub(crate) use close::{Closing, begin_on, cancel_safe};
 pub(crate) use driver::max_connections;

@@ -6,15 +6,11 @@
 use super::{
     close::{Closing, breaks_when_dropped},
     driver,
+    kept::Kept,
+    writer::Writers,
 };
-use crate::sql::{
-    is_read_only,
-    probe::{ServerState, start},
-};
-use sea_orm::{
-    ConnectionTrait, DatabaseConnection, DbBackend, DbErr, ExecResult, QueryResult, RuntimeErr, Statement,
-};
-use sea_orm_migration::async_trait;
+use crate::sql::{is_read_only, probe::ServerState};
+use sea_orm::{DatabaseConnection, DbErr, RuntimeErr};
 use std::{
     future::Future,
     pin::Pin,
@@ -46,6 +42,8 @@ pub(crate) struct WatchedPool(Arc<Shared>);
 struct Shared {
     db: DatabaseConnection,
     is_server: bool,
+    kept: Arc<Kept>,
+    writers: Writers,
     /// Replaces the pool while that is stuck. The driver waits for a silent connection that is being returned until the
     /// operating system gives up, and so do the application's statements.
     spare: Mutex<Option<DatabaseConnection>>,
@@ -53,9 +51,31 @@ struct Shared {
 }
 
 impl WatchedPool {
+    /// It keeps connections only while the pool has others.
     pub(crate) fn new(db: DatabaseConnection) -> Self {
-        let is_server = driver::max_connections(&db).is_some();
-        Self(Arc::new(Shared { db, is_server, spare: Mutex::default(), last_state: <_>::default() }))
+        Self::with_patience(db, Duration::ZERO)
+    }
+
+    /// It also keeps connections while the pool has no other, each for this long. The caller has to leave some to others.
+    pub(crate) fn with_patience(db: DatabaseConnection, patience: Duration) -> Self {
+        let (is_server, kept) = (driver::max_connections(&db).is_some(), Kept::new(db.clone(), patience));
+        let writers = Writers::of(&db);
+        Self(Arc::new(Shared {
+            db,
+            is_server,
+            kept,
+            writers,
+            spare: Mutex::default(),
+            last_state: <_>::default(),
+        }))
+    }
+
+    pub(super) fn kept(&self) -> &Arc<Kept> {
+        &self.0.kept
+    }
+
+    pub(super) fn writers(&self) -> &Writers {
+        &self.0.writers
     }
 
     /// The application's pool itself.
@@ -81,7 +101,7 @@ impl WatchedPool {
         if !self.0.is_server || Handle::try_current().is_err() {
             return work.await;
         }
-        let mut work = Closing::new(Box::pin(work), breaks_when_dropped(self.get_database_backend()));
+        let mut work = Closing::new(Box::pin(work), breaks_when_dropped(self.0.db.get_database_backend()));
         let answer = tokio::select! {
             biased;
             result = work.finish() => Some(result),
@@ -137,6 +157,7 @@ impl WatchedPool {
 
     fn replace_connections(&self, why: &str) {
         *self.0.spare.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        self.0.kept.close_all();
         let closed = driver::close_idle(&self.0.db);
         tracing::warn!(closed, "{why}, so the idle connections of the pool are closed");
     }
@@ -145,27 +166,4 @@ impl WatchedPool {
 /// Whether [`WatchedPool::watch`] gave up.
 pub(super) fn is_silent(error: &DbErr) -> bool {
     matches!(error, DbErr::Conn(RuntimeErr::Internal(text)) if text == SILENT)
-}
-
-#[async_trait::async_trait]
-impl ConnectionTrait for WatchedPool {
-    fn get_database_backend(&self) -> DbBackend {
-        self.0.db.get_database_backend()
-    }
-
-    async fn execute_raw(&self, statement: Statement) -> Result<ExecResult, DbErr> {
-        self.watch(&start(&statement.sql), self.current().execute_raw(statement)).await
-    }
-
-    async fn execute_unprepared(&self, sql: &str) -> Result<ExecResult, DbErr> {
-        self.watch(&start(sql), self.current().execute_unprepared(sql)).await
-    }
-
-    async fn query_one_raw(&self, statement: Statement) -> Result<Option<QueryResult>, DbErr> {
-        self.watch(&start(&statement.sql), self.current().query_one_raw(statement)).await
-    }
-
-    async fn query_all_raw(&self, statement: Statement) -> Result<Vec<QueryResult>, DbErr> {
-        self.watch(&start(&statement.sql), self.current().query_all_raw(statement)).await
-    }
 }

@@ -3,8 +3,9 @@
 use super::{
     close::{Closing, breaks_when_dropped, cancel_safe, close},
     pool::{WatchedPool, is_silent},
+    writer::Turn,
 };
-use crate::sql::{Dialect, explain_begin, immediate, is_read_only, probe::start};
+use crate::sql::{Dialect, Fault, explain_begin, fault, immediate, is_read_only, probe::start};
 use sea_orm::{
     ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr, ExecResult, IsolationLevel,
     QueryResult, Statement, TransactionOptions, TransactionTrait,
@@ -18,6 +19,7 @@ use std::{
     },
     time::Duration,
 };
+use tokio::time::Instant;
 
 /// What the server enforces for a transaction of the library.
 #[derive(Clone, Copy, Debug)]
@@ -32,6 +34,7 @@ pub(crate) struct Limits {
 impl Limits {
     /// For a transaction that sends one statement after the other.
     pub(crate) const USUAL: Self = Self { idle: Duration::from_secs(15), waits_briefly: false };
+    pub(crate) const BRIEF: Self = Self { waits_briefly: true, ..Self::USUAL };
 }
 
 /// A transaction or a savepoint. As a connection, it runs the library's own statements.
@@ -43,6 +46,9 @@ pub(crate) struct GuardedTransaction {
     is_savepoint: bool,
     /// Restores the settings of the session, which the application uses next.
     restore: Option<&'static str>,
+    /// When its connection was taken from the pool, if that is to be kept.
+    kept_since: Option<Instant>,
+    turn: Turn,
 }
 
 /// The connection of a transaction and its savepoints.
@@ -74,13 +80,16 @@ impl WatchedPool {
     }
 
     async fn begin_with(&self, options: TransactionOptions) -> Result<GuardedTransaction, DbErr> {
+        let turn = self.writers().turn().await;
         let attempt = async || self.watch("BEGIN", self.current().begin_with_options(options)).await;
         let begun = match attempt().await {
             // Nothing has happened yet.
             Err(error) if is_silent(&error) => attempt().await,
             begun => begun,
         };
-        Ok(GuardedTransaction::new(begun.map_err(explain_begin)?, Some(self.clone())))
+        let mut tx = GuardedTransaction::new(begun.map_err(explain_begin)?, Some(self.clone()));
+        tx.turn = turn;
+        Ok(tx)
     }
 
     /// Begins a transaction with limits. It is READ COMMITTED: with MySQL's default level, a claim would block the
@@ -91,15 +100,32 @@ impl WatchedPool {
         first: Option<&str>,
     ) -> Result<GuardedTransaction, DbErr> {
         let dialect = Dialect::of(self.get_database_backend())?;
+        let settings = (dialect.settings)(limits.idle, limits.waits_briefly);
+        let statements = settings.as_deref().into_iter().chain(first).collect::<Vec<_>>().join("; ");
+        if let Some(mut tx) = self.kept_connection() {
+            tx.restore = dialect.restore_settings;
+            match tx.execute_unprepared(&format!("{}; {statements}", dialect.begin)).await {
+                // The pool's ping would have found that.
+                Err(error) if fault(&error) == Fault::Unavailable => {}
+                begun => return begun.map(|_| tx).map_err(explain_begin),
+            }
+        }
+        let keeps = self.kept().wants_more().await;
         let isolation_level = (dialect.backend == DbBackend::MySql).then_some(IsolationLevel::ReadCommitted);
         let mut tx = self.begin_with(TransactionOptions { isolation_level, ..immediate() }).await?;
-        tx.restore = dialect.restore_settings;
-        let settings = (dialect.settings)(limits.idle, limits.waits_briefly);
-        let statements: Vec<_> = settings.as_deref().into_iter().chain(first).collect();
+        (tx.restore, tx.kept_since) = (dialect.restore_settings, keeps.then(Instant::now));
         if !statements.is_empty() {
-            tx.execute_unprepared(&statements.join("; ")).await?;
+            tx.execute_unprepared(&statements).await?;
         }
         Ok(tx)
+    }
+
+    /// A connection that is in no transaction on the server.
+    pub(super) fn kept_connection(&self) -> Option<GuardedTransaction> {
+        let (connection, taken_at) = self.kept().take()?;
+        let mut tx = GuardedTransaction::new(connection, Some(self.clone()));
+        tx.kept_since = Some(taken_at);
+        Some(tx)
     }
 }
 
@@ -113,13 +139,27 @@ impl GuardedTransaction {
     fn new(inner: DatabaseTransaction, pool: Option<WatchedPool>) -> Self {
         let backend = inner.get_database_backend();
         let session = Session { backend, pool, is_useless: false.into(), was_interrupted: false.into() };
-        Self { inner: Some(inner), session: Arc::new(session), is_savepoint: false, restore: None }
+        Self {
+            inner: Some(inner),
+            session: Arc::new(session),
+            is_savepoint: false,
+            restore: None,
+            kept_since: None,
+            turn: None,
+        }
     }
 
     /// Creates a savepoint.
     pub(crate) async fn savepoint(&self, options: TransactionOptions) -> Result<Self, DbErr> {
         let inner = self.unwatched(self.inner().begin_with_options(options)).await?;
-        Ok(Self { inner: Some(inner), session: self.session.clone(), is_savepoint: true, restore: None })
+        Ok(Self {
+            inner: Some(inner),
+            session: self.session.clone(),
+            is_savepoint: true,
+            restore: None,
+            kept_since: None,
+            turn: None,
+        })
     }
 
     /// SeaORM's transaction. Pass its futures to [`unwatched`](Self::unwatched).
@@ -163,6 +203,23 @@ impl GuardedTransaction {
         self.end("COMMIT", DatabaseTransaction::commit).await
     }
 
+    /// Commits unless the statements `last` fail. They share the request if the connection is kept.
+    pub(crate) async fn commit_after(mut self, last: &str) -> Result<(), DbErr> {
+        let is_shared = self.kept_since.is_some();
+        let sent = if is_shared {
+            self.end_as_text(&format!("{last}; COMMIT")).await
+        } else {
+            self.execute_unprepared(last).await.map(drop)
+        };
+        if sent.is_err() {
+            // The first error matters more than that of a failing rollback.
+            drop(self.rollback().await);
+        } else if !is_shared {
+            return self.commit().await;
+        }
+        sent
+    }
+
     pub(crate) async fn rollback(self) -> Result<(), DbErr> {
         // The server rolls back when the connection is closed.
         if self.is_broken() && !self.is_savepoint {
@@ -175,14 +232,38 @@ impl GuardedTransaction {
     where
         F: Future<Output = Result<(), DbErr>>,
     {
-        if let Some(restore) = self.restore {
-            // In one request, so that the limits hold to the end. SeaORM's rollback after the drop finds nothing to undo.
-            self.execute_unprepared(&format!("{sql}; {restore}")).await?;
-            self.restore = None;
-            return Ok(());
+        let pool = self.session.pool.as_ref();
+        self.kept_since.take_if(|since| !pool.is_some_and(|pool| pool.kept().may_keep(*since)));
+        if self.restore.is_some() || self.kept_since.is_some() {
+            return self.end_as_text(sql).await;
         }
         let Some(inner) = self.inner.take() else { return Ok(()) };
         self.watched(sql, Closing::new(inner, breaks_when_dropped(self.session.backend)).end(end)).await
+    }
+
+    /// Ends the transaction without SeaORM, whose rollback after a drop finds nothing to undo. The settings are restored in the
+    /// same request, so that the limits hold to the end.
+    async fn end_as_text(&mut self, sql: &str) -> Result<(), DbErr> {
+        self.execute_unprepared(&[sql].into_iter().chain(self.restore).collect::<Vec<_>>().join("; "))
+            .await?;
+        self.restore = None;
+        self.keep();
+        Ok(())
+    }
+
+    /// Keeps the connection of a single statement, unless its error may have been that of the connection.
+    pub(super) fn keep_after(mut self, error: Option<&DbErr>) {
+        if error.is_none_or(|error| fault(error) != Fault::Unavailable) {
+            self.keep();
+        }
+    }
+
+    fn keep(&mut self) {
+        if let (Some(pool), Some(since), false) = (&self.session.pool, self.kept_since, self.is_broken())
+            && let Some(connection) = self.inner.take()
+        {
+            pool.kept().put(connection, since);
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Database transactions for handlers: the changes of a handler and its progress are committed together.
 
 mod call_transaction;
+mod progress;
 
 use crate::{handler_pool::HandlerPool, save::OutboxTransaction};
 use call_transaction::CallTransaction;

@@ -1,13 +1,15 @@
-//! Reads the scripts of migrations: SQL with placeholders for names, and two directives.
+//! Reads the scripts of migrations: SQL with placeholders for names, and three directives.
 //!
 //! * `@if CONDITION;` is evaluated once, and decides about all statements up to the next `@if`.
 //! * `@refuse MESSAGE @if CONDITION;` ends the migration with an error.
+//! * `@both STATEMENT;` runs once for the outbox, and once for the deliveries.
 //!
 //! Besides the usual placeholders, `{has TABLE COLUMN…}` is true if the table exists with these columns, and
 //! `{columns TABLE}` counts its columns. `{text TABLE}` and `{schema}` are names as strings, and
 //! `{catalogue TABLE}` has no prefix.
 
 use crate::sql::names::TableNames;
+use outbox_core::spi::delivery::Table;
 use sea_orm::DbBackend;
 
 /// Instructions that run under one condition.
@@ -42,6 +44,9 @@ impl Target {
             } else if let Some((message, condition)) = refusal {
                 let (condition, message) = (self.fill(condition), self.fill(message.trim()));
                 block.instructions.push(Instruction::Refuse { condition, message });
+            } else if let Some(statement) = statement.strip_prefix("@both ") {
+                let fill = |table| self.tables.for_backend(self.backend).of(table).fill(statement);
+                block.instructions.extend(Table::ALL.map(fill).map(Instruction::Execute));
             } else {
                 block.instructions.push(Instruction::Execute(self.fill(&statement)));
             }

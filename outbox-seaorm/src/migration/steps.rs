@@ -81,14 +81,18 @@ const FORMAT_4: Step = Step {
     format: 4,
     conversion: None,
     up: Scripts {
-        postgres: include_str!("sql/effects/postgres.sql"),
+        postgres: concat!(
+            include_str!("sql/effects/postgres.sql"),
+            include_str!("sql/effects/postgres_claim.sql")
+        ),
         mysql: include_str!("sql/effects/mysql.sql"),
         sqlite: include_str!("sql/effects/sqlite.sql"),
     },
     down: Scripts {
         postgres: concat!(
             include_str!("sql/effects/drop.sql"),
-            "DROP FUNCTION IF EXISTS {index:outbox_enqueue};"
+            "DROP FUNCTION IF EXISTS {index:outbox_enqueue};\n",
+            "@both DROP FUNCTION IF EXISTS {index:outbox_claim};"
         ),
         mysql: include_str!("sql/effects/drop.sql"),
         sqlite: include_str!("sql/effects/drop.sql"),
@@ -164,6 +168,7 @@ mod tests {
             let is_routine = match words.as_slice() {
                 ["@if" | "@refuse", ..]
                 | ["CREATE", "OR", "REPLACE", "FUNCTION", ..]
+                | ["@both", "CREATE", "OR", "REPLACE", "FUNCTION", ..]
                 | ["INSERT", "IGNORE", "INTO", "{control}", ..] => true,
                 ["INSERT", "INTO", "{control}", ..] => has("DO NOTHING"),
                 ["CREATE", "TABLE", "IF", "NOT", "EXISTS", name, ..] => {

@@ -92,6 +92,22 @@ pub(crate) fn fails_check(error: &DbErr) -> bool {
     matches!(driver::code(error), Some(Code::MySql(4025)))
 }
 
+/// Whether the check of [`Dialect::counted`](super::Dialect::counted) may have failed.
+pub(crate) fn fails_count(error: &DbErr) -> bool {
+    match driver::code(error) {
+        // A number is out of range.
+        Some(Code::MySql(number)) => number == 1690,
+        // invalid_text_representation
+        Some(Code::Postgres(state)) => state == "22P02",
+        _ => false,
+    }
+}
+
+/// Whether PostgreSQL lacks a function.
+pub(crate) fn is_unknown_function(error: &DbErr) -> bool {
+    matches!(driver::code(error), Some(Code::Postgres(state)) if state == "42883")
+}
+
 /// Whether the server lacks a variable.
 pub(crate) fn is_unknown_variable(error: &DbErr) -> bool {
     matches!(driver::code(error), Some(Code::MySql(1193)))

@@ -16,9 +16,9 @@ mod without_lateral;
 
 use error_codes::is_in_transaction;
 pub(crate) use error_codes::{
-    Fault, RejectedText, fails_check, fault, has_no_savepoint, is_lock_conflict, is_read_only,
-    is_stored_already, is_unconfirmed, is_unknown_variable, may_undo_transaction, rejected_text, unconfirmed,
-    undoes_transaction,
+    Fault, RejectedText, fails_check, fails_count, fault, has_no_savepoint, is_lock_conflict, is_read_only,
+    is_stored_already, is_unconfirmed, is_unknown_function, is_unknown_variable, may_undo_transaction,
+    rejected_text, unconfirmed, undoes_transaction,
 };
 #[cfg(feature = "postgres")]
 pub(crate) use session::own_session;
@@ -52,6 +52,8 @@ pub(crate) struct Dialect {
     pub(crate) try_locks: Option<[&'static str; 2]>,
     /// Claims rows without an ordering key, on backends that can do it in one statement.
     pub(crate) claim: Option<&'static str>,
+    /// Claims rows with an ordering key, unless something is unusual. For backends that have a function for that.
+    pub(crate) claim_at_once: Option<&'static str>,
     /// Reads the oldest rows with an ordering key and the first live row of each of these keys, on backends that can do it in
     /// one statement.
     pub(crate) queue: Option<&'static str>,
@@ -70,6 +72,8 @@ pub(crate) struct Dialect {
     pub(crate) mark_failed: &'static str,
     /// Adds a handler to the progress of a row, unless it is there already or the lease token has changed.
     pub(crate) finish_handler: &'static str,
+    /// Runs `:change`, and [fails](fails_count) unless that finds `:count` rows. So a COMMIT can follow in the same request.
+    pub(crate) counted: Option<&'static str>,
     /// Selects the progress of the rows whose lease token still matches.
     pub(crate) own_progress: &'static str,
     /// Records messages in the inbox and returns the new ones. On MySQL it records one message, and fails if that isn't
@@ -81,8 +85,10 @@ pub(crate) struct Dialect {
     #[cfg_attr(not(feature = "postgres"), allow(dead_code))]
     pub(crate) notify: Option<&'static str>,
     /// Settings of a transaction that searches for the first of many rows. Bitmap scans would read and sort the whole
-    /// backlog, and JIT compilation takes 300 ms. If the relay's machine vanishes, the server would keep its locks for hours.
+    /// backlog, and JIT compilation takes 300 ms.
     pub(crate) prepare_search: Option<&'static str>,
+    /// Begins a transaction on a connection that SeaORM takes to be in one.
+    pub(crate) begin: &'static str,
     /// Sets how long a transaction that has just begun may be idle, and whether it waits only a second for locks. Also makes
     /// it READ COMMITTED, if that is still possible.
     pub(crate) settings: fn(Duration, bool) -> Option<String>,

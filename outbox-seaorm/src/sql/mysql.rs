@@ -38,6 +38,7 @@ pub(super) const DIALECT: Dialect = Dialect {
         " AND NOT @@innodb_rollback_on_timeout /*M! LOCK IN SHARE MODE */ /*!80001 FOR SHARE */ NOWAIT",
     ]),
     claim: None,
+    claim_at_once: None,
     queue: None,
     walk_keys: "SELECT page.ordering_key AS k
           FROM (SELECT ordering_key FROM {outbox}
@@ -70,9 +71,10 @@ pub(super) const DIALECT: Dialect = Dialect {
          WHERE o.lease_token = :token",
     finish_handler: "UPDATE {outbox}
            SET handler_progress = JSON_MERGE_PATCH(COALESCE(handler_progress, '{}'), CONVERT(:done USING utf8mb4))
-         WHERE id IN (:rows) AND lease_token = :token
+         WHERE id {ids} AND lease_token = :token
            AND JSON_EXTRACT(COALESCE(handler_progress, '{}'), CONCAT('$.\"', CONVERT(:handler USING utf8mb4), '\"')) IS NULL",
-    own_progress: "SELECT handler_progress FROM {outbox} WHERE id IN (:rows) AND lease_token = :token",
+    counted: Some(":change; SET @outbox_rows = ~0 + (ROW_COUNT() <> :count)"),
+    own_progress: "SELECT handler_progress FROM {outbox} WHERE id {ids} AND lease_token = :token",
     record: "INSERT INTO {inbox} (consumer, message_id) VALUES :rows",
     // A plain DELETE would wait for the first new record after the old ones.
     purge_inbox: "DELETE {inbox} FROM (
@@ -84,12 +86,14 @@ pub(super) const DIALECT: Dialect = Dialect {
           STRAIGHT_JOIN {inbox}{by_id} ON consumer = old_consumer AND message_id = old_id",
     notify: None,
     prepare_search: None,
+    begin: "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION",
     settings,
     restore_settings: Some("SET wait_timeout = @outbox_idle, innodb_lock_wait_timeout = @outbox_lock"),
     probe: Some(Probe {
         read_only: "SHOW VARIABLES WHERE Variable_name IN ('read_only', 'innodb_read_only') AND Value <> 'OFF'",
         sessions: "SHOW FULL PROCESSLIST",
         running: &["Execute", "Prepare", "Query"],
+        requests: "SHOW SESSION STATUS LIKE 'Questions'",
     }),
     isolation: Some("SHOW SESSION VARIABLES WHERE Variable_name IN ('transaction_isolation', 'tx_isolation')"),
     walk_events: "SELECT page.event_type, page.event_version
@@ -109,7 +113,6 @@ pub(super) const DIALECT: Dialect = Dialect {
     fragments: &[
         ("ids", "IN (:ids)"),
         ("lock", " FOR UPDATE"),
-        ("and_prepare_search", ""),
         ("skip_locked", " FOR UPDATE SKIP LOCKED"),
         // Reads what is committed now, not what the transaction saw first.
         ("latest", " LOCK IN SHARE MODE"),

@@ -207,6 +207,7 @@ impl QuotedNames {
             (Table::Deliveries, "attempts") => "delivery_attempts",
             (Table::Deliveries, "name:outbox_live") => "name:outbox_deliveries_live",
             (Table::Deliveries, "name:outbox_live_key") => "name:outbox_deliveries_live_key",
+            (Table::Deliveries, "index:outbox_claim") => "index:outbox_claim_deliveries",
             _ => placeholder,
         };
         match placeholder.split_once(':') {

@@ -10,13 +10,6 @@ use super::{Dialect, probe::Probe};
 use sea_orm::DbBackend;
 use std::time::Duration;
 
-macro_rules! prepare_search {
-    () => {
-        "SELECT set_config('enable_bitmapscan', 'off', true) || set_config('enable_seqscan', 'off', true)
-             || set_config('jit', 'off', true) || set_config('idle_in_transaction_session_timeout', '15s', true)"
-    };
-}
-
 /// Selects the first live rows of each key.
 macro_rules! runs {
     () => {
@@ -87,6 +80,11 @@ pub(super) const DIALECT: Dialect = Dialect {
                lease_token = :token, lease_expires_at = :lease_ends
          WHERE id = ANY(ARRAY(SELECT id FROM fitting))
         RETURNING {claimed}",
+    ),
+    claim_at_once: Some(
+        "SELECT * FROM {index:outbox_claim}(CAST(:routes AS json), :since, :now, :recent, :window,
+            CAST(LEAST(:limit, 1000000) AS integer), CAST(LEAST(:event_limit, 1000000) AS integer), :max_bytes, :run,
+            :claimed_by, :token, :lease_ends)",
     ),
     queue: Some(
         "WITH queue AS (
@@ -168,8 +166,12 @@ pub(super) const DIALECT: Dialect = Dialect {
          WHERE o.id = m.id AND o.id = ANY(CAST(string_to_array(:ids, ',') AS bigint[])) AND o.lease_token = :token",
     finish_handler: "UPDATE {outbox}
            SET handler_progress = CAST(COALESCE(CAST(handler_progress AS jsonb), '{}') || CAST(:done AS jsonb) AS json)
-         WHERE id IN (:rows) AND lease_token = :token AND CAST(handler_progress AS jsonb) -> CAST(:handler AS text) IS NULL",
-    own_progress: "SELECT CAST(handler_progress AS text) AS handler_progress FROM {outbox} WHERE id IN (:rows) AND lease_token = :token",
+         WHERE id {ids} AND lease_token = :token AND CAST(handler_progress AS jsonb) -> CAST(:handler AS text) IS NULL",
+    counted: Some(
+        "WITH changed AS (:change RETURNING 1)
+        SELECT CAST(CASE WHEN COUNT(*) = :count THEN '1' ELSE 'the lease is lost, or the handler was done' END AS integer) FROM changed",
+    ),
+    own_progress: "SELECT CAST(handler_progress AS text) AS handler_progress FROM {outbox} WHERE id {ids} AND lease_token = :token",
     record: "INSERT INTO {inbox} (consumer, message_id) VALUES :rows
         ON CONFLICT (consumer, message_id) DO NOTHING
         RETURNING message_id",
@@ -182,7 +184,8 @@ pub(super) const DIALECT: Dialect = Dialect {
         DELETE FROM {inbox} AS i USING old WHERE i.consumer = old.consumer AND i.message_id = old.message_id",
     // A notification is a commit, which needn't wait for the disk.
     notify: Some("SELECT set_config('synchronous_commit', 'off', true), pg_notify(:channel, '')"),
-    prepare_search: Some(prepare_search!()),
+    prepare_search: Some("SET LOCAL enable_bitmapscan = off; SET LOCAL enable_seqscan = off; SET LOCAL jit = off"),
+    begin: "BEGIN",
     settings,
     restore_settings: None,
     probe: Some(Probe {
@@ -192,6 +195,7 @@ pub(super) const DIALECT: Dialect = Dialect {
               FROM pg_stat_activity
              WHERE usename = session_user AND datname = current_database() AND (state IS NOT NULL OR pid = pg_backend_pid())"#,
         running: &["active"],
+        requests: "SELECT 1, split_part(virtualtransaction, '/', 2) FROM pg_locks WHERE pid = pg_backend_pid() LIMIT 1",
     }),
     isolation: Some("SHOW transaction_isolation"),
     walk_events: "WITH RECURSIVE walk (event_type, event_version, n) AS (
@@ -217,7 +221,6 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("ids", "= ANY(CAST(string_to_array(:ids, ',') AS bigint[]))"),
         ("lock", " FOR UPDATE"),
         ("skip_locked", " FOR UPDATE SKIP LOCKED"),
-        ("and_prepare_search", concat!(" AND (", prepare_search!(), ") IS NOT NULL")),
         ("and_wait_briefly", " AND (SELECT set_config('lock_timeout', '1s', true)) IS NOT NULL"),
         ("by_id", ""),
         ("with_ids", "@ WHERE id {ids}"),

@@ -13,6 +13,8 @@ pub(crate) struct Probe {
     pub(crate) sessions: &'static str,
     /// The commands of sessions that work on a statement.
     pub(crate) running: &'static [&'static str],
+    /// Its second column is a number that grows by one with each statement of the session.
+    pub(crate) requests: &'static str,
 }
 
 /// The answer.
@@ -36,9 +38,9 @@ impl ServerState {
     }
 }
 
-/// As much of a request as is needed to recognise it.
+/// As much of each statement of a request as is needed to recognise it.
 pub(crate) fn start(sql: &str) -> String {
-    sql[..sql.floor_char_boundary(128)].to_owned()
+    sql.split("; ").map(|sql| &sql[..sql.floor_char_boundary(128)]).collect::<Vec<_>>().join("; ")
 }
 
 /// The first words of each statement, as its server shows them: MySQL can drop a comment, and insert values.

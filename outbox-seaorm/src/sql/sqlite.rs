@@ -18,6 +18,7 @@ pub(super) const DIALECT: Dialect = Dialect {
     ignore_snapshot: "",
     try_locks: None,
     claim: None,
+    claim_at_once: None,
     queue: None,
     walk_keys: "WITH RECURSIVE walk (k, n) AS (
             SELECT (SELECT ordering_key FROM {outbox}
@@ -57,8 +58,9 @@ pub(super) const DIALECT: Dialect = Dialect {
          WHERE o.id = m.id AND o.lease_token = :token",
     finish_handler: "UPDATE {outbox}
            SET handler_progress = json_patch(COALESCE(handler_progress, '{}'), :done)
-         WHERE id IN (:rows) AND lease_token = :token AND json_extract(handler_progress, '$.\"' || :handler || '\"') IS NULL",
-    own_progress: "SELECT handler_progress FROM {outbox} WHERE id IN (:rows) AND lease_token = :token",
+         WHERE id {ids} AND lease_token = :token AND json_extract(handler_progress, '$.\"' || :handler || '\"') IS NULL",
+    counted: None,
+    own_progress: "SELECT handler_progress FROM {outbox} WHERE id {ids} AND lease_token = :token",
     record: "INSERT INTO {inbox} (consumer, message_id) VALUES :rows
         ON CONFLICT (consumer, message_id) DO NOTHING
         RETURNING message_id",
@@ -70,6 +72,7 @@ pub(super) const DIALECT: Dialect = Dialect {
              LIMIT :limit)",
     notify: None,
     prepare_search: None,
+    begin: "BEGIN IMMEDIATE",
     settings: |_, _| None,
     restore_settings: None,
     probe: None,
@@ -96,7 +99,6 @@ pub(super) const DIALECT: Dialect = Dialect {
     fragments: &[
         ("ids", "IN (SELECT value FROM json_each(:ids))"),
         ("lock", ""),
-        ("and_prepare_search", ""),
         ("skip_locked", ""),
         ("and_wait_briefly", ""),
         ("by_id", ""),

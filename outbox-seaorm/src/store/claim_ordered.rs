@@ -12,7 +12,7 @@
 //! 5. Claim the unbroken run at the beginning of each key.
 //! 6. In new statements again, pass the turn of each key to its first waiting row, and take it from those behind.
 //!
-//! On PostgreSQL, step 1 is one statement, and so are steps 3 and 4.
+//! On PostgreSQL, step 1 is one statement, and so are steps 3 and 4. Usually, a function does all steps: `claim_at_once`.
 //!
 //! No step waits for a lock. Skipping only the locked row in step 4 would break the order, and so would choosing the next row from what was read before the
 //! lanes were locked. `ARCHITECTURE.md` explains how this is tested.
@@ -20,6 +20,7 @@
 use super::{
     SeaOrmStore,
     blocked::walk_keys,
+    claim_at_once,
     claim_unordered::{bytes, due_events, event_params, take},
     recover::settle,
     turns::{first_rows_of, keys_params, pass_turns},
@@ -82,8 +83,7 @@ const FREE_HEADS: &str = "SELECT {bigint r.n} AS n, (
          ORDER BY ordering_key, id LIMIT 1) AS id
       FROM {key_list}";
 
-const LOCK_FREE_LANES: &str =
-    "SELECT lane FROM {lanes}{by_id} WHERE lane {ids}{and_prepare_search} ORDER BY lane{skip_locked}";
+const LOCK_FREE_LANES: &str = "SELECT lane FROM {lanes}{by_id} WHERE lane {ids} ORDER BY lane{skip_locked}";
 
 /// The state of a row.
 const STATE: &str = "id, ordering_key, event_type, event_version, payload_bytes, crashes,
@@ -101,6 +101,11 @@ pub(super) async fn claim(
 ) -> Result<Claimed, StoreError> {
     let mut claimed = Claimed::default();
     let mut window = (request.limit as usize * 2).min(MAX_WINDOW);
+    if recovery != Recovery::Alone
+        && let Some(claimed) = claim_at_once::claim(store, request, window).await?
+    {
+        return Ok(claimed);
+    }
     // The probe of a failed handler is repeated at each poll, and the relay claims nothing else meanwhile.
     let is_probe = store.names.table == Table::Deliveries && request.limit == 1;
     for _ in 0..if is_probe { PROBE_LOOKS } else { MAX_LOOKS } {
@@ -266,7 +271,7 @@ async fn claim_keys(
     queue: &Queue,
 ) -> Result<(Claimed, bool), StoreError> {
     let mut claimed = Claimed::default();
-    let tx = store.begin_unprepared().await.map_err(failed)?;
+    let tx = store.begin_search().await.map_err(failed)?;
     let lanes = lock_lanes(&tx, store, queue).await.map_err(failed)?;
     let is_locked = |key: &&String| lanes.contains(&i64::from(lane(key)));
     let mut keys: Vec<&String> = queue.keys.iter().filter(is_locked).take(request.limit as usize).collect();
@@ -298,8 +303,8 @@ async fn claim_keys(
     Ok((claimed, has_moved))
 }
 
-/// Locks the free lanes of the keys, and prepares the transaction for a search. While other relays claim at the same time,
-/// it takes a random half, so that they don't wait for each other.
+/// Locks the free lanes of the keys. While other relays claim at the same time, it takes a random half, so that they don't wait
+/// for each other.
 async fn lock_lanes(
     tx: &GuardedTransaction,
     store: &SeaOrmStore,
@@ -312,7 +317,7 @@ async fn lock_lanes(
         lanes.retain(|lane| lane.wrapping_sub(start) < 128);
     }
     if lanes.is_empty() {
-        return store.prepare_search(tx).await.map(|()| BTreeSet::new());
+        return Ok(BTreeSet::new());
     }
     let wanted = lanes.len();
     let params = Params::default().with("ids", store.dialect.ids(lanes.into_iter().map(i64::from)));

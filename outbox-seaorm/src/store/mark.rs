@@ -14,7 +14,7 @@ use super::{
     with_own_plan,
 };
 use crate::{
-    connection::GuardedTransaction,
+    connection::{GuardedTransaction, Limits},
     sql::{Fault, RejectedText, fault, is_lock_conflict, rejected_text, template::Params},
     store::convert::store_error,
 };
@@ -266,10 +266,8 @@ fn fit(error: &mut String, rejected: RejectedText) {
 }
 
 async fn write_locked(store: &SeaOrmStore, marks: &[&Mark]) -> Result<u64, DbErr> {
-    let tx = store.begin_brief().await?;
-    if marks.iter().any(|mark| statement_of(&mark.transition).is_some()) {
-        store.prepare_search(&tx).await?;
-    }
+    let searches = marks.iter().any(|mark| statement_of(&mark.transition).is_some());
+    let tx = store.db.begin(Limits::BRIEF, store.dialect.prepare_search.filter(|_| searches)).await?;
     let (writable, lost) = lock_and_hand_over(store, &tx, marks).await?;
     for sql in [DISPATCHED, DELETED, RELEASED] {
         let marks = with_statement(&writable, sql);

@@ -4,6 +4,7 @@ mod archive;
 mod blocked;
 mod catch_up;
 pub(crate) mod check;
+mod claim_at_once;
 mod claim_ordered;
 mod claim_unordered;
 pub(crate) mod conflict;
@@ -89,6 +90,8 @@ struct ClaimState {
     has_backlog: AtomicBool,
     /// The same for rows with ordering keys.
     has_ordered_backlog: AtomicBool,
+    /// Whether the function that claims ordered rows is missing, or may not be called.
+    lacks_function: AtomicBool,
     /// How many of the next claims leave ordering keys to other relays.
     shared_claims: AtomicU8,
     /// Where the last search for hidden ordering keys ended.
@@ -200,27 +203,12 @@ impl SeaOrmStore {
         self.db.begin(Limits::USUAL, None).await
     }
 
-    /// The same for a caller that prepares a search next. That sets the limit too, which can save a round trip.
-    async fn begin_unprepared(&self) -> Result<GuardedTransaction, DbErr> {
-        if self.dialect.prepare_search.is_some() && self.is_read_committed.load(Ordering::Relaxed) {
-            return self.db.begin_plain().await;
-        }
-        self.begin().await
-    }
-
     /// Begins a transaction that finds a few rows in a large table.
     ///
     /// PostgreSQL keeps the plans of prepared statements. Those from when the table was empty scan all of it, until it is
     /// analysed again. It also compiles plans that seem expensive, which takes a second.
     async fn begin_search(&self) -> Result<GuardedTransaction, DbErr> {
-        let tx = self.begin_unprepared().await?;
-        self.prepare_search(&tx).await?;
-        Ok(tx)
-    }
-
-    async fn prepare_search(&self, tx: &GuardedTransaction) -> Result<(), DbErr> {
-        let Some(sql) = self.dialect.prepare_search else { return Ok(()) };
-        tx.query_all_raw(self.statement(sql, &Params::default())).await.map(drop)
+        self.db.begin(Limits::USUAL, self.dialect.prepare_search).await
     }
 
     /// Reads a few rows of a large table.
@@ -236,7 +224,7 @@ impl SeaOrmStore {
 
     /// Begins a transaction whose statements soon give up waiting for a row.
     async fn begin_brief(&self) -> Result<GuardedTransaction, DbErr> {
-        self.db.begin(Limits { waits_briefly: true, ..Limits::USUAL }, None).await
+        self.db.begin(Limits::BRIEF, None).await
     }
 
     /// Begins the transaction that a single statement needs: to be READ COMMITTED, to find its rows in a large table, or to

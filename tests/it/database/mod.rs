@@ -21,6 +21,9 @@ mod locks;
 /// The application's own transactions and sessions.
 mod neighbours;
 
+/// How many requests a claim, a handler and a save need.
+mod round_trips;
+
 /// Setups with which events could be hidden, stuck or out of order.
 mod setups;
 

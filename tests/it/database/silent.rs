@@ -134,6 +134,10 @@ async fn the_server_ends_the_transactions_of_vanished_relays(database: &TestData
     append(db, &[keyed(1, "in a handler")]).await;
     vanish(database, HANDLER, Duration::from_secs(3)).await;
     append(db, &[keyed(2, "in a claim")]).await;
+    if database.backend == Backend::Postgres {
+        // Its claims need no transaction.
+        execute(db, "DROP FUNCTION outbox_claim").await;
+    }
     vanish(database, "WHERE lane", Duration::from_secs(3)).await;
     let running = Running::start(booking(db, db));
     until_unfinished(db, 0).await;

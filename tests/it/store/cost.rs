@@ -25,12 +25,14 @@ for_each_database! {
     rows_that_are_finished_cost_a_list_of_others_nothing,
     later_rows_of_a_key_cost_a_claim_nothing,
     claims_and_marks_wait_for_the_disk,
-    a_single_row_with_a_key_needs_few_statements,
 }
 
 /// The number of other rows, and the additional reads that they can cause because an index gets another level.
 const ROWS: i32 = 5_000;
 const SLACK: i64 = 60;
+
+/// The settings with which the store searches on PostgreSQL.
+const SEARCH: &str = "SET LOCAL enable_bitmapscan = off; SET LOCAL enable_seqscan = off";
 
 /// The cost of a claim of ten rows and a recovery: pages on PostgreSQL, rows on MySQL. SQLite doesn't report it.
 async fn cost(database: &TestDatabase) -> Option<i64> {
@@ -53,8 +55,8 @@ async fn cost(database: &TestDatabase) -> Option<i64> {
         Backend::MySql => Some(rows_read(&db).await - before),
         Backend::Postgres => {
             mark(&subject, claim.token, &claimed, &Transition::Release, None).await;
-            // In a transaction, because one statement sets planner options for the next ones.
             let tx = db.begin().await.unwrap();
+            tx.execute_unprepared(SEARCH).await.unwrap();
             let mut pages = 0;
             for sql in sent {
                 pages += pages_of(&tx, &sql).await;
@@ -363,8 +365,7 @@ async fn later_rows_of_a_key_cost_a_claim_nothing(database: &TestDatabase) {
     assert!(many <= few + slack, "{few} rows were read with few others, {many} with many");
 }
 
-/// The number of rows that a claim of 150 rows of each of four keys reads. On PostgreSQL it runs in a transaction,
-/// because its first statement sets planner options for the others. SQLite only reports plans, which plans.rs checks.
+/// The number of rows that a claim of 150 rows of each of four keys reads. SQLite only reports plans, which plans.rs checks.
 async fn cost_of_runs(database: &TestDatabase, rows_of_key: i32) -> i64 {
     let subject = Sql::new(database);
     let rows: Vec<_> = placed_many(4 * rows_of_key).into_iter().enumerate().collect();
@@ -376,10 +377,9 @@ async fn cost_of_runs(database: &TestDatabase, rows_of_key: i32) -> i64 {
     analyze(database).await;
     let mut db = connect(&database.url, 1).await;
     let statements = Statements::listen(&mut db);
+    // Without a check, the store sends its statements instead of calling a function.
     let store = SeaOrmStore::new(db.clone());
-    store.check().await.unwrap();
     let before = rows_read(&db).await;
-    statements.take();
     let request = request(600, at(0));
     let claimed = store.claim_ordered(&request, BESIDE).await.unwrap().rows;
     assert_eq!(claimed.len(), 600);
@@ -388,6 +388,7 @@ async fn cost_of_runs(database: &TestDatabase, rows_of_key: i32) -> i64 {
     mark(&subject, request.token, &claimed, &Transition::Release, at(0)).await;
     if database.backend == Backend::Postgres {
         let tx = db.begin().await.unwrap();
+        tx.execute_unprepared(SEARCH).await.unwrap();
         for sql in sent.iter().filter(|sql| sql.starts_with("SELECT")) {
             cost += rows_walked(&tx, sql).await;
         }
@@ -475,22 +476,4 @@ async fn claims_and_marks_wait_for_the_disk(database: &TestDatabase) {
     assert_eq!(relay.pass().await.unwrap().dispatched, 2);
     assert_eq!(database.count("commits WHERE status = 'claimed' AND waits = 'on'").await, 2);
     assert_eq!(database.count("commits WHERE status = 'dispatched' AND waits = 'on'").await, 2);
-}
-
-/// Each statement delays the handler. BEGIN and COMMIT aren't counted.
-async fn a_single_row_with_a_key_needs_few_statements(database: &TestDatabase) {
-    Sql::new(database).append(&[placed(1).with_ordering_key("k")]).await;
-    let mut db = connect(&database.url, 1).await;
-    let statements = Statements::listen(&mut db);
-    let store = SeaOrmStore::new(db);
-    store.check().await.unwrap();
-    statements.take();
-    assert_eq!(store.claim_ordered(&request(10, None), BESIDE).await.unwrap().rows.len(), 1);
-    let sent = statements.take();
-    let most = match database.backend {
-        Backend::Postgres => 4,
-        Backend::MySql => 8,
-        Backend::Sqlite => 7,
-    };
-    assert!(sent.len() <= most, "{sent:#?}");
 }

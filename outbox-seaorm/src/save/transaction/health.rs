@@ -34,6 +34,8 @@ struct Health {
     open: AtomicUsize,
     /// Whether a statement failed, or may have. PostgreSQL then reports success for a COMMIT that stores nothing.
     has_failed: AtomicBool,
+    /// Whether it may have stored events.
+    has_events: AtomicBool,
 }
 
 /// One level of a transaction: the transaction itself, or a savepoint in it.
@@ -132,6 +134,15 @@ impl Level {
     /// Notes that a commit has to check first whether there is still something to commit.
     pub(super) fn may_have_failed(&self) {
         self.health.has_failed.store(true, SeqCst);
+    }
+
+    /// Notes that the commit has to wake relays.
+    pub(super) fn may_have_events(&self) {
+        self.health.has_events.store(true, SeqCst);
+    }
+
+    pub(super) fn has_events(&self) -> bool {
+        self.health.has_events.load(SeqCst)
     }
 
     pub(super) fn has_failed(&self) -> bool {

@@ -122,14 +122,21 @@ impl OutboxTransaction {
     /// recognises it.
     pub async fn commit(self) -> Result<(), DbErr> {
         let is_savepoint = self.level.is_savepoint();
-        self.commit_repeatable().await.map_err(|error| if is_savepoint { error } else { unconfirmed(error) })
+        if !is_savepoint {
+            // A trigger can have stored some.
+            self.level.may_have_events();
+        }
+        self.commit_repeatable(None)
+            .await
+            .map_err(|error| if is_savepoint { error } else { unconfirmed(error) })
     }
 
-    /// The same for changes that can be repeated safely.
-    pub(crate) async fn commit_repeatable(self) -> Result<(), DbErr> {
+    /// The same for changes that can be repeated safely. It rolls back if the statements `last` fail. It wakes relays only
+    /// if a statement has named the outbox, because a claim after each call of a handler would cost more than the call.
+    pub(crate) async fn commit_repeatable(self, last: Option<&str>) -> Result<(), DbErr> {
         let checked = self.check_end();
         let Self { inner, outcome, level } = self;
-        let must_ask = level.has_failed() && !level.is_savepoint();
+        let must_ask = level.has_failed() && !level.is_savepoint() && last.is_none();
         let ready = match checked {
             Ok(()) if must_ask => check_alive(&inner).await,
             checked => checked,
@@ -141,9 +148,12 @@ impl OutboxTransaction {
             return Err(error);
         }
         outcome.commit_sent();
-        level.guarded(inner.commit()).await?;
+        match last {
+            Some(last) => level.guarded(Box::pin(inner.commit_after(last))).await?,
+            None => level.guarded(inner.commit()).await?,
+        }
         outcome.committed();
-        if !level.is_savepoint() {
+        if !level.is_savepoint() && level.has_events() {
             wake_relays();
         }
         Ok(())
@@ -181,6 +191,15 @@ impl OutboxTransaction {
         self.level.check_end()
     }
 
+    /// Whether a statement belongs to an append, which knows its transaction only as a connection.
+    fn notice_append(&self, sql: &str) -> bool {
+        let is_append = sql.split(['(', ';']).next().is_some_and(|start| start.contains("outbox"));
+        if is_append {
+            self.level.may_have_events();
+        }
+        is_append
+    }
+
     fn notice_interruption(&self) {
         if self.inner.is_out_of_step() {
             self.level.was_interrupted();
@@ -210,11 +229,6 @@ impl OutboxTransaction {
     pub(crate) fn top(inner: GuardedTransaction) -> Self {
         Self { inner, outcome: OutcomeWriter::new(None), level: Level::top() }
     }
-}
-
-/// Whether a write belongs to an append, which knows its transaction only as a connection.
-fn names_outbox(sql: &str) -> bool {
-    sql.split(['(', ';']).next().is_some_and(|start| start.contains("outbox"))
 }
 
 /// Whether the database has rolled back the transaction by itself, so that further statements are committed at once.
@@ -301,18 +315,20 @@ impl ConnectionTrait for OutboxTransaction {
     }
 
     async fn execute_raw(&self, statement: Statement) -> Result<ExecResult, DbErr> {
-        self.write(names_outbox(&statement.sql), self.inner.inner().execute_raw(statement)).await
+        self.write(self.notice_append(&statement.sql), self.inner.inner().execute_raw(statement)).await
     }
 
     async fn execute_unprepared(&self, sql: &str) -> Result<ExecResult, DbErr> {
-        self.write(names_outbox(sql), self.inner.inner().execute_unprepared(sql)).await
+        self.write(self.notice_append(sql), self.inner.inner().execute_unprepared(sql)).await
     }
 
     async fn query_one_raw(&self, statement: Statement) -> Result<Option<QueryResult>, DbErr> {
+        self.notice_append(&statement.sql);
         self.track(self.inner.inner().query_one_raw(statement)).await
     }
 
     async fn query_all_raw(&self, statement: Statement) -> Result<Vec<QueryResult>, DbErr> {
+        self.notice_append(&statement.sql);
         self.track(self.inner.inner().query_all_raw(statement)).await
     }
 

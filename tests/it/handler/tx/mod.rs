@@ -23,6 +23,9 @@ mod undone;
 /// Lost commit responses, broken connections, lost leases and deadlocks.
 mod faults;
 
+/// The same on connections that busy handlers keep.
+mod kept;
+
 type Fine = Result<(), HandlerError>;
 
 /// Inserts a row for each call.

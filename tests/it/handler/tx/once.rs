@@ -92,8 +92,8 @@ async fn an_unused_transaction_sends_no_statement(database: &TestDatabase) {
     assert!(effects.row(&order).await.progress.is_empty(), "only the mark stores the result");
     effects.subject.append(&[placed(2)]).await;
     assert_eq!(effects.pass(count).await.dispatched, 1);
-    // MySQL gets it as text, which SeaORM doesn't record.
-    let expected = 1 + usize::from(database.backend != Backend::MySql);
+    // Servers get it as text, which SeaORM doesn't record.
+    let expected = 1 + usize::from(database.backend == Backend::Sqlite);
     assert_eq!(sent.take().len(), expected, "the check at the start, and the progress");
 }
 
