@@ -8,6 +8,7 @@ pub mod peers;
 pub mod proxy;
 pub mod raw;
 pub mod usage;
+pub mod usual;
 
 use outbox_core::{Envelope, HandlerError, OutboxEvent, Relay, RelayConfig, Router};
 use outbox_seaorm::{Outbox, SeaOrmStore, migrate};
@@ -110,6 +111,9 @@ pub async fn fill_with(db: &DatabaseConnection, backlog: Backlog, rows: usize, n
     for sql in empty {
         db.execute_unprepared(sql).await.expect("an empty table");
     }
+    // Handlers of an earlier run would be handed each event.
+    let registry = "DELETE FROM outbox_control WHERE kind NOT IN ('lock', 'version')";
+    db.execute_unprepared(registry).await.expect("no handlers");
     append(db, backlog, rows, note).await;
     if backlog == Backlog::BlockedHead {
         let now =

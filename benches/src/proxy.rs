@@ -23,9 +23,7 @@ impl Proxy {
         if url.starts_with("sqlite") {
             return Self { url: url.to_owned(), has_server: false, is_up };
         }
-        let address = url.split_once("://").map_or(url, |(_, rest)| rest);
-        let address = address.split('/').next().unwrap_or_default();
-        let server = address.rsplit('@').next().unwrap_or_default();
+        let server = address(url);
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let own = listener.local_addr().expect("an address").to_string();
         tokio::spawn(accept(listener, server.to_owned(), is_up.subscribe()));
@@ -36,6 +34,12 @@ impl Proxy {
     pub fn set_up(&self, is_up: bool) {
         self.is_up.send_replace(is_up);
     }
+}
+
+/// The host and port of a URL.
+pub fn address(url: &str) -> &str {
+    let place = url.split_once("://").map_or(url, |(_, rest)| rest);
+    place.split('/').next().unwrap_or_default().rsplit('@').next().unwrap_or_default()
 }
 
 async fn accept(listener: TcpListener, server: String, is_up: watch::Receiver<bool>) {

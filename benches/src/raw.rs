@@ -17,6 +17,8 @@ use std::{
 
 type Sql<'q> = Query<'q, Postgres, PgArguments>;
 
+const ORDER: &str = "INSERT INTO bench_orders (cents) VALUES ($1) RETURNING id, cents";
+
 /// The statements that store, claim and mark events, recorded from this library.
 #[derive(Clone, Debug)]
 pub struct Statements {
@@ -96,9 +98,7 @@ impl Statements {
             running.push(tokio::spawn(async move {
                 for _ in 0..rows / producers {
                     let mut tx = pool.begin().await.expect("a transaction");
-                    let order =
-                        sqlx::query("INSERT INTO bench_orders (cents) VALUES ($1) RETURNING id, cents");
-                    order.bind(100_i64).fetch_one(&mut *tx).await.expect("a row");
+                    sqlx::query(ORDER).bind(100_i64).fetch_one(&mut *tx).await.expect("a row");
                     filled(&statements.insert, LeaseToken::new(), None)
                         .execute(&mut *tx)
                         .await
@@ -110,6 +110,26 @@ impl Statements {
         for producer in running {
             producer.await.expect("no panic");
         }
+        rate(usize::try_from(rows).unwrap_or(usize::MAX), started.elapsed())
+    }
+
+    /// The same, with the event and the COMMIT in one request. Its text then has the payload, so the library doesn't do that.
+    pub async fn enqueue_as_text(&self, pool: &PgPool, rows: u64, producers: u64) -> f64 {
+        let (started, mut running) = (Instant::now(), tokio::task::JoinSet::new());
+        for _ in 0..producers {
+            let (mut insert, pool) = (self.insert.clone(), pool.clone());
+            running.spawn(async move {
+                for _ in 0..rows / producers {
+                    let mut connection = pool.acquire().await.expect("a connection");
+                    sqlx::raw_sql("BEGIN").execute(&mut *connection).await.expect("a transaction");
+                    sqlx::query(ORDER).bind(100_i64).fetch_one(&mut *connection).await.expect("a row");
+                    insert.values.as_mut().expect("values").0[0] = LeaseToken::new().0.into();
+                    let sql = sqlx::AssertSqlSafe(format!("{insert}; COMMIT"));
+                    sqlx::raw_sql(sql).execute(&mut *connection).await.expect("an event");
+                }
+            });
+        }
+        running.join_all().await;
         rate(usize::try_from(rows).unwrap_or(usize::MAX), started.elapsed())
     }
 

@@ -8,6 +8,7 @@
 //! | `enqueue N EVENTS` | save N rows, each with so many events | `rate` of the rows |
 //! | `drain N WORKERS` | handle a backlog of N events | `rate` |
 //! | `order N WORKERS` | the same with a hundred ordering keys | `rate inversions` |
+//! | `usual N KEYS CALLS` | handle a backlog of ordered events of 1 kB, and write a row for each. CALLS is `single` or `batch` | `rate` |
 //! | `latency RATE SECONDS TROUBLE` | save at a constant rate while handling | `p50 p99 dead` |
 //! | `fill N` | store a backlog and exit | |
 //! | `work N` | handle the backlog and print the number of each event, until killed | |
@@ -43,6 +44,14 @@ pub const BACKOFF: Duration = Duration::from_millis(200);
 /// Events in a transaction that stores a backlog, without a row.
 pub const BACKLOG: u64 = 1_000;
 
+/// Bytes of padding in an event of the usual workload.
+pub const KILOBYTE: usize = 1_000;
+
+/// The table in which handlers of the usual workload write, on PostgreSQL.
+pub const EFFECTS: &str = "CREATE TABLE bench_effects (id bigserial PRIMARY KEY, order_id bigint NOT NULL)";
+/// Writes one of its rows.
+pub const EFFECT: &str = "INSERT INTO bench_effects (order_id) VALUES ($1)";
+
 /// Task of a program.
 #[derive(Clone, Copy, Debug)]
 pub enum Command {
@@ -52,12 +61,25 @@ pub enum Command {
     Drain(u64, usize),
     /// The same, in the order of each key.
     Order(u64, usize),
+    /// The usual workload.
+    Usual(Usual),
     /// Save at a constant rate while handling.
     Latency(Load),
     /// Store a backlog.
     Fill(u64),
     /// Handle a backlog until killed.
     Work(u64),
+}
+
+/// A backlog whose handler writes a row for each event.
+#[derive(Clone, Copy, Debug)]
+pub struct Usual {
+    /// Number of events.
+    pub events: u64,
+    /// Number of aggregates; event n belongs to n modulo this.
+    pub keys: u64,
+    /// Whether the handler gets many events, and writes their rows with one statement.
+    pub is_batched: bool,
 }
 
 /// A constant load.
@@ -100,6 +122,7 @@ impl Command {
         match self {
             Self::Enqueue(n, each) => n * each,
             Self::Drain(n, _) | Self::Order(n, _) | Self::Fill(n) | Self::Work(n) => n,
+            Self::Usual(usual) => usual.events,
             Self::Latency(load) => load.events(),
         }
     }
@@ -113,6 +136,9 @@ pub fn command(arguments: &[String]) -> Command {
         "enqueue" => Command::Enqueue(number(1), number(2)),
         "drain" => Command::Drain(number(1), workers()),
         "order" => Command::Order(number(1), workers()),
+        "usual" => {
+            Command::Usual(Usual { events: number(1), keys: number(2), is_batched: arguments[3] == "batch" })
+        }
         "fill" => Command::Fill(number(1)),
         "work" => Command::Work(number(1)),
         "latency" => {
@@ -155,6 +181,11 @@ pub fn cannot(why: &str) {
 fn print_line(line: &str) {
     println!("{line}");
     std::io::stdout().flush().expect("an open pipe");
+}
+
+/// Bytes of padding in the events of a task, if it has no size of its own.
+pub fn padding(command: Command, small: usize) -> usize {
+    if let Command::Usual(_) = command { KILOBYTE } else { small }
 }
 
 /// Selects one event in a hundred, all with the same key.

@@ -24,7 +24,7 @@ impl Sink {
             Command::Latency(load) => Self::Times(Times::new(load.events()), load),
             Command::Order(..) => Self::Order(Order::default()),
             Command::Work(_) | Command::Fill(_) => Self::Lines,
-            Command::Enqueue(..) | Command::Drain(..) => {
+            Command::Enqueue(..) | Command::Drain(..) | Command::Usual(_) => {
                 let n = command.events();
                 Self::Times(Times::new(n), Load { rate: n, seconds: 1, trouble: Trouble::None })
             }

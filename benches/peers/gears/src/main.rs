@@ -4,25 +4,53 @@
 mod peers;
 
 use peers::{
-    ATTEMPTS, BACKLOG, BACKOFF, BATCH, Command, LEASE, POOL, PRODUCERS, Sink, Trouble, command, ready, answer_rate,
+    ATTEMPTS, BACKLOG, BACKOFF, BATCH, Command, EFFECT, EFFECTS, LEASE, POOL, PRODUCERS, Sink, Trouble, answer_rate,
+    command, padding, ready,
 };
-use sea_orm::{ConnectionTrait, Database, DbBackend, Statement};
+use sea_orm::{ConnectionTrait, Database, DatabaseExecutor, DbBackend, Statement};
 use std::{sync::Arc, time::Duration};
 use toolkit_db::outbox::{
-    self, LeaseConfig, LeasedMessageHandler, MessageResult, Outbox, OutboxError, OutboxHandle,
-    OutboxMessage, OutboxProfile, Partitions, Records, Wake, WorkerTuning, outbox_migrations,
+    self, HandlerResult, LeaseConfig, LeasedMessageHandler, MessageResult, Outbox, OutboxError, OutboxHandle,
+    OutboxMessage, OutboxProfile, Partitions, Records, TransactionalHandler, Wake, WorkerTuning, outbox_migrations,
 };
 use toolkit_db::{ConnectOpts, Db, DbError, connect_db, migration_runner::run_migrations_for_testing};
 
-const PARTITIONS: u16 = 4;
+/// Handlers of the usual workload wait for the database, so it has as many partitions as the pool can serve.
+fn partitions(command: Command) -> u16 {
+    if let Command::Usual(_) = command { 16 } else { 4 }
+}
+
+fn number_of(message: &OutboxMessage) -> u64 {
+    let text = std::str::from_utf8(&message.payload).expect("text");
+    text.split(',').next().and_then(|number| number.parse().ok()).expect("a number")
+}
+
+/// Writes a row for each event, in the transaction that moves the cursor past all events of a batch.
+struct Write {
+    sink: Arc<Sink>,
+    is_batched: bool,
+}
+
+#[async_trait::async_trait]
+impl TransactionalHandler for Write {
+    async fn handle(&self, tx: &DatabaseExecutor<'_>, messages: &[OutboxMessage]) -> HandlerResult {
+        for part in messages.chunks(if self.is_batched { messages.len().max(1) } else { 1 }) {
+            let more: String = (2..=part.len()).map(|n| format!(", (${n})")).collect();
+            let values = part.iter().map(|message| number_of(message).cast_signed().into());
+            let insert = Statement::from_sql_and_values(DbBackend::Postgres, format!("{EFFECT}{more}"), values);
+            tx.execute_raw(insert).await.expect("rows");
+            part.iter().for_each(|message| _ = self.sink.handled(number_of(message)));
+        }
+        HandlerResult::Success
+    }
+}
 
 struct Note(Arc<Sink>);
 
 #[async_trait::async_trait]
 impl LeasedMessageHandler for Note {
     async fn handle(&self, message: &OutboxMessage) -> MessageResult {
-        let text = std::str::from_utf8(&message.payload).expect("text");
-        let number = text.split(',').next().and_then(|number| number.parse().ok()).expect("a number");
+        let number = number_of(message);
         let pause = self.0.pause(number);
         if !pause.is_zero() {
             tokio::time::sleep(pause).await;
@@ -53,6 +81,8 @@ async fn publish(
     sink: Option<Arc<Sink>>,
 ) -> anyhow::Result<()> {
     let other = |error: OutboxError| DbError::Other(anyhow::anyhow!("{error}"));
+    let command = command(&std::env::args().skip(1).collect::<Vec<_>>());
+    let keys = if let Command::Usual(usual) = command { usual.keys } else { u64::MAX };
     let mut next = from;
     while next < to {
         let last = (next + each).min(to);
@@ -61,8 +91,9 @@ async fn publish(
             Box::pin(async move {
                 let mut records = Records::to("orders").payload_type("text/plain;orders.placed.v1");
                 for number in next..last {
-                    let body = format!("{number},{}", "x".repeat(90)).into_bytes();
-                    records = records.push(u32::try_from(number % u64::from(PARTITIONS)).unwrap_or(0), body);
+                    let body = format!("{number},{}", "x".repeat(padding(command, 90))).into_bytes();
+                    let partition = number % keys % u64::from(partitions(command));
+                    records = records.push(u32::try_from(partition).unwrap_or(0), body);
                 }
                 let records = records.build().map_err(other)?;
                 let mut wake = outbox.enqueue_batch(tx, records).await.map_err(other)?;
@@ -98,16 +129,17 @@ async fn start(db: &Db, sink: &Arc<Sink>, command: Command) -> anyhow::Result<Ou
         .active_interval(Duration::from_millis(1))
         .idle_interval(idle)
         .retry_base(BACKOFF);
-    let handle = Outbox::builder(db.clone())
+    let queue = Outbox::builder(db.clone())
         .profile(profile)
+        .processors(partitions(command).into())
         .processor_tuning(processor)
         .sequencer_tuning(WorkerTuning::sequencer_low_latency().batch_size(2_000))
-        .queue("orders", Partitions::of(PARTITIONS))
-        .leased(Note(sink.clone()))
-        .lease(lease)
-        .done()
-        .start()
-        .await?;
+        .queue("orders", Partitions::of(partitions(command)));
+    let builder = match command {
+        Command::Usual(usual) => queue.batch_transactional(Write { sink: sink.clone(), is_batched: usual.is_batched }),
+        _ => queue.leased(Note(sink.clone())).lease(lease).done(),
+    };
+    let handle = builder.start().await?;
     Ok(handle)
 }
 
@@ -147,7 +179,8 @@ async fn main() -> anyhow::Result<()> {
             let _handle = start(&db, &sink, command).await?;
             std::future::pending::<()>().await;
         }
-        Command::Drain(..) | Command::Order(..) => {
+        Command::Drain(..) | Command::Order(..) | Command::Usual(_) => {
+            Database::connect(std::env::var("DATABASE_URL")?).await?.execute_unprepared(EFFECTS).await?;
             backlog(&db, events, command).await?;
             let started = ready();
             let _handle = start(&db, &sink, command).await?;

@@ -13,7 +13,8 @@ use hexeract_outbox_sql::{
     postgres::{ensure_dead_letter_schema, ensure_schema},
 };
 use peers::{
-    ATTEMPTS, BACKLOG, BACKOFF, BATCH, Command, LEASE, POOL, PRODUCERS, Sink, Trouble, command, ready, answer_rate,
+    ATTEMPTS, BACKLOG, BACKOFF, BATCH, Command, EFFECT, EFFECTS, LEASE, POOL, PRODUCERS, Sink, Trouble, answer_rate,
+    cannot, command, padding, ready,
 };
 use serde::{Deserialize, Serialize};
 use sqlx::PgPool;
@@ -30,12 +31,20 @@ impl Event for OrderPlaced {
     const EVENT_TYPE: &'static str = "orders.placed.v1";
 }
 
-struct Note(Arc<Sink>);
+fn task() -> Command {
+    command(&std::env::args().skip(1).collect::<Vec<_>>())
+}
+
+/// With a pool, it writes a row. Its handlers get no transaction, so the row can be written twice.
+struct Note(Arc<Sink>, Option<PgPool>);
 
 impl Handler<OrderPlaced> for Note {
     type Error = OutboxError;
 
     async fn handle(&self, event: OrderPlaced, _: &HandlerContext) -> Result<(), OutboxError> {
+        if let Some(pool) = &self.1 {
+            sqlx::query(EFFECT).bind(event.order_id.cast_signed()).execute(pool).await.expect("a row");
+        }
         let pause = self.0.pause(event.order_id);
         if !pause.is_zero() {
             tokio::time::sleep(pause).await;
@@ -52,14 +61,14 @@ async fn publish(
     sink: Option<Arc<Sink>>,
 ) -> anyhow::Result<()> {
     let publisher = PgOutboxPublisher::new(pool.clone(), "hx_outbox")?;
-    let mut next = from;
+    let (mut next, padding) = (from, padding(task(), 70));
     while next < to {
         let mut tx = pool.begin().await?;
         if each < BACKLOG {
             sqlx::query("INSERT INTO hx_orders (cents) VALUES ($1)").bind(100_i64).execute(&mut *tx).await?;
         }
         for order_id in next..(next + each).min(to) {
-            publisher.publish_in_tx(&mut tx, &OrderPlaced { order_id, note: "x".repeat(70) }).await?;
+            publisher.publish_in_tx(&mut tx, &OrderPlaced { order_id, note: "x".repeat(padding) }).await?;
         }
         tx.commit().await?;
         sink.iter().filter_map(|sink| sink.times()).for_each(|times| times.committed(next));
@@ -71,7 +80,8 @@ async fn publish(
 fn work(pool: &PgPool, workers: usize, sink: &Arc<Sink>) -> anyhow::Result<()> {
     for _ in 0..workers {
         let mut handlers: HashMap<&'static str, Arc<dyn ErasedHandler>> = HashMap::new();
-        handlers.insert(OrderPlaced::EVENT_TYPE, Arc::new(TypedHandler::new(Note(sink.clone()))));
+        let note = Note(sink.clone(), matches!(task(), Command::Usual(_)).then(|| pool.clone()));
+        handlers.insert(OrderPlaced::EVENT_TYPE, Arc::new(TypedHandler::new(note)));
         let defaults = OutboxWorkerConfig::default();
         // The lease of a row is that of its batch: one timeout for each row.
         let dispatch_timeout =
@@ -110,7 +120,7 @@ async fn main() -> anyhow::Result<()> {
     sqlx::query("CREATE TABLE IF NOT EXISTS hx_orders (id bigserial PRIMARY KEY, cents bigint NOT NULL)")
         .execute(&pool)
         .await?;
-    let command = command(&std::env::args().skip(1).collect::<Vec<_>>());
+    let command = task();
     let sink = Arc::new(Sink::new(command));
     match command {
         Command::Enqueue(n, events) => {
@@ -135,6 +145,18 @@ async fn main() -> anyhow::Result<()> {
             work(&pool, workers, &sink)?;
             while count(&pool, "SELECT count(*) FROM hx_outbox WHERE delivered_at IS NULL").await? > 0 {
                 tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+            sink.report(command, started, 0);
+        }
+        Command::Usual(usual) if usual.is_batched || usual.keys == 1 => cannot("it has neither batches nor an order"),
+        Command::Usual(usual) => {
+            sqlx::query(EFFECTS).execute(&pool).await?;
+            backlog(&pool, usual.events).await?;
+            let started = ready();
+            // Each worker holds a connection, and its handler needs another one.
+            work(&pool, POOL as usize / 2, &sink)?;
+            while !sink.is_done(usual.events) {
+                tokio::time::sleep(Duration::from_millis(10)).await;
             }
             sink.report(command, started, 0);
         }

@@ -7,7 +7,9 @@ use obix::{
     EventCtx, Handled, InsertOrder, MailboxConfig, OutboxEventJobConfig, SingletonSubscriber, Subscription,
     out::Outbox,
 };
-use peers::{BACKLOG, Command, LEASE, POOL, PRODUCERS, Sink, Trouble, cannot, command, ready, answer_rate};
+use peers::{
+    BACKLOG, Command, EFFECT, EFFECTS, LEASE, POOL, PRODUCERS, Sink, Trouble, answer_rate, cannot, command, padding, ready,
+};
 use serde::{Deserialize, Serialize};
 use sqlx::PgPool;
 use std::{sync::Arc, time::Duration};
@@ -17,7 +19,11 @@ enum Event {
     OrderPlaced { order_id: u64, note: String },
 }
 
-struct Note(Arc<Sink>);
+fn task() -> Command {
+    command(&std::env::args().skip(1).collect::<Vec<_>>())
+}
+
+struct Note(Arc<Sink>, Command);
 
 impl SingletonSubscriber<Event> for Note {
     type Batch = ();
@@ -27,15 +33,19 @@ impl SingletonSubscriber<Event> for Note {
         ctx: EventCtx<'inv>,
         event: &obix::EventDelivery<Event>,
     ) -> Result<Handled<'inv>, Box<dyn std::error::Error + Send + Sync>> {
-        let done = ctx.consume().await?.commit();
+        let mut tx = ctx.consume().await?;
         if let Some(Event::OrderPlaced { order_id, .. }) = &event.payload {
+            if let Command::Usual(_) = self.1 {
+                let connection = obix::prelude::es_entity::AtomicOperation::as_executor(&mut tx);
+                sqlx::query(EFFECT).bind(order_id.cast_signed()).execute(connection).await?;
+            }
             let pause = self.0.pause(*order_id);
             if !pause.is_zero() {
                 tokio::time::sleep(pause).await;
             }
             self.0.handled(*order_id);
         }
-        Ok(done)
+        Ok(tx.commit())
     }
 }
 
@@ -46,14 +56,14 @@ async fn publish(
     each: u64,
     sink: Option<Arc<Sink>>,
 ) -> anyhow::Result<()> {
-    let mut next = from;
+    let (mut next, padding) = (from, padding(task(), 70));
     while next < to {
         let mut tx = pool.begin().await?;
         if each < BACKLOG {
             sqlx::query("INSERT INTO obix_orders (cents) VALUES ($1)").bind(100_i64).execute(&mut *tx).await?;
         }
         let events = (next..(next + each).min(to))
-            .map(|order_id| Event::OrderPlaced { order_id, note: "x".repeat(70) });
+            .map(|order_id| Event::OrderPlaced { order_id, note: "x".repeat(padding) });
         outbox.publish_all_persisted(&mut tx, events).await?;
         tx.commit().await?;
         sink.iter().filter_map(|sink| sink.times()).for_each(|times| times.committed(next));
@@ -73,6 +83,7 @@ async fn tables(pool: &PgPool) -> anyhow::Result<()> {
         include_str!(concat!(env!("OUT_DIR"), "/job.sql")),
         include_str!(concat!(env!("OUT_DIR"), "/obix.sql")),
         orders,
+        EFFECTS,
     ] {
         sqlx::raw_sql(script).execute(pool).await?;
     }
@@ -90,7 +101,7 @@ async fn main() -> anyhow::Result<()> {
     let options = sqlx::postgres::PgPoolOptions::new().max_connections(POOL);
     let pool = options.connect(&std::env::var("DATABASE_URL")?).await?;
     tables(&pool).await?;
-    let command = command(&std::env::args().skip(1).collect::<Vec<_>>());
+    let command = task();
     let sink = Arc::new(Sink::new(command));
     let mut poller = job::JobPollerConfig::default();
     if let Command::Work(_) = command {
@@ -107,7 +118,7 @@ async fn main() -> anyhow::Result<()> {
     let outbox = Outbox::<Event>::init(&pool, MailboxConfig::builder().build()).await?;
     let config = OutboxEventJobConfig::new(job::JobType::new("bench"));
     let _subscription: Subscription<Event, InsertOrder> =
-        outbox.register_singleton_subscriber(&mut jobs, config, Note(sink.clone())).await?;
+        outbox.register_singleton_subscriber(&mut jobs, config, Note(sink.clone(), command)).await?;
     let backlog = |n| publish(pool.clone(), outbox.clone(), (0, n), BACKLOG, None);
     match command {
         Command::Enqueue(n, events) => {
@@ -127,7 +138,8 @@ async fn main() -> anyhow::Result<()> {
             jobs.start_poll().await?;
             std::future::pending::<()>().await;
         }
-        Command::Drain(n, _) | Command::Order(n, _) => {
+        Command::Drain(..) | Command::Order(..) | Command::Usual(_) => {
+            let n = command.events();
             backlog(n).await?;
             let started = ready();
             jobs.start_poll().await?;

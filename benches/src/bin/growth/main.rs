@@ -10,6 +10,7 @@
 //! | `memory` | peak memory of a relay with a large backlog | a fifth of the rows |
 //! | `snapshot` | pages read by a claim while an old snapshot is open | 100,000 events |
 //! | `purge` | latency at 500 events per second during a purge | 20 seconds |
+//! | `scale` | time and memory of a relay with ten times the backlog, keys, handlers or tenants; on any database | a fifth of the events |
 //! | `wakeups` | saves by 64 writers, with and without notifying other processes | a tenth of the events per round |
 //!
 //! The program empties the outbox of the database. Five million rows take three gigabytes.
@@ -20,6 +21,7 @@
 mod claims;
 mod pages;
 mod purge;
+mod scale;
 mod snapshot;
 mod wakeups;
 
@@ -32,7 +34,10 @@ async fn main() {
     let number =
         |n: usize, default: usize| arguments.get(n).map_or(default, |text| text.parse().expect("a number"));
     let url = arguments.first().expect("the URL of a database whose outbox may be emptied");
-    let parts = arguments.get(1).map_or("claims,memory,snapshot,purge,wakeups", String::as_str);
+    let parts = arguments.get(1).map_or("claims,memory,snapshot,purge,scale,wakeups", String::as_str);
+    if parts == "relay" {
+        return scale::relay(url, [2, 3, 4].map(|n| number(n, 0))).await;
+    }
     let (rows, events, seconds) = (number(2, 5_000_000), number(3, 100_000), number(4, 20));
     let db = connect(url).await;
     for part in parts.split(',') {
@@ -43,6 +48,7 @@ async fn main() {
             "memory" => relay_memory(&db, rows / 5).await,
             "snapshot" => snapshot::run(&db, url, events).await,
             "purge" => purge::run(&db, events, seconds).await,
+            "scale" => scale::run(&db, url, events / 5).await,
             "wakeups" => wakeups::run(url, events / 10).await,
             other => panic!("unknown part {other}"),
         }

@@ -35,6 +35,16 @@ impl<P: Publisher> Publisher for Counted<P> {
         Ok(())
     }
 
+    fn keeps_order(&self) -> bool {
+        self.publisher.keeps_order()
+    }
+
+    async fn publish_in_order(&self, messages: Vec<Outgoing>) -> usize {
+        let confirmed = self.publisher.publish_in_order(messages).await;
+        (0..confirmed).for_each(|_| (self.count)());
+        confirmed
+    }
+
     async fn check(&self, destinations: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
         self.publisher.check(destinations).await
     }
@@ -71,7 +81,7 @@ async fn compare<B: Broker>(database: &str, url: &str, rows: usize, rounds: usiz
     );
     for _ in 0..rounds {
         for backlog in [Backlog::Unordered, Backlog::Keys(1_000), Backlog::Keys(1)] {
-            let rows = if backlog == Backlog::Keys(1) { rows / 10 } else { rows };
+            let rows = if backlog == Backlog::Keys(1) { rows / 3 } else { rows };
             broker.reset().await;
             let alone = client_alone(&broker, rows).await;
             fill(&db, backlog, rows).await;

@@ -4,12 +4,14 @@ use outbox_benches::{
     Backlog, connect, drain, fill,
     own::{self, Saved},
     peers::{
-        ATTEMPTS, BACKOFF, Command, LEASE, Load, PRODUCERS, Sink, Times, Trouble, answer, command, ready,
+        ATTEMPTS, BACKOFF, Command, LEASE, Load, POOL, PRODUCERS, Sink, Times, Trouble, answer, command,
+        ready,
     },
     raw::Statements,
+    usual,
 };
 use outbox_core::{RelayConfig, RetryPolicy};
-use sea_orm::{ConnectionTrait, DatabaseConnection, Statement};
+use sea_orm::{ConnectOptions, ConnectionTrait, Database, DatabaseConnection, Statement};
 use std::{
     io::{BufRead, BufReader},
     process::Stdio,
@@ -28,6 +30,12 @@ pub(crate) async fn run(subject: &str, url: &str, arguments: &[String]) {
     let command = command(arguments);
     let rows = usize::try_from(command.events()).expect("a number of rows");
     match command {
+        Command::Usual(work) => usual::run(url, work).await,
+        Command::Enqueue(n, events) if subject == "unchecked" => {
+            let mut options = ConnectOptions::new(url);
+            options.max_connections(POOL).sqlx_logging(false).test_before_acquire(false);
+            enqueue(subject, &Database::connect(options).await.expect("a database"), n, events).await;
+        }
         Command::Enqueue(n, events) => enqueue(subject, &db, n, events).await,
         Command::Drain(_, workers) => {
             let statements = Statements::record(&db, 100).await;
@@ -59,6 +67,7 @@ async fn enqueue(subject: &str, db: &DatabaseConnection, n: u64, events: u64) {
     ready();
     let rate = match subject {
         "raw" => statements.enqueue(db.get_postgres_connection_pool(), n, PRODUCERS).await,
+        "raw-text" => statements.enqueue_as_text(db.get_postgres_connection_pool(), n, PRODUCERS).await,
         "seaorm" => own::enqueue(db, n, PRODUCERS, Saved::RowAlone).await,
         "plain" => own::enqueue(db, n, PRODUCERS, Saved::Plain).await,
         _ => own::enqueue(db, n, PRODUCERS, Saved::Events(events)).await,

@@ -15,6 +15,10 @@
 //! | `s6` | two workers drain a quarter of the rows with a hundred ordering keys; counts events out of order |
 //! | `s7` | `s2` while an old snapshot is open |
 //! | `s8` | `s3` with a hundred ordering keys, one of which has a sleeping handler; this library only |
+//! | `usual` | the usual workload: ordered events of 1 kB from 1,000 aggregates, and a handler that writes a row |
+//! | `one` | the same for one aggregate, with half of the rows |
+//!
+//! With `@` and milliseconds behind a scenario, as in `usual@1`, a proxy adds this time to each request, and counts them.
 //!
 //! The programs of the other libraries are built first, each with its own lockfile. Those that don't build are reported
 //! as missing.
@@ -23,12 +27,14 @@
 #![allow(clippy::print_stdout)]
 
 mod child;
+mod delay;
 mod kill;
 mod server;
 mod subject;
 mod table;
 
 use server::Server;
+use std::time::Duration;
 use subject::{Size, Subject};
 
 #[tokio::main]
@@ -40,11 +46,14 @@ async fn main() {
     }
     let number =
         |n: usize, default: usize| arguments.get(n).map_or(default, |text| text.parse().expect("a number"));
-    let scenarios = arguments.get(1).map_or("s1,s2,s3,s4,s5,s6,s7,s8", String::as_str);
+    let scenarios = arguments.get(1).map_or("usual@1,one@2,s1,s2,s3,s4,s5,s6,s7,s8", String::as_str);
     let size = Size { rounds: number(2, 5), rows: number(3, 20_000), seconds: number(4, 10) };
-    let server = Server::connect(&arguments[0]).await;
+    let mut server = Server::connect(&arguments[0]).await;
     let peers = if server.is_postgres() { Subject::peers() } else { Vec::new() };
     for scenario in scenarios.split(',') {
+        let (scenario, delay) =
+            scenario.split_once('@').map_or((scenario, None), |(name, ms)| (name, Some(ms)));
+        server.set_delay(delay.map(|ms| Duration::from_millis(ms.parse().expect("milliseconds"))));
         run(&server, scenario, &peers, size).await;
     }
 }

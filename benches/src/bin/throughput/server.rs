@@ -1,6 +1,6 @@
 //! The database server, and the cost of a run.
 
-use crate::subject::Subject;
+use crate::{delay::Delay, subject::Subject};
 use sea_orm::{
     ConnectOptions, ConnectionTrait, Database, DatabaseConnection, DatabaseTransaction, DbBackend,
     IsolationLevel, Statement, TransactionTrait,
@@ -19,6 +19,7 @@ pub(crate) struct Server {
     db: DatabaseConnection,
     url: String,
     counts_statements: bool,
+    delay: Option<Delay>,
 }
 
 /// The new database of a run.
@@ -42,7 +43,7 @@ impl Server {
     pub(crate) async fn connect(url: &str) -> Self {
         let db = connect(url).await.expect("a database");
         if db.get_database_backend() != DbBackend::Postgres {
-            return Self { db, url: url.to_owned(), counts_statements: false };
+            return Self { db, url: url.to_owned(), counts_statements: false, delay: None };
         }
         let loaded = "(strpos(current_setting('shared_preload_libraries'), 'pg_stat_statements') > 0)::int";
         let counts_statements = number(&db, &format!("SELECT {loaded}")).await > 0.0;
@@ -51,7 +52,13 @@ impl Server {
                 "Statements are not counted: the server needs shared_preload_libraries = 'pg_stat_statements' in its postgresql.conf, and a restart.\n"
             );
         }
-        Self { db, url: url.to_owned(), counts_statements }
+        Self { db, url: url.to_owned(), counts_statements, delay: None }
+    }
+
+    /// Puts a proxy between the next subjects and the server. SQLite has none.
+    pub(crate) fn set_delay(&mut self, round_trip: Option<Duration>) {
+        let has_server = self.db.get_database_backend() != DbBackend::Sqlite;
+        self.delay = round_trip.filter(|_| has_server).map(|round_trip| Delay::start(&self.url, round_trip));
     }
 
     pub(crate) fn is_postgres(&self) -> bool {
@@ -91,16 +98,23 @@ impl Server {
     /// Runs a subject in a new database, optionally with an old snapshot open.
     pub(crate) async fn run(&self, subject: &Subject, snapshot: bool) -> Result<Measured, String> {
         let fresh = self.fresh().await?;
-        let mut program = Program::start(subject, &subject.arguments, &fresh.url)?;
+        let url = self.delay.as_ref().map_or_else(|| fresh.url.clone(), |delay| delay.url(&fresh.url));
+        let mut program = Program::start(subject, &subject.arguments, &url)?;
         program.until_ready().await?;
         let held = if snapshot { Some(fresh.snapshot().await?) } else { None };
         let before = fresh.cost().await;
+        self.delay.as_ref().map(Delay::take_requests);
         program.go().await?;
         let mut measured =
             timeout(PATIENCE, program.answer()).await.map_err(|_| "has not ended after ten minutes")??;
+        #[allow(clippy::cast_precision_loss)] // Small counts.
+        let requests = |delay: &Delay| f64::from(delay.take_requests()) / subject.events as f64;
+        measured.extend(self.delay.as_ref().map(|delay| ("requests".to_owned(), requests(delay))));
         let wal = fresh.cost().await.0[0];
         drop(held);
-        program.child.wait().await.map_err(text)?;
+        if !program.child.wait().await.map_err(text)?.success() {
+            return Err("it failed after its answer".to_owned());
+        }
         // A server process reports its transactions when it exits.
         let mut after = fresh.cost().await;
         after.0[0] = wal;

@@ -28,6 +28,9 @@ pub(crate) struct Size {
 /// Events per second of a constant load.
 const RATE: usize = 200;
 
+/// The last release of this library.
+const RELEASE: &str = "1ce79b0";
+
 impl Subject {
     fn own(name: &str, subject: &str, arguments: &[String], events: usize) -> Self {
         Self {
@@ -46,7 +49,8 @@ impl Subject {
 
     /// Whether it doesn't need PostgreSQL.
     pub(crate) fn runs_everywhere(&self) -> bool {
-        self.is_own() && !["raw", "plain", "notify"].contains(&&*self.start[1])
+        self.name.starts_with(RELEASE)
+            || self.is_own() && !["raw", "raw-text", "plain", "notify"].contains(&&*self.start[1])
     }
 
     /// Builds the peers.
@@ -74,6 +78,17 @@ impl Subject {
         .to_vec()
     }
 
+    /// Builds the last release.
+    fn release() -> Self {
+        let built = std::process::Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("build.sh"))
+            .args([RELEASE, "usual", "benches/peers/release/main.rs"])
+            .stderr(std::process::Stdio::inherit())
+            .output();
+        let built = built.ok().filter(|output| output.status.success());
+        let program = built.map(|output| String::from_utf8_lossy(&output.stdout).trim().into());
+        Self { program, start: Vec::new(), ..Self::own(RELEASE, "", &[], 0) }
+    }
+
     fn with_arguments(&self, arguments: &[String], events: usize, more: &str) -> Self {
         Self { name: format!("{}{more}", self.name), arguments: arguments.to_vec(), events, ..self.clone() }
     }
@@ -81,6 +96,8 @@ impl Subject {
     /// Subjects of a scenario.
     pub(crate) fn of(scenario: &str, peers: &[Self], size: Size) -> Vec<Self> {
         match scenario {
+            "usual" => Self::usual(peers, size.rows, 1_000),
+            "one" => Self::usual(peers, size.rows / 2, 1),
             "s1" => Self::saving(peers, size.rows / 4),
             "s2" | "s7" => Self::draining(peers, size.rows),
             "s3" | "s5" | "s8" => Self::steady(scenario, peers, size.seconds),
@@ -98,7 +115,15 @@ impl Subject {
             }
             "s6" => {
                 let (arguments, rows) = (words("order", &[size.rows / 4, 2]), size.rows / 4);
-                let mut all = vec![Self::own("this library, 2 relays", "ours", &arguments, rows)];
+                let mut all = vec![
+                    Self::own(
+                        "raw statements without order, 2 clients",
+                        "raw",
+                        &words("drain", &[rows, 2]),
+                        rows,
+                    ),
+                    Self::own("this library, 2 relays", "ours", &arguments, rows),
+                ];
                 all.extend(peers.iter().map(|peer| peer.with_arguments(&arguments, rows, "")));
                 all
             }
@@ -106,11 +131,30 @@ impl Subject {
         }
     }
 
+    /// Subjects that need a round trip for each event get fewer rows, and fewer still if they handle one at a time.
+    fn usual(peers: &[Self], rows: usize, keys: usize) -> Vec<Self> {
+        let with = |subject: &Self, calls: &str, rows: usize| {
+            let arguments = [words("usual", &[rows, keys]), vec![calls.to_owned()]].concat();
+            subject.with_arguments(&arguments, rows, if calls == "batch" { ", batches" } else { "" })
+        };
+        let own = Self::own("this library", "ours", &[], 0);
+        let few = rows / if keys == 1 { 30 } else { 8 };
+        let mut all = vec![with(&Self::release(), "single", few), with(&own, "single", few)];
+        all.push(with(&own, "batch", rows));
+        for peer in peers {
+            all.push(with(peer, "single", if peer.name.starts_with("obix") { rows / 100 } else { few }));
+        }
+        all.extend(peers.last().map(|gears| with(gears, "batch", rows)));
+        all
+    }
+
     fn saving(peers: &[Self], rows: usize) -> Vec<Self> {
         let save = |events| words("enqueue", &[rows, events]);
         let arguments = save(1);
         let mut all = vec![
             Self::own("raw statements", "raw", &arguments, rows),
+            Self::own("the same, with the event and the COMMIT as one text", "raw-text", &arguments, rows),
+            Self::own("this library, with a pool that sends no ping first", "unchecked", &arguments, rows),
             Self::own("SeaORM alone, without an event", "seaorm", &arguments, rows),
             Self::own(
                 "this library, with a plain statement for the row, like the others",
@@ -153,7 +197,8 @@ impl Subject {
         let (mut all, troubles): (_, &[_]) = match scenario {
             "s3" => {
                 let two = own("this library, two processes, NOTIFY", "notify", "none");
-                (vec![own("this library, one process", "ours", "none"), two], &["none"])
+                let keyed = own("this library, 100 keys", "keys", "none");
+                (vec![own("this library, one process", "ours", "none"), keyed, two], &["none"])
             }
             "s5" => {
                 let unordered =

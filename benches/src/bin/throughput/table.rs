@@ -5,7 +5,8 @@ use crate::{server::Measured, subject::Subject};
 /// Columns of a scenario: heading, name and decimal places.
 type Column = (&'static str, &'static str, usize);
 
-const COST: [Column; 3] = [
+const COST: [Column; 4] = [
+    ("requests per event", "requests", 2),
     ("WAL bytes per event (whole server)", "wal", 0),
     ("transactions per event", "transactions", 2),
     ("statements per event", "statements", 2),
@@ -21,6 +22,7 @@ fn columns(scenario: &str) -> &'static [Column] {
         ],
         "s5" => &[("p50 ms", "p50", 1), ("p99 ms", "p99", 1), ("dead letters", "dead", 0)],
         "s6" => &[("events/s", "rate", 0), ("inversions", "inversions", 0)],
+        "usual" | "one" => &[("events/s", "rate", 0)],
         _ => &[("events/s", "rate", 0), ("relative to raw", "part", 2)],
     }
 }
