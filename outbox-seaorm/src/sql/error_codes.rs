@@ -103,11 +103,6 @@ pub(crate) fn fails_count(error: &DbErr) -> bool {
     }
 }
 
-/// Whether PostgreSQL lacks a function.
-pub(crate) fn is_unknown_function(error: &DbErr) -> bool {
-    matches!(driver::code(error), Some(Code::Postgres(state)) if state == "42883")
-}
-
 /// Whether the server lacks a variable.
 pub(crate) fn is_unknown_variable(error: &DbErr) -> bool {
     matches!(driver::code(error), Some(Code::MySql(1193)))

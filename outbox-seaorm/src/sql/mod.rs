@@ -17,8 +17,8 @@ mod without_lateral;
 use error_codes::is_in_transaction;
 pub(crate) use error_codes::{
     Fault, RejectedText, fails_check, fails_count, fault, has_no_savepoint, is_lock_conflict, is_read_only,
-    is_stored_already, is_unconfirmed, is_unknown_function, is_unknown_variable, may_undo_transaction,
-    rejected_text, unconfirmed, undoes_transaction,
+    is_stored_already, is_unconfirmed, is_unknown_variable, may_undo_transaction, rejected_text, unconfirmed,
+    undoes_transaction,
 };
 #[cfg(feature = "postgres")]
 pub(crate) use session::own_session;

@@ -5,7 +5,7 @@ use super::{
     SeaOrmStore,
     convert::{add_claimed, claimed_row, store_error},
 };
-use crate::sql::{Fault, fault, is_unknown_function};
+use crate::sql::{Fault, fault};
 use outbox_core::{
     StoreError,
     spi::{ClaimRequest, Claimed, JUST_CLAIMED, MAX_RUN},
@@ -29,7 +29,8 @@ pub(super) async fn claim(
         .with("window", number(window))
         .with("run", number(MAX_RUN));
     let mut rows = match store.db.query_all_raw(store.statement(sql, &params)).await {
-        Err(error) if is_unknown_function(&error) || fault(&error) == Fault::Denied => {
+        // It is missing, a right is, or the server only resembles PostgreSQL.
+        Err(error) if matches!(fault(&error), Fault::Other | Fault::Denied) => {
             tracing::warn!(
                 %error,
                 "ordered claims need more round trips, because the function `outbox_claim` can't be called; run the script of \

@@ -13,7 +13,7 @@ use outbox_tests::{
     running::Running,
     statements::Statements,
     subject::{Sql, Subject, append},
-    wait::until,
+    wait::{TIMEOUT, until},
     wire::Wire,
 };
 use sea_orm::{ConnectOptions, Database, DatabaseConnection, DbBackend, TransactionTrait};
@@ -291,5 +291,30 @@ async fn the_function_passes_the_turn_to_the_next_row() {
         assert_eq!(claimed.iter().map(|row| row.id).collect::<Vec<_>>(), [id]);
         mark(&subject, request.token, &claimed, &Transition::Dispatched, None).await;
     }
+    database.drop().await;
+}
+
+/// The rows of the claim are more than its socket holds.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_server_ends_the_function_of_a_relay_that_reads_no_more() {
+    let database = TestDatabase::ready(Backend::Postgres, "round_trips::vanished").await;
+    let wire = Wire::before(&database.url).await;
+    let (vanishing, other) = (checked(connect(&wire.url, 1).await).await, checked(database.db.clone()).await);
+    let large = |order| {
+        let mut event = keyed(order, "a");
+        event.payload += &" ".repeat(900_000);
+        event
+    };
+    append(&database.db, &(0..30).map(large).collect::<Vec<_>>()).await;
+    let holder = database.db.begin().await.unwrap();
+    execute(&holder, "LOCK TABLE outbox_control").await;
+    let request = request(30, None);
+    tokio::select! {
+        claimed = vanishing.store().claim_ordered(&request, BESIDE) => panic!("{:?}", claimed.err()),
+        () = until("the function waits", async || database.waiting_sessions().await == 1) => wire.silence(),
+    }
+    holder.rollback().await.unwrap();
+    let claimed = tokio::time::timeout(TIMEOUT, other.store().claim_ordered(&request, BESIDE)).await;
+    assert_eq!(claimed.unwrap().unwrap().rows.len(), 30);
     database.drop().await;
 }

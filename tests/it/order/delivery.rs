@@ -239,7 +239,8 @@ async fn many_rows_of_one_key_take_one_claim(database: &TestDatabase) {
     let sent = statements.take();
     let updates =
         |status: &str| sent.iter().filter(|sql| sql.contains(&format!("SET status = '{status}'"))).count();
-    assert_eq!(updates("claimed"), 1, "{sent:#?}");
+    let calls = sent.iter().filter(|sql| sql.contains("outbox_claim")).count();
+    assert_eq!(updates("claimed") + calls, 1, "{sent:#?}");
     assert!(updates("dispatched") <= 2, "marks are written together");
     assert_eq!(seen.of(1), (1..=100).collect::<Vec<_>>());
 }

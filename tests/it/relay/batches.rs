@@ -72,9 +72,9 @@ async fn a_batch_has_one_transaction_and_commits_once_through_a_crash(database: 
     assert_eq!(relay.drain().await.crashes, 1);
     assert_eq!(calls.all(), [(0..100).collect::<Vec<_>>()]);
     assert_eq!((database.count("booked").await, database.count("outbox_deliveries").await), (100, 0));
-    // On MySQL it isn't prepared, and so isn't heard.
+    // On a server it isn't prepared, and so isn't heard.
     let progress = statements.take().iter().filter(|sql| sql.contains("SET handler_progress")).count();
-    assert_eq!(progress, usize::from(database.backend != Backend::MySql));
+    assert_eq!(progress, usize::from(database.backend == Backend::Sqlite));
 }
 
 async fn a_bad_event_fails_alone_and_the_others_commit_once(database: &TestDatabase) {

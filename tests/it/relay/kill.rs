@@ -67,10 +67,10 @@ impl<'a> Counted<'a> {
 }
 
 /// The two handlers of a row send six statements, without BEGIN and COMMIT: each writes two effects and its progress.
-/// SeaORM doesn't report the progress on MySQL; `a_handler_commits_once_wherever_the_connection_breaks` stops there.
+/// SeaORM doesn't report the progress on a server; `a_handler_commits_once_wherever_the_connection_breaks` stops there.
 async fn an_effect_happens_once_when_its_relay_is_killed_at_any_statement(database: &TestDatabase) {
     let counted = Counted::new(database).await;
-    let reported = if database.backend == Backend::MySql { 4 } else { 6 };
+    let reported = if database.backend == Backend::Sqlite { 6 } else { 4 };
     let statements = (1..=reported).map(|n| format!("count-statement:{n}"));
     let steps = ["claimed:1", "recovered:1", "mark:1", "marked:1"].map(|step| format!("count-{step}"));
     for step in statements.chain(steps) {

@@ -127,6 +127,10 @@
                  ORDER BY ordering_key, id LIMIT 1) AS dead) THEN
             RAISE lock_not_available;
         END IF;
+        -- The server commits after it has sent the rows. If they fill the socket of a relay that has vanished, it keeps the locks.
+        IF bytes + 300 * cardinality(taken) > 8000 THEN
+            PERFORM set_config('tcp_user_timeout', '15s', TRUE);
+        END IF;
         IF cardinality(turnless) > 0 THEN
             UPDATE {outbox} SET turn_at = GREATEST(available_at, moment) WHERE id = ANY(turnless);
         END IF;
