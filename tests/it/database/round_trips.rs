@@ -318,3 +318,21 @@ async fn the_server_ends_the_function_of_a_relay_that_reads_no_more() {
     assert_eq!(claimed.unwrap().unwrap().rows.len(), 30);
     database.drop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_function_claims_no_row_behind_a_dead_letter_or_of_another_relay() {
+    let database = TestDatabase::ready(Backend::Postgres, "round_trips::unusual").await;
+    let subject = checked(database.db.clone()).await;
+    let claimed =
+        "status = 'claimed', lease_token = message_id, lease_expires_at = now() + interval '1 hour'";
+    for (row, change, expected) in
+        [(0, "status = 'dead', finished_at = now(), error_class = 'terminal'", 0), (1, claimed, 1)]
+    {
+        execute(&database.db, "DELETE FROM outbox").await;
+        let ids = subject.append(&[keyed(1, "a"), keyed(2, "a"), keyed(3, "a")]).await;
+        execute(&database.db, &format!("UPDATE outbox SET {change} WHERE id = {}", ids[row])).await;
+        let claimed = subject.store().claim_ordered(&request(10, None), BESIDE).await.unwrap().rows;
+        assert_eq!(claimed.iter().map(|row| row.id).collect::<Vec<_>>(), ids[..expected], "{change}");
+    }
+    database.drop().await;
+}

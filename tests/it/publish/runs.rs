@@ -10,6 +10,7 @@ use outbox_kafka::Kafka;
 use outbox_tests::{broker::Broker, database::unique_name, events::OrderNumbered, proxy::Proxy};
 use std::{
     sync::{Arc, Mutex},
+    task::{Context, Poll, Waker},
     time::Duration,
 };
 
@@ -161,4 +162,21 @@ async fn a_dropped_run_is_not_sent_when_kafka_is_back() {
     proxy.fix();
     kafka.publish(messages(&topic, 99..100).remove(0)).await.unwrap();
     assert_eq!(stored(&broker, &topic).await, Vec::from_iter((0..30).chain([99])));
+}
+
+/// The client's own threads go on while the task of the run doesn't.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_message_passes_a_refused_one_while_the_relay_is_slow() {
+    let (broker, topic) = topic("publish::runs::slow").await;
+    let (kafka, mut run) = (unbatched(&KafkaBroker::url()), messages(&topic, 1..30));
+    assert_eq!(kafka.publish_in_order(messages(&topic, 0..1)).await, 1);
+    run[9].payload.resize(6_000, b' ');
+    let mut sending = std::pin::pin!(kafka.publish_in_order(run));
+    let confirmed = loop {
+        match sending.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(confirmed) => break confirmed,
+            Poll::Pending => tokio::time::sleep(Duration::from_secs(2)).await,
+        }
+    };
+    assert_eq!((confirmed, stored(&broker, &topic).await), (9, Vec::from_iter(0..10)));
 }
