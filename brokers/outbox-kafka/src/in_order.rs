@@ -4,7 +4,8 @@
 //! message to pass one that has failed:
 //!
 //! * After a refusal, the client numbers the waiting messages anew. `enable.gapless.guarantee` makes it stop instead.
-//! * It does the same after the time limit of a message. So this producer has none, and is discarded when a run takes too long.
+//! * It does the same after the time limit of a message, or its last retry. So this producer has neither, and is discarded when
+//!   a run takes too long.
 //! * A broker accepts any number from a producer that it doesn't know. So the first message of a run is confirmed first.
 
 use crate::{
@@ -23,7 +24,11 @@ use std::{
 };
 use tokio::time::{Instant, timeout_at};
 
-const SETTINGS: [(&str, &str); 2] = [("enable.gapless.guarantee", "true"), ("message.timeout.ms", "0")];
+const SETTINGS: [(&str, &str); 3] = [
+    ("enable.gapless.guarantee", "true"),
+    ("message.timeout.ms", "0"),
+    ("message.send.max.retries", "2147483647"),
+];
 
 /// After a failure, messages are sent one by one for this long. A new producer would probably fail too.
 const PAUSE: Duration = Duration::from_mins(1);
@@ -48,6 +53,8 @@ impl State {
 
 impl InOrder {
     pub(crate) fn new(mut config: ClientConfig, callbacks: Callbacks) -> Self {
+        // Another name of the last setting.
+        config.remove("retries");
         for (name, value) in SETTINGS {
             config.set(name, value);
         }
@@ -127,5 +134,20 @@ impl Drop for Run<'_> {
 impl std::fmt::Debug for InOrder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("InOrder").field("is_available", &self.is_available()).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_application_cannot_limit_the_retries_of_a_run() {
+        for name in ["retries", "message.send.max.retries"] {
+            let kafka = crate::Kafka::with_settings("127.0.0.1:9", &[(name, "1")]).unwrap();
+            let config = &kafka.in_order.config;
+            assert_eq!(
+                [config.get("retries"), config.get("message.send.max.retries")],
+                [None, Some("2147483647")]
+            );
+        }
     }
 }

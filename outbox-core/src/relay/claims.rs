@@ -41,7 +41,6 @@ impl<S: OutboxStore> Engine<S> {
     pub(crate) async fn claim(&mut self, table: Table) -> ClaimResult {
         // Otherwise a claim that fails before it finds out would be repeated at once.
         self.feed_mut(table).left_out = false;
-        self.feed_mut(table).holds_all_keys = false;
         self.feed_mut(table).paced.retain(|_, until| *until > Instant::now());
         // Most relays have no queues, and don't ask for deliveries.
         if table == Table::Deliveries && self.context.plan().open(table).is_empty() {
@@ -104,7 +103,7 @@ impl<S: OutboxStore> Engine<S> {
         };
         Ok(match claimed {
             0 if rated_rows == 0 => ClaimResult::Empty,
-            1.. if claimed >= rows.min(event_rows) && !self.feed(table).holds_all_keys => ClaimResult::Full,
+            1.. if claimed >= rows.min(event_rows) => ClaimResult::Full,
             _ => ClaimResult::Partial,
         })
     }
@@ -244,6 +243,10 @@ impl<S: OutboxStore> Engine<S> {
         limits: Limits,
         routes: &[EventName],
     ) -> Result<usize, StoreError> {
+        // The marks of those keys start the next claim, or else the next poll.
+        if limits.may_grow() && std::mem::take(&mut self.feed_mut(table).holds_all_keys) {
+            return Ok(0);
+        }
         let asked = crate::clock::now();
         let limits = self.enlarged(limits, &self.feed(table).ordered_sizer, 1);
         let since = if limits.is_exact { None } else { self.feed_mut(table).ordered_sizer.since(routes) };

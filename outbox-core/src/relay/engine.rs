@@ -166,6 +166,9 @@ impl<S: OutboxStore> Engine<S> {
             );
         }
         self.context.record("mark", written.error.map_or(Ok(()), Err));
+        for (feed, is_freed) in self.feeds.iter_mut().zip(written.frees) {
+            feed.holds_all_keys &= !is_freed;
+        }
         written.frees
     }
 

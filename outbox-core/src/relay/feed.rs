@@ -29,7 +29,7 @@ pub(super) struct Feed<S> {
     pub(super) left_out: bool,
     /// When an ordered claim last found nothing while rows of this relay were unfinished. They hold all keys then.
     pub(super) held_all_keys: Option<Instant>,
-    /// Whether the last ordered claim has probably taken all keys again, so that the next one has to wait for their marks.
+    /// Whether the last ordered claim has probably taken all keys again, so that the next one is left out.
     pub(super) holds_all_keys: bool,
     /// Handlers with a rate whose rows aren't claimed before a time.
     pub(super) paced: BTreeMap<Arc<str>, Instant>,
@@ -73,7 +73,8 @@ impl<S: OutboxStore> Feed<S> {
             self.held_all_keys = Some(Instant::now());
         } else if self.held_all_keys.is_some_and(|at| at.elapsed() < FULL_LOOK) {
             let keys: HashSet<_> = rows.iter().map(|row| &row.envelope.ordering_key).collect();
-            self.holds_all_keys = !rows.is_empty() && keys.len() * 2 <= rows.len();
+            let is_backlog = rows.len() >= self.context.config.batch_size as usize;
+            self.holds_all_keys = is_backlog && keys.len() * 2 <= rows.len();
         }
     }
 

@@ -135,7 +135,8 @@ impl Kept {
         let unused_for = |time| state.idle.partition_point(|idle| idle.used_at.elapsed() >= time);
         let unused =
             unused_for(LINGER).max(if self.is_wanted() { unused_for(SWEEP_INTERVAL).min(1) } else { 0 });
-        let unused: Vec<_> = state.idle.drain(..unused).collect();
+        let mut unused: Vec<_> = state.idle.drain(..unused).collect();
+        unused.extend(state.idle.extract_if(.., |idle| !self.may_keep(idle.taken_at)));
         let has_more = !state.idle.is_empty();
         state.is_swept = has_more;
         drop(state);

@@ -41,10 +41,11 @@ pub(super) async fn claim(
         }
         rows => rows.map_err(failed)?,
     };
-    let Some(first) = rows.first() else { return Ok(Some(Claimed::default())) };
-    let mut claimed = Claimed { oldest: first.try_get("", "oldest").map_err(failed)?, ..Claimed::default() };
-    if first.try_get::<Option<i64>>("", "id").map_err(failed)?.is_none() {
-        let is_declined: bool = first.try_get("", "is_declined").map_err(failed)?;
+    // After an error, rows that were rolled back can come before the one without an id.
+    let Some(last) = rows.last() else { return Ok(Some(Claimed::default())) };
+    let mut claimed = Claimed { oldest: last.try_get("", "oldest").map_err(failed)?, ..Claimed::default() };
+    if last.try_get::<Option<i64>>("", "id").map_err(failed)?.is_none() {
+        let is_declined: bool = last.try_get("", "is_declined").map_err(failed)?;
         return Ok((!is_declined).then_some(claimed));
     }
     rows.sort_by_cached_key(|row| row.try_get_by_index::<i64>(0).ok());

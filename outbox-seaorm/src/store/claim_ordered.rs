@@ -14,8 +14,9 @@
 //!
 //! On PostgreSQL, step 1 is one statement, and so are steps 3 and 4. Usually, a function does all steps: `claim_at_once`.
 //!
-//! No step waits for a lock. Skipping only the locked row in step 4 would break the order, and so would choosing the next row from what was read before the
-//! lanes were locked. `ARCHITECTURE.md` explains how this is tested.
+//! No step waits for a row, and step 2 waits at most a second for the function of another relay. Skipping only the locked row in
+//! step 4 would break the order, and so would choosing the next row from what was read before the lanes
+//! were locked. `ARCHITECTURE.md` explains how this is tested.
 
 use super::{
     SeaOrmStore,
@@ -26,8 +27,11 @@ use super::{
     turns::{first_rows_of, keys_params, pass_turns},
 };
 use crate::{
-    connection::GuardedTransaction,
-    sql::template::{Param, Params},
+    connection::{GuardedTransaction, Limits},
+    sql::{
+        is_lock_conflict,
+        template::{Param, Params},
+    },
     store::convert::{add_claimed, claimed_row, event_name, store_error},
 };
 use outbox_core::{
@@ -44,11 +48,16 @@ use sea_orm::{ConnectionTrait, DbErr, QueryResult};
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::{PoisonError, atomic::Ordering},
+    time::Duration,
 };
+use tokio::time::Instant;
 
 /// Up to so many rows are read without the settings of a search, which need three more statements. With a plan from when the
 /// table was empty, PostgreSQL reads all of it for each of these rows.
 const FEW_ROWS: usize = 5;
+
+/// How long no keys are claimed after all lanes were locked. Meanwhile, rows without a key don't wait for that lock.
+const LANES_PAUSE: Duration = Duration::from_secs(4);
 
 /// A small look and a large one.
 const PROBE_LOOKS: usize = 2;
@@ -101,6 +110,9 @@ pub(super) async fn claim(
 ) -> Result<Claimed, StoreError> {
     let mut claimed = Claimed::default();
     let mut window = (request.limit as usize * 2).min(MAX_WINDOW);
+    if is_paused(store) {
+        return Ok(claimed);
+    }
     if recovery != Recovery::Alone
         && let Some(claimed) = claim_at_once::claim(store, request, window).await?
     {
@@ -124,7 +136,7 @@ pub(super) async fn claim(
                 Err(error) => return Err(error),
             }
         }
-        if !is_full || !claimed.rows.is_empty() || !claimed.unreadable.is_empty() {
+        if !is_full || !claimed.rows.is_empty() || !claimed.unreadable.is_empty() || is_paused(store) {
             break;
         }
         if !has_moved && window == MAX_WINDOW {
@@ -134,6 +146,11 @@ pub(super) async fn claim(
         window = MAX_WINDOW;
     }
     Ok(claimed)
+}
+
+fn is_paused(store: &SeaOrmStore) -> bool {
+    let locked_at = store.claims().lanes_locked_at.lock().unwrap_or_else(PoisonError::into_inner);
+    locked_at.is_some_and(|at| at.elapsed() < LANES_PAUSE)
 }
 
 /// Claims keys that are hidden in the queue: all that can be seen there are rows of keys that are locked, or that other relays
@@ -147,7 +164,7 @@ async fn claim_hidden(
         let after = store.claims().searched_keys.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let keys = walk_keys(store, after.as_deref()).await.map_err(failed)?;
         *store.claims().searched_keys.lock().unwrap_or_else(PoisonError::into_inner) = keys.last().cloned();
-        if keys.is_empty() {
+        if keys.is_empty() || is_paused(store) {
             break;
         }
         let params = keys_params(store, keys.iter(), &[]);
@@ -271,8 +288,20 @@ async fn claim_keys(
     queue: &Queue,
 ) -> Result<(Claimed, bool), StoreError> {
     let mut claimed = Claimed::default();
-    let tx = store.begin_search().await.map_err(failed)?;
-    let lanes = lock_lanes(&tx, store, queue).await.map_err(failed)?;
+    let limits = Limits { waits_briefly: store.dialect.claim_at_once.is_some(), ..Limits::USUAL };
+    let tx = store.db.begin(limits, store.dialect.prepare_search).await.map_err(failed)?;
+    let lanes = match lock_lanes(&tx, store, queue).await {
+        Err(error) if limits.waits_briefly && is_lock_conflict(&error) => {
+            tracing::warn!(
+                "ordered events wait, because another session has locked the table `outbox_lanes`; if its relay hangs, end it \
+                 with `pg_terminate_backend`"
+            );
+            *store.claims().lanes_locked_at.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some(Instant::now());
+            return Ok((claimed, false));
+        }
+        lanes => lanes.map_err(failed)?,
+    };
     let is_locked = |key: &&String| lanes.contains(&i64::from(lane(key)));
     let mut keys: Vec<&String> = queue.keys.iter().filter(is_locked).take(request.limit as usize).collect();
     let each = rows_per_key(request.limit, keys.len()).min(MAX_RUN);

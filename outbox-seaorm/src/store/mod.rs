@@ -92,6 +92,8 @@ struct ClaimState {
     has_ordered_backlog: AtomicBool,
     /// Whether the function that claims ordered rows is missing, or may not be called.
     lacks_function: AtomicBool,
+    /// When a claim last gave up waiting for the table of lanes.
+    lanes_locked_at: Mutex<Option<tokio::time::Instant>>,
     /// How many of the next claims leave ordering keys to other relays.
     shared_claims: AtomicU8,
     /// Where the last search for hidden ordering keys ended.

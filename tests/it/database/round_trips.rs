@@ -336,3 +336,21 @@ async fn the_function_claims_no_row_behind_a_dead_letter_or_of_another_relay() {
     }
     database.drop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn locked_lanes_hold_up_no_event_without_a_key() {
+    let database = TestDatabase::ready(Backend::Postgres, "round_trips::lanes").await;
+    let relay = super::accepting(&database.db);
+    let (health, running) = (relay.health(), Running::start(relay));
+    until("it works", async || health.is_healthy()).await;
+    let holder = database.db.begin().await.unwrap();
+    execute(&holder, "LOCK TABLE outbox_lanes IN EXCLUSIVE MODE").await;
+    append(&database.db, &[keyed(0, "a")]).await;
+    until("a claim waits", async || database.waiting_sessions().await > 0).await;
+    append(&database.db, &outbox_tests::events::placed_many(500)).await;
+    until_unfinished(&database.db, 1).await;
+    holder.rollback().await.unwrap();
+    until_unfinished(&database.db, 0).await;
+    running.stop().await;
+    database.drop().await;
+}

@@ -79,7 +79,7 @@ fn singly(numbers: std::ops::Range<u32>) -> Vec<Vec<u32>> {
 
 #[tokio::test]
 async fn messages_of_a_run_that_are_not_confirmed_are_published_one_by_one() {
-    let all = vec![Vec::from_iter(0..10)];
+    let all = vec![(0..10).collect::<Vec<_>>()];
     for confirms in [0, 4, 10] {
         let expected = [all.clone(), singly(confirms..10)].concat();
         assert_eq!(
@@ -92,7 +92,7 @@ async fn messages_of_a_run_that_are_not_confirmed_are_published_one_by_one() {
 /// A broker keeps no order between partitions.
 #[tokio::test]
 async fn a_run_ends_at_another_key_or_destination() {
-    let expected = [vec![Vec::from_iter(0..3)], singly(3..10)].concat();
+    let expected = [vec![(0..3).collect::<Vec<_>>()], singly(3..10)].concat();
     let name = |cx: &outbox_core::MessageContext| (number(cx.payload().as_bytes()) == 3).to_string();
     assert_eq!(calls(10, |all| Router::builder().publish(all.to_each(name))).await, expected);
     assert_eq!(calls(10, |all| Router::builder().publish(all.key(move |cx| Some(name(cx))))).await, expected);
@@ -144,7 +144,7 @@ async fn no_message_passes_one_that_kafka_refuses() {
         events[refused as usize].payload += &" ".repeat(6_000);
         let publication = publication(unbatched(&KafkaBroker::url())).to(&topic);
         let store = pass(&events, Router::builder().publish(publication)).await;
-        assert_eq!(stored(&broker, &topic).await, Vec::from_iter(0..refused));
+        assert_eq!(stored(&broker, &topic).await, (0..refused).collect::<Vec<_>>());
         assert_eq!(store.rows()[refused as usize].status, Status::Dead);
     }
 }
@@ -161,7 +161,7 @@ async fn a_dropped_run_is_not_sent_when_kafka_is_back() {
     assert!(!kafka.keeps_order(), "its producer is discarded");
     proxy.fix();
     kafka.publish(messages(&topic, 99..100).remove(0)).await.unwrap();
-    assert_eq!(stored(&broker, &topic).await, Vec::from_iter((0..30).chain([99])));
+    assert_eq!(stored(&broker, &topic).await, (0..30).chain([99]).collect::<Vec<_>>());
 }
 
 /// The client's own threads go on while the task of the run doesn't.
@@ -178,5 +178,5 @@ async fn no_message_passes_a_refused_one_while_the_relay_is_slow() {
             Poll::Pending => tokio::time::sleep(Duration::from_secs(2)).await,
         }
     };
-    assert_eq!((confirmed, stored(&broker, &topic).await), (9, Vec::from_iter(0..10)));
+    assert_eq!((confirmed, stored(&broker, &topic).await), (9, (0..10).collect::<Vec<_>>()));
 }

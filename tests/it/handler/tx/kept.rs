@@ -7,7 +7,7 @@ use outbox_tests::{
     proxy::Proxy,
     wait::until,
 };
-use sea_orm::{ConnectOptions, Database, DbBackend, sqlx};
+use sea_orm::{ConnectOptions, Database, sqlx};
 use std::sync::Arc;
 
 for_each_server! {
@@ -111,15 +111,13 @@ async fn kept_connections_return_to_the_pool(database: &TestDatabase) {
     let effects = backlog(database).await;
     let relay = effects.relay(count);
     assert_eq!(relay.pass().await.unwrap().dispatched, 100);
-    let is_whole = async || match effects.pool.get_database_backend() {
-        DbBackend::Postgres => {
+    let is_whole = async || {
+        if database.backend == Backend::Postgres {
             let pool = effects.pool.get_postgres_connection_pool();
-            pool.num_idle() == pool.size() as usize
+            return pool.num_idle() == pool.size() as usize;
         }
-        _ => {
-            let pool = effects.pool.get_mysql_connection_pool();
-            pool.num_idle() == pool.size() as usize
-        }
+        let pool = effects.pool.get_mysql_connection_pool();
+        pool.num_idle() == pool.size() as usize
     };
     until("all connections are back", is_whole).await;
     // None of them is in a transaction.

@@ -128,7 +128,7 @@
             RAISE lock_not_available;
         END IF;
         -- The server commits after it has sent the rows. If they fill the socket of a relay that has vanished, it keeps the locks.
-        IF bytes + 300 * cardinality(taken) > 8000 THEN
+        IF cardinality(taken) > 1 OR bytes > 8000 THEN
             PERFORM set_config('tcp_user_timeout', '15s', TRUE);
         END IF;
         IF cardinality(turnless) > 0 THEN
