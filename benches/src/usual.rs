@@ -42,15 +42,17 @@ struct OrderChanged {
     note: String,
 }
 
-/// Stores a backlog, and measures how long one relay needs for it. The relay and its handlers share a pool.
-pub async fn run(url: &str, usual: Usual) {
+/// Stores a backlog, and measures how long one relay needs for it. The relay and its handlers share a pool, or have half of the
+/// connections each.
+pub async fn run(url: &str, usual: Usual, is_shared: bool) {
     let mut options = ConnectOptions::new(url);
-    options.max_connections(POOL).sqlx_logging(false);
-    let db = Database::connect(options).await.expect("a database");
+    options.max_connections(if is_shared { POOL } else { POOL / 2 }).sqlx_logging(false);
+    let db = Database::connect(options.clone()).await.expect("a database");
+    let handlers = if is_shared { db.clone() } else { Database::connect(options).await.expect("a database") };
     store_backlog(&db, usual).await;
     let written = Arc::new(Semaphore::new(0));
     let router = if usual.is_batched { batched(written.clone()) } else { single(written.clone()) };
-    let router = router.state(HandlerPool::new(db.clone())).build().expect("a router");
+    let router = router.state(HandlerPool::new(handlers)).build().expect("a router");
     let started = ready();
     tokio::spawn(Relay::new(SeaOrmStore::new(db.clone()), router).run(std::future::pending()));
     drop(written.acquire_many(usual.events.try_into().expect("a number of events")).await);

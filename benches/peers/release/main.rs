@@ -8,7 +8,7 @@ mod usual;
 #[tokio::main]
 async fn main() {
     match peers::command(&std::env::args().skip(1).collect::<Vec<_>>()) {
-        peers::Command::Usual(work) => usual::run(&std::env::var("DATABASE_URL").expect("a URL"), work).await,
+        peers::Command::Usual(work) => usual::run(&std::env::var("DATABASE_URL").expect("a URL"), work, true).await,
         _ => peers::cannot("`benches/release.sh` compares other work"),
     }
 }

@@ -73,7 +73,7 @@ impl<S: OutboxStore> Feed<S> {
             self.held_all_keys = Some(Instant::now());
         } else if self.held_all_keys.is_some_and(|at| at.elapsed() < FULL_LOOK) {
             let keys: HashSet<_> = rows.iter().map(|row| &row.envelope.ordering_key).collect();
-            let is_backlog = rows.len() >= self.context.config.batch_size as usize;
+            let is_backlog = rows.len() * 2 >= self.context.config.batch_size as usize;
             self.holds_all_keys = is_backlog && keys.len() * 2 <= rows.len();
         }
     }

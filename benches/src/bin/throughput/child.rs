@@ -30,7 +30,7 @@ pub(crate) async fn run(subject: &str, url: &str, arguments: &[String]) {
     let command = command(arguments);
     let rows = usize::try_from(command.events()).expect("a number of rows");
     match command {
-        Command::Usual(work) => usual::run(url, work).await,
+        Command::Usual(work) => usual::run(url, work, subject != "apart").await,
         Command::Enqueue(n, events) if subject == "unchecked" => {
             let mut options = ConnectOptions::new(url);
             options.max_connections(POOL).sqlx_logging(false).test_before_acquire(false);

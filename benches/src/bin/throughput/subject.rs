@@ -141,6 +141,7 @@ impl Subject {
         let few = rows / if keys == 1 { 30 } else { 8 };
         let mut all = vec![with(&Self::release(), "single", few), with(&own, "single", few)];
         all.push(with(&own, "batch", rows));
+        all.push(with(&Self::own("this library, two pools", "apart", &[], 0), "batch", rows));
         for peer in peers {
             all.push(with(peer, "single", if peer.name.starts_with("obix") { rows / 100 } else { few }));
         }
