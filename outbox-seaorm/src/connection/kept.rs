@@ -176,7 +176,7 @@ impl Drop for Sweeper {
     }
 }
 
-/// SeaORM ends its transaction before it returns a connection. PostgreSQL logs a warning if there is none.
+/// Returns a connection to the pool. SeaORM sends a COMMIT for that, so PostgreSQL gets a BEGIN first, or it would log a warning.
 fn give_back(connection: DatabaseTransaction) {
     let connection = Closing::new(connection, true);
     tokio::spawn(timeout(RETURN_TIMEOUT, async move {

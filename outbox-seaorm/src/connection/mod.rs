@@ -1,5 +1,5 @@
 //! Keeps broken connections out of pools: those that a cancelled call has left half-way, that have fallen silent, or that
-//! lead to a server which is no longer the primary. Keeps working ones while there is much to do.
+//! lead to a server which is no longer the primary. `kept` holds on to good connections while a relay is busy.
 
 mod close;
 mod driver;

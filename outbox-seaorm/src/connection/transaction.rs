@@ -232,7 +232,9 @@ impl GuardedTransaction {
     where
         F: Future<Output = Result<(), DbErr>>,
     {
-        let pool = self.session.pool.as_ref();
+        // A savepoint that still exists shares the connection, and after an interruption SeaORM can have lost count of them.
+        let is_alone = Arc::strong_count(&self.session) == 1 && !self.session.was_interrupted.load(SeqCst);
+        let pool = self.session.pool.as_ref().filter(|_| is_alone);
         self.kept_since.take_if(|since| !pool.is_some_and(|pool| pool.kept().may_keep(*since)));
         if self.restore.is_some() || self.kept_since.is_some() {
             return self.end_as_text(sql).await;

@@ -15,6 +15,7 @@ for_each_server! {
     a_lost_commit_response_repeats_no_effect,
     a_handler_that_ends_its_transaction_is_found,
     a_failed_call_leaves_nothing_for_the_next_one,
+    a_savepoint_that_outlives_its_call_disturbs_no_other,
     kept_connections_return_to_the_pool,
     a_hook_sees_each_connection_that_is_taken,
     a_hook_sees_each_connection_that_is_returned,
@@ -104,6 +105,24 @@ async fn a_failed_call_leaves_nothing_for_the_next_one(database: &TestDatabase) 
         if is_odd_one(&event) { Err(HandlerError::terminal("no")) } else { Ok(()) }
     };
     assert_eq!(pass(&effects, fail).await.dead, 10);
+    assert_eq!(effects.count().await, 90);
+}
+
+async fn a_savepoint_that_outlives_its_call_disturbs_no_other(database: &TestDatabase) {
+    let (effects, left) = (backlog(database).await, Arc::new(std::sync::Mutex::new(None)));
+    let leave = move |event: OrderPlaced, tx: Tx| {
+        let left = left.clone();
+        async move {
+            let tx = tx.begin().await?;
+            effect(tx, &event, "leave").await?;
+            let savepoint =
+                if is_odd_one(&event) { Some(sea_orm::TransactionTrait::begin(tx).await?) } else { None };
+            // Drops that of the call before.
+            *left.lock().unwrap() = savepoint;
+            Fine::Ok(())
+        }
+    };
+    assert_eq!(pass(&effects, leave).await.dispatched, 90);
     assert_eq!(effects.count().await, 90);
 }
 
