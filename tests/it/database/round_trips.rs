@@ -13,7 +13,7 @@ use outbox_tests::{
     running::Running,
     statements::Statements,
     subject::{Sql, Subject, append},
-    wait::{TIMEOUT, until},
+    wait::until,
     wire::Wire,
 };
 use sea_orm::{ConnectOptions, Database, DatabaseConnection, DbBackend, TransactionTrait};
@@ -314,8 +314,8 @@ async fn the_server_ends_the_function_of_a_relay_that_reads_no_more() {
         () = until("the function waits", async || database.waiting_sessions().await == 1) => wire.silence(),
     }
     holder.rollback().await.unwrap();
-    let claimed = tokio::time::timeout(TIMEOUT, other.store().claim_ordered(&request, BESIDE)).await;
-    assert_eq!(claimed.unwrap().unwrap().rows.len(), 30);
+    let claim = async || other.store().claim_ordered(&request, BESIDE).await.unwrap().rows.len() == 30;
+    until("another relay claims the rows", claim).await;
     database.drop().await;
 }
 
