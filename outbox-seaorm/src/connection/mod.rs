@@ -1,5 +1,7 @@
 //! Keeps broken connections out of pools: those that a cancelled call has left half-way, that have fallen silent, or that
-//! lead to a server which is no longer the primary. `kept` holds on to good connections while a relay is busy.
+//! lead to a server which is no longer the primary.
+//!
+//! A busy relay keeps its connections between transactions: see `kept`.
 
 mod close;
 mod driver;
