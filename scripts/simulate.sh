@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs seeds of the simulation in an optimised build, with one process for each core; see docs/simulation.md.
+# Runs seeds of the simulation in an optimised build, with one process for each core; see tests/simulation/README.md.
 # Usage: scripts/simulate.sh [COUNT] [FIRST] [all|twice|show]
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."

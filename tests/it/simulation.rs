@@ -1,4 +1,4 @@
-//! Seeds of the simulation on real databases; see `docs/simulation.md`.
+//! Seeds of the simulation on real databases; see `tests/simulation/README.md`.
 
 use chrono::{DateTime, TimeDelta, Utc};
 use outbox_core::Envelope;

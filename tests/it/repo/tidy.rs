@@ -439,7 +439,7 @@ fn paths_in_contributor_docs_exist() {
         None => root().join(named).exists() || all.iter().any(|path| path.ends_with(&format!("/{named}"))),
     };
     let mut missing = Vec::new();
-    for page in ["ARCHITECTURE.md", "CONTRIBUTING.md", "docs/guards.md"] {
+    for page in ["ARCHITECTURE.md", "CONTRIBUTING.md", "tests/GUARDS.md"] {
         let text = fs::read_to_string(root().join(page)).unwrap_or_else(|error| panic!("{page}: {error}"));
         assert!(paths_named(&text).next().is_some(), "{page} names no file at all");
         let gone = paths_named(&text).filter(|named| !exists(named));
@@ -450,12 +450,12 @@ fn paths_in_contributor_docs_exist() {
 
 #[test]
 fn tests_named_in_the_guards_page_exist() {
-    let guards = fs::read_to_string(root().join("docs/guards.md")).unwrap();
+    let guards = fs::read_to_string(root().join("tests/GUARDS.md")).unwrap();
     let code: String = files("", &[".rs"]).into_iter().map(|file| file.text).collect();
     let is_function =
         |name: &&str| name.contains('_') && name.chars().all(|c| c.is_ascii_lowercase() || c == '_');
     let named: Vec<_> = quoted(&guards).filter(is_function).collect();
     assert!(named.len() > 100, "only {} tests were found", named.len());
     let missing: Vec<_> = named.into_iter().filter(|name| !code.contains(name)).map(str::to_owned).collect();
-    none("docs/guards.md names functions that don't exist", &missing);
+    none("tests/GUARDS.md names functions that don't exist", &missing);
 }

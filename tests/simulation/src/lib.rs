@@ -1,4 +1,4 @@
-//! A seeded simulation of relays, consumers and operators on virtual time. `docs/simulation.md` describes it.
+//! A seeded simulation of relays, consumers and operators on virtual time. `tests/simulation/README.md` describes it.
 //!
 //! A seed chooses a [`Scenario`]. [`run`] plays it with the product's own code and records a history, which a checker
 //! judges. [`shrink`] reduces a scenario that fails.
