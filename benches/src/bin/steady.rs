@@ -3,7 +3,7 @@
 //!
 //! `cargo run --release -p outbox-benches --bin steady -- URL [MINUTES] [PERCENT] [EVENTS]`
 //!
-//! With more than one event in each save, it follows the advice for high rates in `docs/capacity.md`: two relays, which
+//! With more than one event in each save, it follows the advice for high rates in `docs/databases.md`: two relays, which
 //! delete delivered events at once.
 //!
 //! Latency, table size and the number of waiting events must stay the same from the first minutes to the last one. The

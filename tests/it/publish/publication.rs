@@ -119,8 +119,8 @@ async fn the_guide_shows_a_real_message() {
     let mut lines = vec![format!("content-type: {}", message.content_type)];
     lines.extend(headers);
     let shown = format!("{}\n\n{}\n", lines.join("\n"), message.text());
-    let page = include_str!("../../../docs/message-format.md");
-    assert!(page.contains(&shown), "docs/message-format.md doesn't show:\n{shown}");
+    let page = include_str!("../../../docs/brokers.md");
+    assert!(page.contains(&shown), "docs/brokers.md doesn't show:\n{shown}");
 }
 
 /// Answers only when `count` messages wait at the same time.
