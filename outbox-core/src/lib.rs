@@ -64,6 +64,7 @@ pub mod testing;
 #[doc(hidden)]
 pub mod spi;
 
+mod address;
 mod clock;
 mod compat;
 mod panics;

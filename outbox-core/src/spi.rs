@@ -3,6 +3,7 @@
 //! `outbox-seaorm` is built on these names. Applications don't need them.
 
 pub use crate::{
+    address::{HIDDEN_ADDRESS, without_login},
     event::{
         MAX_AGGREGATE_ID_BYTES, MAX_AGGREGATE_TYPE_BYTES, MAX_CORRELATION_ID_BYTES, MAX_HEADERS_BYTES,
         MAX_ORDERING_KEY_BYTES, MAX_PAYLOAD_BYTES, MAX_PAYLOAD_DEPTH, PayloadReader, aggregate_key,

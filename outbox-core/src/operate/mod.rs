@@ -6,6 +6,7 @@ mod allowed;
 mod blocked;
 mod both_tables;
 mod catch_up;
+mod event_signals;
 mod failures;
 mod handlers;
 mod list;
@@ -28,6 +29,7 @@ pub use both_tables::{list_both, only_for_events};
 pub use catch_up::{CatchUp, CatchUpReport};
 #[doc(hidden)]
 pub use catch_up::{CatchUpStep, PastDelivery, PastRow};
+pub use event_signals::EventSignals;
 pub use failures::HandlerFailures;
 pub use handlers::HandlerSignals;
 #[doc(hidden)]
@@ -35,10 +37,10 @@ pub use handlers::update_fully;
 pub use list::{
     ListFilter, ListPage, ListRequest, ListedAttempt, ListedRow, RowContents, RowDetails, StateFilter,
 };
-pub use parse::{parse_span, parse_time};
+pub use parse::{SPAN_HINT, TIME_HINT, parse_event, parse_span, parse_time, stored_word};
 pub use publish_again::PublishAgain;
 pub use replay_plan::{ReplayPlan, ReplayReport};
-pub use signals::{BlockedSignals, EventSignals, Signals, Throughput};
+pub use signals::{BlockedSignals, Signals, Throughput};
 
 use crate::store::{OutboxStore, StoreError, StoreErrorKind};
 use crate::{
@@ -275,7 +277,8 @@ pub trait OutboxOperator: OutboxStore {
     ///
     /// # Errors
     ///
-    /// [`OperateError::Text`]; [`OperateError::Version`] for a single version of an event; the store's error.
+    /// [`OperateError::Text`]; [`OperateError::Version`] for a single version of an event; [`OperateError::Pattern`]; the store's
+    /// error.
     fn pause(
         &self,
         pause: &Pause,
@@ -383,6 +386,14 @@ pub enum OperateError {
         /// The keys.
         keys: Vec<String>,
     },
+    /// A pause named a pattern, which would pause nothing.
+    #[error(
+        "{name:?} is a pattern, and a pause needs a whole name; `outbox pause` pauses each name that matches"
+    )]
+    Pattern {
+        /// The pattern.
+        name: String,
+    },
 }
 
 fn instead(nearest: Option<&str>, otherwise: &str) -> String {
@@ -422,6 +433,9 @@ impl OperateError {
         let name = pause.name();
         if !(1..=MAX_PAUSED).contains(&name.len()) || name.contains('\0') {
             return Err(Self::Text { what: "the paused name", limit: MAX_PAUSED });
+        }
+        if *pause != Pause::All && name.contains('*') {
+            return Err(Self::Pattern { name: name.to_owned() });
         }
         match name.parse() {
             Ok(event) if matches!(pause, Pause::Event(_)) => Err(Self::Version { event }),

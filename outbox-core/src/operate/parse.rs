@@ -2,37 +2,85 @@
 
 use super::ListFilter;
 use crate::event::EventName;
-use chrono::{DateTime, NaiveDateTime, TimeDelta, Utc};
+use chrono::{DateTime, NaiveDate, NaiveDateTime, NaiveTime, TimeDelta, Utc};
 use std::time::Duration;
 use uuid::Uuid;
 
 /// A longer time span is a mistake, and could be too long to subtract it from a date.
 const LONGEST: Duration = Duration::from_hours(24 * 365 * 1_000);
 
-/// Parses a number with a unit: `90s`, `15m`, `2h` or `7d`. Returns `None` for more than 1,000 years.
+/// How to write a time span; completes a sentence that begins with the name of the argument.
 #[doc(hidden)]
-pub fn parse_span(text: &str) -> Option<Duration> {
-    let unit = match text.chars().last()? {
-        's' => 1,
-        'm' => 60,
-        'h' => 3_600,
-        'd' => 86_400,
-        _ => return None,
-    };
-    let number: u64 = text[..text.len() - 1].parse().ok()?;
-    number.checked_mul(unit).map(Duration::from_secs).filter(|span| *span <= LONGEST)
+pub const SPAN_HINT: &str = "must be a number and a unit, such as 90s, 15 min, 1h30m or 7d";
+
+/// How to write a time, in the same way.
+#[doc(hidden)]
+pub const TIME_HINT: &str = "must be a time such as 2026-12-01, 2026-12-01 08:00 (both UTC), 2026-12-01T08:00:00+01:00, or 2h for two hours \
+     ago; a date that doesn't begin with a year of four digits is ambiguous, and so is the name of a zone";
+
+/// A copied value: without quotes around it, and with plain spaces.
+fn plain(text: &str) -> String {
+    let words: Vec<_> = text.trim().trim_matches(['"', '\'']).split_whitespace().collect();
+    words.join(" ")
 }
 
-/// Parses a time with its zone, a time in UTC as tables show it, or how long ago it was: `2026-12-01T08:00:00Z`,
-/// `2026-12-01 08:00:00` or `2h`.
+/// Parses numbers with units: `90s`, `3 min`, `1h30m` or `7 days`. Returns `None` for more than 1,000 years.
+#[doc(hidden)]
+pub fn parse_span(text: &str) -> Option<Duration> {
+    let text = plain(text);
+    // humantime would read `15M` as months, and `1 2h` as 12 hours.
+    let has_months = text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M");
+    let has_gap = text.as_bytes().windows(3).any(|part| matches!(part, [b'0'..=b'9', b' ', b'0'..=b'9']));
+    let text = text.to_lowercase();
+    let span = humantime::parse_duration(text.trim_start_matches('+').trim_end_matches(" ago")).ok();
+    span.filter(|span| *span <= LONGEST && !has_months && !has_gap)
+}
+
+/// Parses a date with the year first, perhaps with a time and an offset from UTC; or how long ago it was. A time without a date,
+/// as the console shows it, is the last such time in UTC.
 #[doc(hidden)]
 pub fn parse_time(text: &str, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
-    if let Some(span) = parse_span(text) {
+    let text = plain(text);
+    // A bare number could be a year or a timestamp.
+    if let Some(span) = parse_span(&text).filter(|_| text != "0") {
         return now.checked_sub_signed(TimeDelta::from_std(span).ok()?);
     }
-    let zoned = DateTime::parse_from_rfc3339(text).map(|time| time.to_utc());
-    let shown = || NaiveDateTime::parse_from_str(text, "%Y-%m-%d %H:%M:%S").map(|time| time.and_utc());
-    zoned.or_else(|_| shown()).ok()
+    let text = text.to_uppercase().replace('/', "-").replace(',', ".");
+    let text = ["UTC", "GMT"].iter().find_map(|zone| text.strip_suffix(zone)).unwrap_or(&text).trim_end();
+    if text == "NOW" {
+        return Some(now);
+    }
+    if let Ok(clock) = NaiveTime::parse_from_str(text, "%H:%M:%S") {
+        let today = now.date_naive().and_time(clock).and_utc();
+        return today.checked_sub_signed(TimeDelta::days((today > now).into()));
+    }
+    // chrono would read `01-12-26` as a day in the year 1.
+    text.split_once('-').filter(|(year, _)| year.len() == 4)?;
+    let text = text.replace('T', " ");
+    let zoned =
+        |clock| DateTime::parse_from_str(&text, &format!("%Y-%m-%d {clock} %#z")).map(|time| time.to_utc());
+    let in_utc =
+        |clock| NaiveDateTime::parse_from_str(&text, &format!("%Y-%m-%d {clock}")).map(|time| time.and_utc());
+    let time =
+        ["%H:%M:%S%.f", "%H:%M"].into_iter().find_map(|clock| zoned(clock).or_else(|_| in_utc(clock)).ok());
+    time.or_else(|| {
+        Some(NaiveDate::parse_from_str(&text, "%Y-%m-%d").ok()?.and_time(NaiveTime::MIN).and_utc())
+    })
+}
+
+/// A word of a fixed list as it is stored: `Lease expired` is `lease-expired`.
+#[doc(hidden)]
+pub fn stored_word(text: &str) -> String {
+    plain(text).to_lowercase().replace([' ', '_'], "-")
+}
+
+/// The name of an event, and its version if it has one: `orders.order-placed.v2`, or `orders.order-placed v2` as in the console.
+#[doc(hidden)]
+pub fn parse_event(text: &str) -> (String, Option<u16>) {
+    match text.trim().replace(" v", ".v").parse::<EventName>() {
+        Ok(event) => (event.name.into_owned(), Some(event.version)),
+        Err(_) => (text.trim().to_owned(), None),
+    }
 }
 
 impl ListFilter {
@@ -54,15 +102,14 @@ impl ListFilter {
     /// What is wrong; completes a sentence that begins with the name.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), &'static str> {
         let text = Some(value.to_owned());
-        let span = || parse_span(value).ok_or("must be a number and a unit, such as 90s, 15m, 2h or 7d");
+        let span = || parse_span(value).ok_or(SPAN_HINT);
         match name {
+            "event" | "handler" if value.contains('*') => return Err("must be a whole name, without *"),
             "event" => {
-                (self.event_type, self.event_version) = match value.parse::<EventName>() {
-                    Ok(event) => (Some(event.name.into_owned()), Some(event.version)),
-                    Err(_) => (text, None),
-                };
+                let (name, version) = parse_event(value);
+                (self.event_type, self.event_version) = (Some(name), version);
             }
-            "class" => self.class = Some(value.parse().map_err(|_| "must be an error class")?),
+            "class" => self.class = Some(stored_word(value).parse().map_err(|_| "must be an error class")?),
             "handler" => self.handler = text,
             "key" => self.ordering_key = text,
             "aggregate" => {
@@ -72,7 +119,9 @@ impl ListFilter {
                 }
                 (self.aggregate_type, self.aggregate_id) = (Some(kind.to_owned()), id.map(str::to_owned));
             }
-            "message" => self.message_id = Some(value.parse::<Uuid>().map_err(|_| "must be a UUID")?.into()),
+            "message" => {
+                self.message_id = Some(plain(value).parse::<Uuid>().map_err(|_| "must be a UUID")?.into());
+            }
             "correlation" => self.correlation_id = text,
             "claimed-by" => self.claimed_by = text,
             "older-than" => self.older_than = Some(span()?),
@@ -90,14 +139,39 @@ mod tests {
 
     #[test]
     fn a_time_span_needs_a_number_and_a_unit() {
-        let spans = [("0s", 0), ("90s", 90), ("15m", 900), ("2h", 7_200), ("7d", 604_800)];
+        let spans = [
+            ("0s", 0),
+            ("90s", 90),
+            ("15m", 900),
+            ("2h", 7_200),
+            ("7d", 604_800),
+            ("3 min", 180),
+            ("1h30m", 5_400),
+            ("1 h 12 min", 4_320),
+            ("1.5h", 5_400),
+            ("2H", 7_200),
+            (" 7\u{a0}Days ago", 604_800),
+            ("2w", 1_209_600),
+            ("+5m", 300),
+        ];
         for (text, seconds) in spans {
             assert_eq!(parse_span(text), Some(Duration::from_secs(seconds)), "{text}");
         }
         assert_eq!(parse_span("365000d"), Some(LONGEST));
-        for text in
-            ["", "7", "d", "-1d", "1.5h", "7 d", "7é", "365001d", "99999999d", "99999999999999999999s"]
-        {
+        for text in [
+            "",
+            "7",
+            "d",
+            "-1d",
+            "1,5h",
+            "1 2h",
+            "1h30",
+            "15M",
+            "7é",
+            "365001d",
+            "99999999d",
+            "99999999999999999999s",
+        ] {
             assert_eq!(parse_span(text), None, "{text:?}");
         }
     }
@@ -106,10 +180,41 @@ mod tests {
     fn a_time_has_a_zone_or_the_form_of_the_tables_or_is_relative() {
         let now = DateTime::UNIX_EPOCH + TimeDelta::days(20_000);
         let expected = Some(now - TimeDelta::hours(2));
-        for text in ["2024-10-03T22:00:00Z", "2024-10-03T23:00:00+01:00", "2024-10-03 22:00:00", "2h"] {
+        for text in [
+            "2024-10-03T22:00:00Z",
+            "2024-10-03T23:00:00+01:00",
+            "2024-10-03 22:00:00",
+            "2h",
+            "2 h ago",
+            "2024-10-03 22:00",
+            "2024-10-03t22:00z",
+            "2024-10-03 22:00:00.000000",
+            "2024-10-03 22:00:00+00",
+            "2024-10-04 03:30:00.000 +0530",
+            "2024-10-03 17:00:00-05",
+            "2024-10-03 22:00:00 UTC",
+            "2024-10-03 22:00:00 +0000 UTC",
+            "'2024/10/03 22:00:00,000'",
+            "22:00:00",
+        ] {
             assert_eq!(parse_time(text, now), expected, "{text}");
         }
-        for text in ["", "08:00", "2024-10-03", "99999999d"] {
+        assert_eq!(parse_time("2024-10-04", now), Some(now));
+        assert_eq!(parse_time("2024-10-04 00:00:00.25", now), Some(now + TimeDelta::milliseconds(250)));
+        for text in [
+            "",
+            "0",
+            "08:00",
+            "99999999d",
+            "01-12-26 08:00:00",
+            "01-12-26",
+            "01/12/2026",
+            "1.12.2026",
+            "2024-02-30",
+            "2024-10-03 22:00 CST",
+            "2024-10-03 10:00 PM",
+            "1727992800",
+        ] {
             assert_eq!(parse_time(text, now), None, "{text:?}");
         }
         assert_eq!(parse_time("365000d", DateTime::<Utc>::MIN_UTC), None);
@@ -120,7 +225,8 @@ mod tests {
         let mut filter = ListFilter::default();
         for (name, value) in [
             ("event", "orders.order-placed.v2"),
-            ("class", "timeout"),
+            ("event", "orders.order-placed v2"),
+            ("class", "TIMEOUT"),
             ("aggregate", "order/7/b"),
             ("newer-than", "1h"),
         ] {
@@ -138,6 +244,7 @@ mod tests {
         assert_eq!(filter, expected);
         for (name, value) in [
             ("class", "timeuot"),
+            ("event", "orders.*"),
             ("aggregate", "order/"),
             ("aggregate", "/7"),
             ("message", "7"),

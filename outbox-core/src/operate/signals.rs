@@ -1,11 +1,11 @@
 //! A snapshot of the backlog, dead letters, blocked keys, pauses and live relays.
 
-use super::{BlockCause, BlockedKey, HandlerFailures, HandlerSignals};
+use super::{BlockCause, BlockedKey, EventSignals, HandlerFailures, HandlerSignals};
+use crate::event::EventName;
 use crate::store::{
     Control, HandlerSets, LiveRelay, PauseEntry,
     delivery::{event_type_of, split_queue_name},
 };
-use crate::{event::EventName, row::ErrorClass};
 use chrono::{DateTime, TimeDelta, Utc};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -55,55 +55,6 @@ pub struct Throughput {
     pub last_minute: u64,
     /// When the last row was dispatched (database clock).
     pub last: Option<DateTime<Utc>>,
-}
-
-/// The rows of one event version.
-///
-/// [`ready`](Self::ready) to [`expired`](Self::expired) don't overlap. Counting stops at
-/// [`MAX_COUNTED`](Self::MAX_COUNTED) rows; [`is_complete`](Self::is_complete) is then false and the counts are too low.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct EventSignals {
-    /// Stored name of the event.
-    pub event_type: String,
-    /// Version of the event.
-    pub event_version: u16,
-    /// Whether a live relay reads this event; otherwise its rows wait for a build that does. `None` if no relay is live.
-    pub is_routable: Option<bool>,
-    #[doc(hidden)]
-    #[deprecated(note = "use `is_routable`")]
-    pub is_read: Option<bool>,
-    /// Rows that are due and wait for a relay.
-    pub ready: u64,
-    /// When the first of them became due (database clock). Exact even if the counts are not.
-    pub ready_since: Option<DateTime<Utc>>,
-    /// Rows that are due but wait behind another row of their ordering key.
-    pub blocked: u64,
-    /// Rows that failed and will be retried later.
-    pub retrying: u64,
-    /// Rows that have not been tried and are due later.
-    pub scheduled: u64,
-    /// Rows claimed by a relay.
-    pub claimed: u64,
-    /// Claimed rows whose lease has expired; another relay recovers them.
-    pub expired: u64,
-    /// Whether all rows were counted.
-    pub is_complete: bool,
-    /// When the oldest counted row was stored (database clock).
-    pub oldest: Option<DateTime<Utc>>,
-    /// Dead letters that are neither resolved nor replayed, by error class. Counting stops at
-    /// [`MAX_COUNTED`](Self::MAX_COUNTED) for all events together.
-    pub dead: BTreeMap<ErrorClass, u64>,
-    /// When the oldest of them died (database clock).
-    pub dead_since: Option<DateTime<Utc>>,
-    /// When the newest of them died (database clock).
-    pub last_dead: Option<DateTime<Utc>>,
-    /// Unfinished rows that have been failing for [`FAILING_AFTER`](Self::FAILING_AFTER) or longer. They are retried,
-    /// but something probably needs to be fixed. Counted even if [`is_complete`](Self::is_complete) is false, up to
-    /// [`MAX_COUNTED`](Self::MAX_COUNTED) for all events together.
-    pub failing: u64,
-    /// When the first of them began to fail (database clock).
-    pub failing_since: Option<DateTime<Utc>>,
 }
 
 /// Number of blocked ordering keys; [`blocked_keys`](super::OutboxOperator::blocked_keys) lists them.
@@ -159,79 +110,6 @@ impl BlockedSignals {
             ("backoff", self.backoff),
             ("unroutable", self.unroutable),
         ]
-    }
-}
-
-impl EventSignals {
-    /// Maximum number of unfinished rows that are counted for an event.
-    pub const MAX_COUNTED: u32 = 10_000;
-
-    /// Time after which a row counts as [`failing`](Self::failing).
-    pub const FAILING_AFTER: Duration = Duration::from_mins(10);
-
-    /// Creates signals without any rows.
-    #[doc(hidden)]
-    pub fn empty(event_type: String, event_version: u16, is_routable: Option<bool>) -> Self {
-        Self {
-            event_type,
-            event_version,
-            is_routable,
-            #[expect(deprecated)]
-            is_read: is_routable,
-            ready: 0,
-            ready_since: None,
-            blocked: 0,
-            retrying: 0,
-            scheduled: 0,
-            claimed: 0,
-            expired: 0,
-            is_complete: true,
-            oldest: None,
-            dead: BTreeMap::new(),
-            dead_since: None,
-            last_dead: None,
-            failing: 0,
-            failing_since: None,
-        }
-    }
-
-    /// Name and version of the event.
-    pub fn event_name(&self) -> EventName {
-        EventName::stored(self.event_type.clone(), self.event_version)
-    }
-
-    /// Number of unfinished rows.
-    pub fn unfinished(&self) -> u64 {
-        self.ready + self.blocked + self.retrying + self.scheduled + self.claimed + self.expired
-    }
-
-    /// Number of rows that no live relay reads.
-    pub fn unroutable(&self) -> u64 {
-        if self.is_routable == Some(false) { self.unfinished() } else { 0 }
-    }
-
-    /// Adds the rows of the same event in another queue.
-    fn add(&mut self, other: &Self) {
-        let earliest = |a: Option<DateTime<Utc>>, b| a.into_iter().chain(b).min();
-        self.ready += other.ready;
-        self.blocked += other.blocked;
-        self.retrying += other.retrying;
-        self.scheduled += other.scheduled;
-        self.claimed += other.claimed;
-        self.expired += other.expired;
-        self.failing += other.failing;
-        self.is_complete &= other.is_complete;
-        self.ready_since = earliest(self.ready_since, other.ready_since);
-        self.oldest = earliest(self.oldest, other.oldest);
-        self.dead_since = earliest(self.dead_since, other.dead_since);
-        self.failing_since = earliest(self.failing_since, other.failing_since);
-        self.last_dead = self.last_dead.max(other.last_dead);
-        other.dead.iter().for_each(|(class, rows)| *self.dead.entry(*class).or_default() += rows);
-    }
-
-    /// Number of dead letters of all error classes.
-    pub fn dead_letters(&self) -> u64 {
-        self.dead.values().sum()
     }
 }
 

@@ -2,10 +2,10 @@
 
 use super::{
     delivery::split_queue_name,
-    registry::{Ended, Evidence, Registered, Registry, suggestion},
+    registry::{Ended, Evidence, HandlerSets, Registered, Registry, suggestion},
 };
 use crate::{
-    event::EventName,
+    event::{EventName, matches},
     tuning::{CHUNK, LINGER},
 };
 use chrono::{DateTime, Utc};
@@ -19,9 +19,6 @@ use std::{
 /// these relays wait for it.
 pub const FENCE: &str = "newer-library";
 const FENCE_HANDLER: &str = "outbox.deliveries";
-
-/// The handler ids of each event. An ignored event has none.
-pub type HandlerSets = BTreeMap<EventName, BTreeSet<String>>;
 
 /// Something that relays don't deliver until an operator resumes it. Producers aren't affected.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -51,6 +48,12 @@ impl Pause {
             Self::All => "*",
             Self::Event(name) | Self::Handler(name) => name,
         }
+    }
+
+    /// Whether another pause is of the same kind, and has a name that matches this one. `*` stands for any characters.
+    #[doc(hidden)]
+    pub fn covers(&self, other: &Self) -> bool {
+        self.kind() == other.kind() && matches(self.name(), other.name())
     }
 
     /// Creates a pause from its [`kind`](Self::kind) and [`name`](Self::name).

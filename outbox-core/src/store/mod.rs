@@ -13,13 +13,13 @@ mod registry;
 #[doc(hidden)]
 pub use crate::compat::store::*;
 pub(crate) use crate::tuning::{LOCK_TIMEOUT, STORE_TIMEOUT};
-pub use control::{Announcement, Control, FENCE, HandlerSets, LiveRelay, Pause, PauseEntry, RegistryUpdate};
+pub use control::{Announcement, Control, FENCE, LiveRelay, Pause, PauseEntry, RegistryUpdate};
 pub use effect::{Effect, EffectChange, EffectState};
 pub(crate) use error::with_time_limit;
 pub use error::{MarksHeldUp, StoreError, StoreErrorKind};
 pub use permits::{PermitRequest, Permits, Rate};
 pub use queue::{BLOCKED, Behind, JUST_CLAIMED, LockedRow, Queue, QueuedRow, Selection, WITHOUT_TURN};
-pub use registry::{Ended, Registry};
+pub use registry::{Ended, HandlerSets, Registry};
 pub(crate) use registry::{Evidence, Registered, suggestion};
 
 use crate::{

@@ -1,10 +1,13 @@
 //! The registry: which handler is owed which event. It outlives relays and builds, so only a person ends a subscription.
 
-use super::{HandlerSets, delivery::queue_name};
+use super::delivery::queue_name;
 use crate::event::EventName;
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The handler ids of each event. An ignored event has none.
+pub type HandlerSets = BTreeMap<EventName, BTreeSet<String>>;
 
 type Time = DateTime<Utc>;
 

@@ -1,0 +1,61 @@
+//! What a message may show of a server's address.
+//!
+//! A URL parser can't decide that: it takes a part of a password with `/`, `?`, `#` or `@` for the host, the port or the path.
+
+/// Stands for an address that can't be shown.
+pub const HIDDEN_ADDRESS: &str = "an address that isn't shown, because it may contain a password (in a password, write / ? # @ and , as %2F %3F %23 %40 and %2C)";
+
+/// The host, port and path of an address. `None` if it isn't clear where its login ends.
+pub fn without_login(address: &str) -> Option<&str> {
+    let is_scheme = |scheme: &str| scheme.chars().all(|c| c.is_ascii_alphanumeric() || "+-._".contains(c));
+    let rest =
+        address.split_once("://").filter(|(scheme, _)| is_scheme(scheme)).map_or(address, |(_, rest)| rest);
+    let (authority, tail) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+    let start = authority.rfind('@').map_or(0, |at| at + 1);
+    if tail.contains('@') || !authority[start..].split(',').all(is_host) {
+        return None;
+    }
+    // Other clients put parameters after these characters.
+    let path = tail.find(['?', '#', ';', '&', ' ']).unwrap_or(tail.len());
+    Some(&rest[start..authority.len() + path])
+}
+
+/// Whether it is a name or an IP address, perhaps with a port. Both can be variables of AsyncAPI: `{host}:{port}`.
+fn is_host(text: &str) -> bool {
+    let name = text.trim().rsplit_once(']').map_or(text.trim(), |(_, after)| after);
+    let (name, port) = name.split_once(':').unwrap_or((name, ""));
+    let is_port =
+        port.is_empty() || port.parse::<u16>().is_ok() || (port.starts_with('{') && port.ends_with('}'));
+    is_port && !name.contains(['=', ';', ' '])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::without_login;
+
+    #[test]
+    fn only_what_is_clearly_no_login_is_shown() {
+        for (address, shown) in [
+            ("postgres://ann:p@ss@host:1/db?password=x", "host:1/db"),
+            ("postgres://ann:p<a s\"s@[::1]:5432/db;password=x", "[::1]:5432/db"),
+            ("postgres:///db?host=/run", "/db"),
+            ("token@a:4222,b", "a:4222,b"),
+            ("SASL_SSL://{host}:{port}", "{host}:{port}"),
+        ] {
+            assert_eq!(without_login(address), Some(shown));
+        }
+        for address in [
+            "postgres://ann:Top#Sec<ret@host/db",
+            "postgres://ann:12/34@host/db",
+            "postgres://ann:p@ss?x@host",
+            "postgres://host/db?password=p@ss",
+            "postgres://ann:secret",
+            "postgres://ann:secret/db",
+            "postgres:/ann:secret@host",
+            "ann:se://cret@host",
+            "host=db password=secret",
+        ] {
+            assert_eq!(without_login(address), None, "{address}");
+        }
+    }
+}
