@@ -1,9 +1,11 @@
 //! A subscription with the relay that handles its messages.
 
 use super::{
-    FormatError, Positions, Received, Source, SourceError, jump,
+    FormatError, Positions, Received, Source, SourceError,
+    format::Reader,
+    jump,
     offsets::SeenOffsets,
-    receiver::{Reader, Receiver, Versions},
+    receiver::{Receiver, Versions},
     store::InboundStore,
     unreadable::Rereader,
 };

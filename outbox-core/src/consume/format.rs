@@ -2,6 +2,7 @@
 
 use super::{
     Received,
+    received::{id_of, is_storable},
     text::{fits, fitted},
 };
 use crate::{
@@ -16,10 +17,13 @@ use crate::{
     },
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use chrono::{DateTime, Datelike, SubsecRound, Utc};
+use chrono::{DateTime, SubsecRound, Utc};
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
+
+/// Reads a message as an event. `None` ignores it.
+pub(super) type Reader = Arc<dyn Fn(&Received) -> Result<Option<Envelope>, FormatError> + Send + Sync>;
 
 /// Why a message can't be read as an event.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -141,33 +145,68 @@ impl Parts {
     }
 }
 
-pub(super) fn event(message: &Received) -> Result<Envelope, FormatError> {
-    let (mut parts, body) = (Parts::of(message), without_bom(&message.payload));
-    let content_type = message.header("content-type").unwrap_or_default().trim().to_ascii_lowercase();
-    let payload = if content_type.starts_with(STRUCTURED) {
-        structured(body, &mut parts)?
-    } else if content_type.starts_with(BATCH) {
-        return Err(FormatError::new(
-            "it is a batch of CloudEvents; let the producer send a message for each event",
-        ));
-    } else if parts.attributes.contains_key("type") {
-        match parts.join_columns().then(|| connect_payload(body)).flatten() {
-            Some(inner) => unquoted(json(inner)?),
-            None => json(body)?,
-        }
-    } else if let (Some(id), Some(event)) = (message.header("id"), message.header("eventType")) {
-        let attributes =
-            [("id", id), ("type", event)].map(|(name, value)| (name.to_owned(), value.to_owned()));
-        parts.attributes.extend(attributes);
-        unquoted(json(connect_payload(body).unwrap_or(body))?)
-    } else if is_structured(body) {
-        structured(body, &mut parts)?
-    } else {
-        return Err(FormatError::new(
-            "it has no attributes of a CloudEvent; read it with `Consumer::read_with`",
-        ));
-    };
-    envelope(message, parts, payload)
+impl Received {
+    /// Reads the message as a [CloudEvent](https://cloudevents.io) in binary or structured mode, or as a message of
+    /// Debezium's [outbox event router](https://debezium.io/documentation/reference/stable/transformations/outbox-event-router.html)
+    /// with the headers `id` and `eventType`, or with those of `docs/debezium.md`.
+    ///
+    /// # Errors
+    ///
+    /// If it is neither of them, or its payload isn't JSON.
+    pub fn event(&self) -> Result<Envelope, FormatError> {
+        let (mut parts, body) = (Parts::of(self), without_bom(&self.payload));
+        let content_type = self.header("content-type").unwrap_or_default().trim().to_ascii_lowercase();
+        let payload = if content_type.starts_with(STRUCTURED) {
+            structured(body, &mut parts)?
+        } else if content_type.starts_with(BATCH) {
+            return Err(FormatError::new(
+                "it is a batch of CloudEvents; let the producer send a message for each event",
+            ));
+        } else if parts.attributes.contains_key("type") {
+            match parts.join_columns().then(|| connect_payload(body)).flatten() {
+                Some(inner) => unquoted(json(inner)?),
+                None => json(body)?,
+            }
+        } else if let (Some(id), Some(event)) = (self.header("id"), self.header("eventType")) {
+            let attributes =
+                [("id", id), ("type", event)].map(|(name, value)| (name.to_owned(), value.to_owned()));
+            parts.attributes.extend(attributes);
+            unquoted(json(connect_payload(body).unwrap_or(body))?)
+        } else if is_structured(body) {
+            structured(body, &mut parts)?
+        } else {
+            return Err(FormatError::new(
+                "it has no attributes of a CloudEvent; read it with `Consumer::read_with`",
+            ));
+        };
+        envelope(self, parts, payload)
+    }
+
+    /// Reads the payload as an event whose name the message doesn't contain. Its id comes from the header `id` or
+    /// `message-id`, or else from its position.
+    ///
+    /// RabbitMQ has no positions, so it can deliver a message without an id twice as two events.
+    ///
+    /// # Errors
+    ///
+    /// If the payload isn't JSON.
+    pub fn as_event(&self, event: &EventName) -> Result<Envelope, FormatError> {
+        let mut parts = Parts::of(self);
+        let id = ["id", "message-id"].iter().find_map(|name| self.header(name));
+        parts.attributes.extend(id.map(|id| ("id".to_owned(), id.to_owned())));
+        parts.attributes.insert("type".to_owned(), event.to_string());
+        envelope(self, parts, json(&self.payload)?)
+    }
+
+    /// Returns a copy without the `{"schema": …, "payload": …}` that Kafka Connect puts around a payload by default. Call it
+    /// before [`as_event`](Self::as_event). Other payloads stay as they are.
+    #[must_use]
+    pub fn without_schema(&self) -> Self {
+        connect_payload(&self.payload)
+            .and_then(|payload| json(payload).ok())
+            .map(unquoted)
+            .map_or_else(|| self.clone(), |payload| self.with_payload(payload))
+    }
 }
 
 /// Some libraries of .NET and Windows begin a text with a byte order mark.
@@ -195,19 +234,6 @@ fn connect_payload(body: &[u8]) -> Option<&[u8]> {
     // Serde also reads a struct from a list.
     let is_object = body.trim_ascii_start().starts_with(b"{");
     (is_object && wrapped.schema.contains_key("type")).then(|| wrapped.payload.get().as_bytes())
-}
-
-/// The payload that Kafka Connect has wrapped, if it has.
-pub(super) fn without_schema(body: &[u8]) -> Option<String> {
-    json(connect_payload(body)?).ok().map(unquoted)
-}
-
-pub(super) fn named(message: &Received, event: &EventName) -> Result<Envelope, FormatError> {
-    let mut parts = Parts::of(message);
-    let id = ["id", "message-id"].iter().find_map(|name| message.header(name));
-    parts.attributes.extend(id.map(|id| ("id".to_owned(), id.to_owned())));
-    parts.attributes.insert("type".to_owned(), event.to_string());
-    envelope(message, parts, json(&message.payload)?)
 }
 
 /// Reads the attributes from the payload, and returns the event's own.
@@ -313,14 +339,4 @@ fn aggregate(subject: &str) -> Option<(String, String)> {
     let (kind, id) = subject.split_once('/').filter(|(kind, id)| !kind.is_empty() && !id.is_empty())?;
     (fits(kind, MAX_AGGREGATE_TYPE_BYTES) && fits(id, MAX_AGGREGATE_ID_BYTES))
         .then(|| (kind.to_owned(), id.to_owned()))
-}
-
-/// Whether every database can store a time.
-pub(super) fn is_storable(time: &DateTime<Utc>) -> bool {
-    (1_000..=9_999).contains(&time.year())
-}
-
-/// An id that depends on these texts.
-pub(super) fn id_of(texts: &[&str]) -> MessageId {
-    MessageId::from_name(&texts.join("\0"))
 }

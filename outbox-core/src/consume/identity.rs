@@ -3,7 +3,7 @@
 //! A CloudEvent is identified by its source and its id. An id that is a UUID becomes the message id, so that operators can
 //! follow an event from service to service. If an event of another source has taken it, the id is derived from both.
 
-use super::format::{RELAYED_BY, id_of};
+use super::{format::RELAYED_BY, received::id_of};
 use crate::{event::MessageId, raise::Envelope};
 use std::collections::{BTreeMap, btree_map::Entry};
 

@@ -1,13 +1,8 @@
 //! A message from a broker.
 
-use super::format::{self, FormatError};
-use crate::{
-    event::{EventName, MessageId},
-    publish::Outgoing,
-    raise::Envelope,
-};
+use crate::{event::MessageId, publish::Outgoing};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use chrono::{DateTime, Utc};
+use chrono::{DateTime, Datelike, Utc};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
 
@@ -64,7 +59,7 @@ impl Received {
     /// some producers send another unit.
     #[must_use]
     pub fn published(mut self, milliseconds: i64) -> Self {
-        self.published_at = DateTime::from_timestamp_millis(milliseconds).filter(format::is_storable);
+        self.published_at = DateTime::from_timestamp_millis(milliseconds).filter(is_storable);
         self
     }
 
@@ -82,14 +77,6 @@ impl Received {
         Self { payload: Bytes(payload.into()), ..self.clone() }
     }
 
-    /// Returns a copy without the `{"schema": …, "payload": …}` that Kafka Connect puts around a payload by default. Call it
-    /// before [`as_event`](Self::as_event). Other payloads stay as they are.
-    #[must_use]
-    pub fn without_schema(&self) -> Self {
-        format::without_schema(&self.payload)
-            .map_or_else(|| self.clone(), |payload| self.with_payload(payload))
-    }
-
     /// The bytes of payload, key and headers.
     pub fn size(&self) -> usize {
         let headers: usize = self.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
@@ -102,36 +89,13 @@ impl Received {
         found.map(|(_, value)| &**value)
     }
 
-    /// Reads the message as a [CloudEvent](https://cloudevents.io) in binary or structured mode, or as a message of
-    /// Debezium's [outbox event router](https://debezium.io/documentation/reference/stable/transformations/outbox-event-router.html)
-    /// with the headers `id` and `eventType`, or with those of `docs/debezium.md`.
-    ///
-    /// # Errors
-    ///
-    /// If it is neither of them, or its payload isn't JSON.
-    pub fn event(&self) -> Result<Envelope, FormatError> {
-        format::event(self)
-    }
-
-    /// Reads the payload as an event whose name the message doesn't contain. Its id comes from the header `id` or
-    /// `message-id`, or else from its position.
-    ///
-    /// RabbitMQ has no positions, so it can deliver a message without an id twice as two events.
-    ///
-    /// # Errors
-    ///
-    /// If the payload isn't JSON.
-    pub fn as_event(&self, event: &EventName) -> Result<Envelope, FormatError> {
-        format::named(self, event)
-    }
-
     /// An id for a message without one. With a position, it is the same whenever the message is received again. Without
     /// one it is always new, because a copy does less harm than a lost message.
     pub(super) fn derived_id(&self) -> MessageId {
         let Some(Position { partition, offset }) = &self.position else { return MessageId::new() };
         // Positions repeat when a topic is created again.
         let published = self.published_at.map(|time| time.timestamp_millis().to_string());
-        format::id_of(&[&self.topic, partition, &offset.to_string(), &published.unwrap_or_default()])
+        id_of(&[&self.topic, partition, &offset.to_string(), &published.unwrap_or_default()])
     }
 }
 
@@ -210,4 +174,14 @@ impl TryFrom<StoredBytes> for Bytes {
             StoredBytes::Base64(text) => BASE64_STANDARD.decode(text).map(Self),
         }
     }
+}
+
+/// Whether every database can store a time.
+pub(super) fn is_storable(time: &DateTime<Utc>) -> bool {
+    (1_000..=9_999).contains(&time.year())
+}
+
+/// An id that depends on these texts.
+pub(super) fn id_of(texts: &[&str]) -> MessageId {
+    MessageId::from_name(&texts.join("\0"))
 }

@@ -1,7 +1,7 @@
 //! Receives messages, stores them and acknowledges them.
 
 use super::{
-    FormatError, Jump, PositionChange, Positions, Received, Source, SourceError, handled::handled_names,
+    Jump, PositionChange, Positions, Received, Source, SourceError, format::Reader, handled::handled_names,
     jump, offsets::SeenOffsets, store::InboundStore, unreadable,
 };
 use crate::{
@@ -16,7 +16,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
     future::Future,
-    sync::Arc,
     time::Duration,
 };
 use tokio::{
@@ -26,9 +25,6 @@ use tokio::{
 
 /// Names of events with their versions.
 pub(super) type Versions = BTreeMap<String, BTreeSet<u16>>;
-
-/// Reads a message as an event. `None` ignores it.
-pub(super) type Reader = Arc<dyn Fn(&Received) -> Result<Option<Envelope>, FormatError> + Send + Sync>;
 
 /// Messages in one transaction.
 const BATCH: usize = 500;

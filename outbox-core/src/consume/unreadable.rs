@@ -7,7 +7,7 @@
 //! message of another one on, as an event that only the other one claims.
 
 use super::{
-    FormatError, Position, PositionChange, Received, format, handled::handled_names, receiver::Reader,
+    FormatError, Position, PositionChange, Received, format::Reader, handled::handled_names, received::id_of,
     store::InboundStore, text::fitted,
 };
 use crate::{
@@ -62,7 +62,7 @@ impl Oversized {
 /// The row of an unreadable message. It has the whole message, unless that needs more than `limit` bytes.
 pub(super) fn envelope(message: &Received, subscription: &str, limit: usize) -> Envelope {
     // Another id than that of the event, which is stored when the message can be read.
-    let id = format::id_of(&["unreadable", subscription, &message.derived_id().to_string()]);
+    let id = id_of(&["unreadable", subscription, &message.derived_id().to_string()]);
     let whole = (message.size() <= limit).then(|| serde_json::to_string(message).ok()).flatten();
     let payload = whole
         .filter(|text| text.len() <= limit)
@@ -82,7 +82,7 @@ pub(super) fn event_of(subscription: &str) -> EventName {
 /// The same message as a row that only the consumer of this subscription claims.
 fn passed_on(cx: &MessageContext, subscription: &str) -> Envelope {
     let (mut row, event) = (cx.row().envelope.clone(), event_of(subscription));
-    row.message_id = format::id_of(&["passed on", &cx.message_id().to_string()]);
+    row.message_id = id_of(&["passed on", &cx.message_id().to_string()]);
     (row.event_type, row.event_version) = (event.name, event.version);
     row.with_causation_id(cx.message_id())
 }

@@ -205,3 +205,14 @@ impl fmt::Debug for States {
         write!(f, "States({})", self.values.len())
     }
 }
+
+impl FromMessage for AtMostOnce {
+    fn from_message(call: &Call) -> Result<Self, HandlerError> {
+        let missing = "an argument that contains `AtMostOnce` must return `AtMostOnce::requires()` from its own `requires`";
+        call.once().cloned().ok_or_else(|| HandlerError::terminal(missing))
+    }
+
+    fn requires() -> Vec<Requirement> {
+        vec![Requirement::state::<Self>()]
+    }
+}

@@ -1,6 +1,6 @@
 //! Steps that run after a handler has succeeded, such as committing the transaction that it used.
 
-use super::{AtMostOnce, Call, ErasedHandler, HandlerError, HandlerFuture};
+use super::{HandlerError, HandlerFuture};
 use crate::row::{LeaseToken, RowId};
 use std::{
     any::Any,
@@ -10,7 +10,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-/// The last step of a handler call. An argument registers it with [`Call::finish_with`].
+/// The last step of a handler call. An argument registers it with [`Call::finish_with`](super::Call::finish_with).
 ///
 /// The step is part of the call: the handler's timeout, its lease and its panic handling include it. If the handler
 /// panics or is cancelled, the step is dropped. Its `Drop` must then undo everything, as that of a transaction does.
@@ -57,7 +57,7 @@ impl StepSlot {
         })
     }
 
-    fn take(&self) -> Option<Arc<dyn Finish>> {
+    pub(super) fn take(&self) -> Option<Arc<dyn Finish>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }
@@ -66,27 +66,4 @@ impl fmt::Debug for StepSlot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("StepSlot")
     }
-}
-
-/// Calls a handler and then completes or undoes its registered step.
-///
-/// Each call starts without a step, because a layer can call the handler several times for one message.
-pub(crate) fn call_and_finish(run: &ErasedHandler, call: &Call) -> Result<HandlerFuture, HandlerError> {
-    let call = call.without_step();
-    let end =
-        |call: &Call, error: Option<&HandlerError>| call.once().into_iter().for_each(|once| once.end(error));
-    call.once().map_or(Ok(()), AtMostOnce::begin)?;
-    let handler = run(&call).inspect_err(|error| end(&call, Some(error)))?;
-    Ok(Box::pin(async move {
-        let outcome = handler.await;
-        end(&call, outcome.as_ref().err());
-        let Some(step) = call.slot().take() else { return outcome };
-        match outcome {
-            Ok(()) => step.finish(call.handled()).await,
-            Err(error) => {
-                step.undo().await;
-                Err(error)
-            }
-        }
-    }))
 }

@@ -1,6 +1,6 @@
-//! Runs a handler with a time limit and catches its panics.
+//! Runs a handler with a time limit, catches its panics, and completes its last step.
 
-use super::{Call, HandlerError, HandlerFuture, MessageContext};
+use super::{AtMostOnce, Call, HandlerError, HandlerFuture, MessageContext};
 use crate::{
     panics,
     raise::cause::{Cause, scope_sync},
@@ -100,4 +100,27 @@ impl Future for CatchUnwind {
             Err(panic) => Poll::Ready(Err(panic)),
         }
     }
+}
+
+/// Calls a handler and then completes or undoes its registered step.
+///
+/// Each call starts without a step, because a layer can call the handler several times for one message.
+pub(crate) fn call_and_finish(run: &ErasedHandler, call: &Call) -> Result<HandlerFuture, HandlerError> {
+    let call = call.without_step();
+    let end =
+        |call: &Call, error: Option<&HandlerError>| call.once().into_iter().for_each(|once| once.end(error));
+    call.once().map_or(Ok(()), AtMostOnce::begin)?;
+    let handler = run(&call).inspect_err(|error| end(&call, Some(error)))?;
+    Ok(Box::pin(async move {
+        let outcome = handler.await;
+        end(&call, outcome.as_ref().err());
+        let Some(step) = call.slot().take() else { return outcome };
+        match outcome {
+            Ok(()) => step.finish(call.handled()).await,
+            Err(error) => {
+                step.undo().await;
+                Err(error)
+            }
+        }
+    }))
 }

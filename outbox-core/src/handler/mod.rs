@@ -20,8 +20,7 @@ pub use once::AtMostOnce;
 pub use set::{EventSet, SetVariant};
 
 pub(crate) use context::ActiveLease;
-pub(crate) use finish::call_and_finish;
-pub(crate) use guard::{ErasedHandler, catch_panic, run_handler};
+pub(crate) use guard::{ErasedHandler, call_and_finish, catch_panic, run_handler};
 pub(crate) use once::Happened;
 
 use crate::event::OutboxEvent;

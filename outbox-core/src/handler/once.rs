@@ -1,6 +1,6 @@
 //! The argument of handlers whose effects mustn't repeat.
 
-use super::{Call, FromMessage, HandlerError, Requirement};
+use super::HandlerError;
 use crate::row::{ErrorClass, Failure};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -86,16 +86,5 @@ impl AtMostOnce {
 
     fn lock(&self) -> MutexGuard<'_, Observed> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl FromMessage for AtMostOnce {
-    fn from_message(call: &Call) -> Result<Self, HandlerError> {
-        let missing = "an argument that contains `AtMostOnce` must return `AtMostOnce::requires()` from its own `requires`";
-        call.once().cloned().ok_or_else(|| HandlerError::terminal(missing))
-    }
-
-    fn requires() -> Vec<Requirement> {
-        vec![Requirement::state::<Self>()]
     }
 }

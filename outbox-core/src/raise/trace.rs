@@ -6,7 +6,6 @@
 
 #[doc(hidden)]
 pub use crate::compat::trace::*;
-use crate::raise::Envelope;
 use std::sync::OnceLock;
 use tracing::Span;
 
@@ -38,7 +37,7 @@ pub struct AlreadySet;
 ///
 /// It is called each time an event is raised, on the same thread. If it returns a context, the event gets that one
 /// instead of the handled message's. If it returns `None`, the event keeps the handled message's trace, if any. Headers
-/// that you set on an [`Envelope`] replace both.
+/// that you set on an [`Envelope`](crate::Envelope) replace both.
 ///
 /// ```
 /// # use outbox_core as outbox_seaorm;
@@ -89,9 +88,9 @@ pub fn set_linker(linker: impl Fn(&Span, &TraceContext) + Send + Sync + 'static)
 }
 
 /// Links a span to the trace of a message if a linker is set.
-pub(crate) fn link(span: &Span, envelope: &Envelope) {
+pub(crate) fn link(span: &Span, trace: impl FnOnce() -> Option<TraceContext>) {
     if let Some(linker) = LINKER.get()
-        && let Some(trace) = envelope.trace()
+        && let Some(trace) = trace()
     {
         linker(span, &trace);
     }

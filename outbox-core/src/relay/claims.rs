@@ -1,11 +1,8 @@
 //! Decides what a relay claims, and how much.
 
 use super::{
-    claim_sizer::ClaimSizer,
-    engine::Engine,
-    feed::Room,
-    poll_timer::ClaimResult,
-    rates::{RatedRoutes, TAKE_PERMITS},
+    claim_sizer::ClaimSizer, engine::Engine, feed::Room, permits::TAKE_PERMITS, poll_timer::ClaimResult,
+    rates::RatedRoutes,
 };
 use crate::{
     event::EventName,

@@ -21,6 +21,7 @@ mod log;
 mod maintenance;
 mod marks;
 mod outage;
+mod permits;
 mod plan;
 mod poll_timer;
 mod rates;

@@ -1,10 +1,12 @@
 //! Builds a router and reports all its errors at once.
 
-use super::{Entry, Router, RouterError, RouterErrors, names, subscriptions::Subscriptions};
+use super::{
+    Entry, Router, RouterError, RouterErrors, handler_id::check_id, names, subscriptions::Subscriptions,
+};
 use crate::{
     event::{EventInfo, EventName, OutboxEvent, registered_events},
     handler::{Requirement, States},
-    router::{CodeLocation, HandlerDescriptor, discovered},
+    router::CodeLocation,
     row::RetryPolicy,
 };
 use std::{
@@ -14,6 +16,30 @@ use std::{
     time::Duration,
 };
 use tokio::sync::Semaphore;
+
+/// Describes a function with `#[handler]`.
+#[derive(Clone, Copy, Debug)]
+pub struct HandlerDescriptor {
+    /// The stable id.
+    pub id: &'static str,
+    /// The module that declares it.
+    pub module: &'static str,
+    /// The source file of the declaration.
+    pub file: &'static str,
+    /// The line in that file.
+    pub line: u32,
+    /// Adds the handler to a router.
+    pub install: fn(&mut RouterBuilder),
+}
+
+inventory::collect!(HandlerDescriptor);
+
+/// All handlers that are linked into this binary, sorted by id and location.
+pub(crate) fn discovered() -> Vec<&'static HandlerDescriptor> {
+    let mut handlers: Vec<_> = inventory::iter::<HandlerDescriptor>.into_iter().collect();
+    handlers.sort_by_key(|handler| (handler.id, handler.file, handler.line));
+    handlers
+}
 
 /// Builds a [`Router`].
 #[must_use]
@@ -333,55 +359,4 @@ fn id_errors(
     let missing = expected.into_iter().filter(|(id, _)| !seen.contains_key(id.as_str()));
     errors.extend(missing.map(|(id, location)| RouterError::NotLinked { id, location }));
     errors
-}
-
-/// The longest handler id, in bytes.
-const MAX_HANDLER_ID_BYTES: usize = 200;
-
-/// Handler ids follow the rules of event names. `#[handler]` also checks this at compile time.
-pub(super) fn check_id(id: &str) -> Result<(), String> {
-    let segment_is_fine = |segment: &str| {
-        segment.starts_with(|c: char| c.is_ascii_lowercase())
-            && segment.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '-'))
-            && !segment.ends_with('-')
-            && !segment.contains("--")
-    };
-    if id.len() > MAX_HANDLER_ID_BYTES {
-        return Err(format!("it has {} bytes; shorten it to at most {MAX_HANDLER_ID_BYTES}", id.len()));
-    }
-    if id.split('.').count() < 2 || !id.split('.').all(segment_is_fine) {
-        return Err(
-            "use two or more lowercase kebab-case segments, such as \"mail.confirm-order\"".to_owned()
-        );
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::check_id;
-
-    #[test]
-    fn handler_ids_follow_the_grammar_of_event_names() {
-        for good in ["mail.confirm-order", "a.b", "search.index.v2"] {
-            assert_eq!(check_id(good), Ok(()), "{good}");
-        }
-        for bad in [
-            "",
-            "mail",
-            "Mail.confirm",
-            "mail.",
-            ".mail",
-            "mail.a--b",
-            "mail.a-",
-            "mail.9",
-            "mail.a_b",
-            "m.ü",
-        ] {
-            assert!(check_id(bad).is_err(), "{bad}");
-        }
-        assert!(check_id(&format!("a.{}", "b".repeat(MAX_TEST_LEN))).is_err());
-    }
-
-    const MAX_TEST_LEN: usize = 199;
 }

@@ -1,7 +1,7 @@
 //! Calls the handlers of claimed rows.
 
 use super::{
-    Entry, HandlerGates, Reports, Router, StartLimit, Wait,
+    Caller, Entry, HandlerGates, Reports, Router, StartLimit, Wait,
     effects::{self, Once},
     tenants::Tenant,
 };
@@ -11,7 +11,6 @@ use crate::{
     observe::{Observed, Observers},
     raise::trace,
     row::{ClaimedRow, ErrorClass, Failure, HandlerReport},
-    store::{Effect, EffectChange, Rate, StoreError},
 };
 use std::{collections::HashSet, future::Future, pin::pin, sync::Arc, time::Instant};
 use tracing::{Instrument, Span};
@@ -25,25 +24,6 @@ pub(crate) struct Dispatch {
     pub(crate) lease: ActiveLease,
     /// Each result is added at once, so that it isn't lost if the call of another handler is dropped.
     pub(crate) reports: Reports,
-}
-
-/// What calls need of their relay.
-pub(crate) trait Caller: Sync {
-    fn gates(&self) -> &HandlerGates;
-
-    fn observers(&self) -> &Observers;
-
-    /// Takes a permit for a call that starts now, if there is one.
-    fn permit(&self, id: &str, rate: Rate) -> impl Future<Output = bool> + Send;
-
-    /// See [`OutboxStore::change_effect`](crate::OutboxStore::change_effect).
-    fn change_effect(
-        &self,
-        change: &EffectChange<'_>,
-    ) -> impl Future<Output = Result<Option<Effect>, StoreError>> + Send;
-
-    /// Notes that a row waits for its tenant, and so has used no permit.
-    fn put_off(&self, id: &str);
 }
 
 /// How the call for a batch has ended.
@@ -281,7 +261,7 @@ impl Entry {
             attempt = attempts,
             claims,
         );
-        trace::link(&span, envelope);
+        trace::link(&span, || envelope.trace());
         span
     }
 }

@@ -1,6 +1,6 @@
 //! Middleware around handlers: [tower](https://docs.rs/tower) layers (feature `tower`).
 
-use super::{RouterBuilder, RouterError};
+use super::RouterError;
 use crate::{
     event::safe_message,
     handler::{Call, ErasedHandler, HandlerError, HandlerFuture},
@@ -24,7 +24,7 @@ type Wrap = Box<dyn Fn(Arc<ErasedHandler>) -> Arc<ErasedHandler> + Send + Sync>;
 
 /// The layers of a router in the order in which they were added, each for one handler id or for all.
 #[derive(Default)]
-pub(super) struct Layers(Vec<(Option<(String, CodeLocation)>, Wrap)>);
+pub(super) struct Layers(pub(super) Vec<(Option<(String, CodeLocation)>, Wrap)>);
 
 impl Layers {
     /// Applies the layers to a handler, the first one innermost.
@@ -53,62 +53,7 @@ impl fmt::Debug for Layers {
     }
 }
 
-impl RouterBuilder {
-    /// Adds a layer around every handler of this router, including those that are registered later. The layer that is
-    /// added last is outermost. Needs the feature `tower`.
-    ///
-    /// Each handler gets its own service: `ConcurrencyLimitLayer::new(2)` allows two calls of each handler. To limit
-    /// all handlers together, use tower's `GlobalConcurrencyLimitLayer`.
-    ///
-    /// Publications have no layers: a [`Publisher`](crate::publish::Publisher) has a time limit of its own, and sends many
-    /// messages at once.
-    ///
-    /// ```
-    /// # use outbox_core as outbox_seaorm;
-    /// use outbox_seaorm::Router;
-    /// use std::time::Duration;
-    /// use tower::timeout::TimeoutLayer;
-    ///
-    /// let router = Router::builder().layer(TimeoutLayer::new(Duration::from_secs(5))).discover().build()?;
-    /// # let _ = router;
-    /// # Ok::<(), outbox_core::RouterErrors>(())
-    /// ```
-    ///
-    /// The result of the layered service counts as the handler's result. The handler's time limit, the lease and the
-    /// panic handling include the layers. While a service isn't ready, calls of its handler wait. Errors are
-    /// classified like this:
-    ///
-    /// | error | class |
-    /// | --- | --- |
-    /// | the handler's own, directly or as a source | the handler's class ([`CallError`]) |
-    /// | tower's `Elapsed`, directly or as a source | `timeout` |
-    /// | any other | `transient` |
-    ///
-    /// A layer can call the handler several times for one message, as tower's `RetryLayer` does. Each call gets new
-    /// arguments. If the handler uses a transaction, each failed call rolls back its own, and only the successful one
-    /// commits.
-    pub fn layer<L>(mut self, layer: L) -> Self
-    where
-        L: Layer<HandlerService> + Send + Sync + 'static,
-        L::Service: Service<Call, Response = (), Error: Into<BoxError>, Future: Send> + Send + 'static,
-    {
-        self.layers.0.push((None, wrap(layer)));
-        self
-    }
-
-    /// Like [`layer`](Self::layer), for one handler.
-    #[track_caller]
-    pub fn layer_for<L>(mut self, id: &str, layer: L) -> Self
-    where
-        L: Layer<HandlerService> + Send + Sync + 'static,
-        L::Service: Service<Call, Response = (), Error: Into<BoxError>, Future: Send> + Send + 'static,
-    {
-        self.layers.0.push((Some((id.to_owned(), CodeLocation::caller())), wrap(layer)));
-        self
-    }
-}
-
-fn wrap<L>(layer: L) -> Wrap
+pub(super) fn wrap<L>(layer: L) -> Wrap
 where
     L: Layer<HandlerService> + Send + Sync + 'static,
     L::Service: Service<Call, Response = (), Error: Into<BoxError>, Future: Send> + Send + 'static,

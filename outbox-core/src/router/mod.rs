@@ -1,6 +1,7 @@
 //! The router: maps stored events to their handlers and calls them.
 
 mod builder;
+mod caller;
 mod calls;
 mod circuit;
 mod dispatch;
@@ -8,13 +9,15 @@ mod effects;
 mod errors;
 mod forgotten;
 mod gates;
+mod handler_id;
 #[cfg(feature = "tower")]
 mod layers;
 mod limits;
+mod location;
 mod names;
+mod options;
 mod queues;
 mod register;
-mod registry;
 mod reports;
 mod runs;
 mod start_limit;
@@ -22,19 +25,20 @@ mod subscriptions;
 mod tenants;
 mod waits;
 
+pub(crate) use caller::Caller;
 pub use circuit::CircuitPolicy;
-pub(crate) use dispatch::{BatchEnd, Caller, Dispatch};
+pub(crate) use dispatch::{BatchEnd, Dispatch};
 pub(crate) use gates::{ClaimableRoutes, HandlerGates, WaitingEvents};
 pub(crate) use reports::Reports;
 pub(crate) use waits::Wait;
 
-pub use builder::RouterBuilder;
+pub use builder::{HandlerDescriptor, RouterBuilder};
 pub use errors::{RouterError, RouterErrors};
 #[cfg(feature = "tower")]
 pub use layers::{CallError, HandlerService};
-pub use registry::{CodeLocation, HandlerDescriptor};
+pub use location::CodeLocation;
 
-pub(crate) use registry::discovered;
+pub(crate) use builder::discovered;
 pub(crate) use start_limit::StartLimit;
 
 use crate::{

@@ -30,7 +30,7 @@ mod text;
 pub use crate::compat::doctor::*;
 pub use finding::{Diagnosis, DoctorOptions, Finding, Severity, SkippedCheck, Subject};
 
-use crate::store::{SeaOrmStore, convert::store_error, signals::clock};
+use crate::store::{SeaOrmStore, clock::clock, convert::store_error};
 use chrono::{DateTime, Utc};
 use outbox_core::{OutboxStore, StoreError, spi::StoreErrorKind};
 use sea_orm::DbErr;

@@ -8,7 +8,7 @@ use crate::{
         fault,
         template::Params,
     },
-    store::{check::isolation, signals::clock},
+    store::{check::isolation, clock::clock},
 };
 use chrono::{DateTime, Utc};
 use outbox_core::StoreError;

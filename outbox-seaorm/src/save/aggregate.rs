@@ -1,6 +1,6 @@
 //! The trait that `#[derive(Aggregate)]` implements.
 
-use super::{Operation, SaveError};
+use super::SaveError;
 use crate::sql::names::TableNames;
 use outbox_core::EventBuffer;
 use sea_orm::{ActiveModelTrait, ConnectionTrait, IntoActiveModel, ModelTrait, TransactionTrait};
@@ -63,3 +63,17 @@ pub trait Aggregate {
     note = "`save` takes the aggregate by reference and returns the model; to save a plain `ActiveModel` with events, write `model.raising(event).update(db)`"
 )]
 pub trait CloneableAggregate<'a> {}
+
+/// The operation of a save on its root.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    /// INSERT.
+    Insert,
+    /// UPDATE, or nothing if no column changed.
+    Update,
+    /// INSERT for a new root, SeaORM's `save` for a loaded one: an UPDATE that also saves the children of an
+    /// `ActiveModelEx`.
+    Save,
+    /// DELETE.
+    Delete,
+}

@@ -1,9 +1,9 @@
 //! The INSERT of new messages.
 
 use crate::{
-    save::{SaveError, numbers},
+    save::{SaveError, numbers, snapshot::despite_snapshot},
     sql::{
-        Dialect, NEWEST, is_stored_already, is_unknown_variable,
+        Dialect, NEWEST, is_stored_already,
         lists::{FEW_ROWS, one_of, statement_parts, statement_rows},
         names::TableNames,
         template::{Param, Params, statement},
@@ -154,23 +154,6 @@ pub(crate) async fn lock_keys(
         despite_snapshot(dialect, lock, |lock| tx.execute_raw(lock)).await?;
     }
     Ok(())
-}
-
-/// Runs a statement that locks rows which may be newer than the snapshot of its transaction.
-pub(super) async fn despite_snapshot<T, F: Future<Output = Result<T, DbErr>>>(
-    dialect: &Dialect,
-    statement: Statement,
-    run: impl Fn(Statement) -> F,
-) -> Result<T, DbErr> {
-    if !dialect.ignore_snapshot.is_empty() {
-        let sql = [dialect.ignore_snapshot, &statement.sql].concat();
-        match run(Statement { sql, ..statement.clone() }).await {
-            // The setting was added to each series of MariaDB in a later release.
-            Err(error) if is_unknown_variable(&error) => {}
-            result => return result,
-        }
-    }
-    run(statement).await
 }
 
 fn insert_statement(

@@ -3,7 +3,7 @@
 //! The counter changes in the transaction of the events. So a rollback returns its numbers, and its lock makes numbers follow
 //! the order of the commits.
 
-use super::insert::despite_snapshot;
+use super::snapshot::despite_snapshot;
 use crate::sql::{
     Dialect,
     names::TableNames,

@@ -1,6 +1,6 @@
 //! Checks and locks an aggregate's root.
 
-use super::{Aggregate, OutboxEntity, SaveError, insert::KeyLocks};
+use super::{Aggregate, Operation, OutboxEntity, SaveError, insert::KeyLocks};
 use crate::sql::{Dialect, is_lock_conflict, undoes_transaction};
 use sea_orm::{
     ActiveModelTrait, ColumnTrait, Condition, ConnectionTrait, DbBackend, DbErr, DeleteResult, EntityTrait,
@@ -8,20 +8,6 @@ use sea_orm::{
     Statement,
     sea_query::{Expr, LockType},
 };
-
-/// The operation of a save on its root.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Operation {
-    /// INSERT.
-    Insert,
-    /// UPDATE, or nothing if no column changed.
-    Update,
-    /// INSERT for a new root, SeaORM's `save` for a loaded one: an UPDATE that also saves the children of an
-    /// `ActiveModelEx`.
-    Save,
-    /// DELETE.
-    Delete,
-}
 
 type PrimaryKey<A> = <<A as ActiveModelTrait>::Entity as EntityTrait>::PrimaryKey;
 

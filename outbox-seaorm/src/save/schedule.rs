@@ -1,6 +1,6 @@
 //! Cancels and moves scheduled events, in the caller's transaction.
 
-use super::{Outbox, SaveError, Transaction, insert::despite_snapshot, savepoint::require_open};
+use super::{Outbox, SaveError, Transaction, savepoint::require_open, snapshot::despite_snapshot};
 use crate::sql::{
     Dialect,
     template::{Param, Params, statement},

@@ -3,14 +3,14 @@
 //! No transaction is open while the archive writes: it can be slow, and SQLite has one writer. So two purges can archive the same
 //! row. A row of `outbox_control` keeps stores without the archive from deleting anything.
 
-use super::{SeaOrmStore, convert::store_error, list, purge};
+use super::{SeaOrmStore, convert::store_error};
 use crate::sql::template::Params;
 use outbox_core::{
     StoreError,
     operate::ListedRow,
-    spi::{Purge, PurgeReport, PurgeTarget, StoreErrorKind},
+    spi::{PurgeTarget, StoreErrorKind},
 };
-use sea_orm::{ConnectionTrait, DbErr, QueryResult};
+use sea_orm::{ConnectionTrait, DbErr};
 use std::{error::Error, pin::Pin, sync::Arc};
 
 type BoxError = Box<dyn Error + Send + Sync>;
@@ -18,15 +18,10 @@ type BoxError = Box<dyn Error + Send + Sync>;
 pub(super) type Archive =
     dyn Fn(Vec<ListedRow>) -> Pin<Box<dyn Future<Output = Result<(), BoxError>> + Send>> + Send + Sync;
 
-/// The payloads of one call.
-const MAX_BYTES: i64 = 8 * 1024 * 1024;
-
 const REQUIRE: &str = "INSERT INTO {control} (kind, name, updated_at) VALUES ('archive', 'required', :now)
     {on_conflict kind, name} updated_at = {new updated_at}";
 const IS_REQUIRED: &str = "SELECT name FROM {control} WHERE kind = 'archive' AND name = 'required'";
 const END: &str = "DELETE FROM {control} WHERE kind = 'archive' AND name = 'required'";
-
-const SIZES: &str = "SELECT o.id, o.payload_bytes FROM {outbox} AS o{by_id} WHERE o.id {ids} ORDER BY o.id";
 
 impl SeaOrmStore {
     /// Gives dispatched rows and resolved dead letters to a function before a purge deletes them. Return `Ok` only when the
@@ -71,7 +66,10 @@ pub(super) fn covers(target: PurgeTarget) -> bool {
 /// Tells other stores that this one has an archive, if it has.
 pub(super) async fn require(store: &SeaOrmStore) -> Result<(), StoreError> {
     if store.archive.is_some() {
-        store.write(REQUIRE, &store.now(), false).await.map_err(failed)?;
+        store
+            .write(REQUIRE, &store.now(), false)
+            .await
+            .map_err(|error| store_error("archive finished rows", error))?;
     }
     Ok(())
 }
@@ -87,54 +85,4 @@ pub(super) fn refusal() -> StoreError {
         "no rows were purged, because this outbox is archived first: give each relay the archive or `Retention::dispatched = None`, \
          and use `outbox purge --archive FILE`. To end the archive, run `outbox purge --without-archive` once",
     )
-}
-
-pub(super) async fn purge(
-    store: &SeaOrmStore,
-    archive: &Archive,
-    purge: &Purge,
-) -> Result<PurgeReport, StoreError> {
-    require(store).await?;
-    let mut report = PurgeReport::default();
-    for ids in parts(store, purge).await.map_err(failed)? {
-        let rows = list::whole(store, &ids).await?;
-        if rows.is_empty() {
-            continue; // Another purge was faster.
-        }
-        archive(rows).await.map_err(|error| {
-            StoreError::new(StoreErrorKind::Other, "the archive has failed, so its rows were not purged")
-                .with_source(error)
-        })?;
-        report.rows += super::retried(|| purge::purge(store, purge, Some(&ids))).await?.rows;
-    }
-    Ok(report)
-}
-
-/// The ids of the old rows, for each call.
-async fn parts(store: &SeaOrmStore, purge: &Purge) -> Result<Vec<Vec<i64>>, DbErr> {
-    let (mut parts, old) = (Vec::new(), purge::old_ids(store, purge).await?);
-    for ids in old.chunks(1_000) {
-        let sizes = store
-            .search(SIZES, &Params::default().with("ids", store.dialect.ids(ids.iter().copied())))
-            .await?;
-        let read = |row: &QueryResult| {
-            Ok::<_, DbErr>((row.try_get("", "id")?, row.try_get::<i32>("", "payload_bytes")?))
-        };
-        let (mut part, mut bytes) = (Vec::new(), 0);
-        for row in &sizes {
-            let (id, size) = read(row)?;
-            part.push(id);
-            bytes += i64::from(size);
-            if bytes >= MAX_BYTES {
-                parts.push(std::mem::take(&mut part));
-                bytes = 0;
-            }
-        }
-        parts.extend(Some(part).filter(|part| !part.is_empty()));
-    }
-    Ok(parts)
-}
-
-fn failed(error: DbErr) -> StoreError {
-    store_error("archive finished rows", error)
 }

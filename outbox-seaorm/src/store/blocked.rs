@@ -1,6 +1,6 @@
 //! Lists blocked ordering keys and their causes.
 
-use super::{SeaOrmStore, signals, turns};
+use super::{SeaOrmStore, clock::clock, control::tables, turns};
 use crate::{
     sql::template::Params,
     store::convert::{event_name, store_error},
@@ -46,7 +46,7 @@ pub(super) async fn blocked_keys(
     now: Option<DateTime<Utc>>,
 ) -> Result<Vec<BlockedKey>, StoreError> {
     let control = store.control(now).await?;
-    let found = async { of_both(store, &control, limit as usize, signals::clock(store, now).await?).await };
+    let found = async { of_both(store, &control, limit as usize, clock(store, now).await?).await };
     found.await.map(|(keys, _)| keys).map_err(|error| store_error("list blocked keys", error))
 }
 
@@ -58,7 +58,7 @@ pub(super) async fn of_both(
     at: DateTime<Utc>,
 ) -> Result<(Vec<BlockedKey>, bool), DbErr> {
     let (mut all, mut is_complete) = (Vec::new(), true);
-    for table in signals::tables(control) {
+    for table in tables(control) {
         let store = store.of(table);
         let (mut keys, has_all) = scan(&store, control, limit, at).await?;
         count_followers(&store, &mut keys).await?;

@@ -5,7 +5,7 @@ use super::{
     SeaOrmStore,
     convert::{add_claimed, claimed_row, store_error},
 };
-use crate::sql::{Fault, fault};
+use crate::sql::{Fault, fault, template::Param};
 use outbox_core::{
     StoreError,
     spi::{ClaimRequest, Claimed, JUST_CLAIMED, MAX_RUN},
@@ -25,7 +25,7 @@ pub(super) async fn claim(
     let number = |number: usize| i32::try_from(number).unwrap_or(i32::MAX);
     let params = store
         .claim_params(request)
-        .with("recent", store.later(request.lease.saturating_sub(JUST_CLAIMED)))
+        .with("recent", recent(store, request))
         .with("window", number(window))
         .with("run", number(MAX_RUN));
     let mut rows = match store.db.query_all_raw(store.statement(sql, &params)).await {
@@ -55,6 +55,11 @@ pub(super) async fn claim(
     Ok(Some(claimed))
 }
 
-fn failed(error: DbErr) -> StoreError {
+pub(super) fn failed(error: DbErr) -> StoreError {
     store_error("claim ordered rows", error)
+}
+
+/// Leases that end later than this were taken just now.
+pub(super) fn recent(store: &SeaOrmStore, request: &ClaimRequest<'_>) -> Param {
+    store.later(request.lease.saturating_sub(JUST_CLAIMED))
 }

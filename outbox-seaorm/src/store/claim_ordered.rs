@@ -21,7 +21,7 @@
 use super::{
     SeaOrmStore,
     blocked::walk_keys,
-    claim_at_once,
+    claim_at_once::{self, failed, recent},
     claim_unordered::{bytes, due_events, event_params, take},
     recover::settle,
     turns::{first_rows_of, keys_params, pass_turns},
@@ -32,13 +32,13 @@ use crate::{
         is_lock_conflict,
         template::{Param, Params},
     },
-    store::convert::{add_claimed, claimed_row, event_name, store_error},
+    store::convert::{add_claimed, claimed_row, event_name},
 };
 use outbox_core::{
     RowId, StoreError,
     spi::{
-        Behind, ClaimRequest, Claimed, JUST_CLAIMED, LockedRow, MAX_LOOKS, MAX_RUN, MAX_WINDOW, Queue,
-        QueuedRow, Recovery, Selection,
+        Behind, ClaimRequest, Claimed, LockedRow, MAX_LOOKS, MAX_RUN, MAX_WINDOW, Queue, QueuedRow, Recovery,
+        Selection,
         delivery::{Table, event_type_of},
         key_order::rows_per_key,
         lane,
@@ -222,11 +222,6 @@ async fn read_queue(
         }
     }
     queue_of(&rows, &heads)
-}
-
-/// Leases that end later than this were taken just now.
-fn recent(store: &SeaOrmStore, request: &ClaimRequest<'_>) -> Param {
-    store.later(request.lease.saturating_sub(JUST_CLAIMED))
 }
 
 /// For databases that can't do it in one statement.
@@ -417,8 +412,4 @@ fn locked_row(row: &QueryResult, proceed: &[&str]) -> Result<LockedRow, DbErr> {
         is_claimed: row.try_get("", "claimed")?,
         is_expired: row.try_get("", "expired")?,
     })
-}
-
-fn failed(error: DbErr) -> StoreError {
-    store_error("claim ordered rows", error)
 }

@@ -1,6 +1,6 @@
 //! Retries deadlocks, serialization failures and busy databases.
 
-use outbox_core::{StoreError, spi::StoreErrorKind};
+use outbox_core::{StoreError, operate::OperateError, spi::StoreErrorKind};
 use std::{fmt::Display, future::Future, time::Duration};
 
 const TRIES: u32 = 5;
@@ -15,7 +15,7 @@ where
     retry_conflicts(operation, is_conflict).await
 }
 
-pub(super) fn is_conflict(error: &StoreError) -> bool {
+fn is_conflict(error: &StoreError) -> bool {
     error.kind() == StoreErrorKind::Conflict
 }
 
@@ -38,4 +38,14 @@ where
         }
     }
     unreachable!("the last try returns")
+}
+
+/// As [`retried`], for an operator's action.
+pub(super) async fn retried_action<T, F>(operation: impl FnMut() -> F) -> Result<T, OperateError>
+where
+    F: Future<Output = Result<T, OperateError>>,
+{
+    let is_conflict =
+        |error: &OperateError| matches!(error, OperateError::Store(error) if is_conflict(error));
+    retry_conflicts(operation, is_conflict).await
 }

@@ -4,6 +4,7 @@ use super::SeaOrmStore;
 use crate::{sql::template::Param, store::convert::store_error};
 use outbox_core::{
     MessageId, StoreError,
+    spi::delivery::Table,
     spi::{Announcement, Control, HandlerSets, LiveRelay, Pause, PauseEntry},
 };
 use sea_orm::{ConnectionTrait, DbErr, QueryResult, Statement};
@@ -158,4 +159,9 @@ fn add(control: &mut Control, row: &QueryResult) -> Result<(), DbErr> {
         control.pauses.push(PauseEntry { pause, by, reason, since });
     }
     Ok(())
+}
+
+/// The tables that can have open rows.
+pub(super) fn tables(control: &Control) -> impl Iterator<Item = Table> + use<> {
+    Table::ALL.into_iter().take(if control.queues.is_empty() { 1 } else { 2 })
 }

@@ -258,3 +258,8 @@ pub(crate) fn store_error(operation: &str, error: DbErr) -> StoreError {
     };
     StoreError::new(kind, format!("cannot {operation}: {why}")).with_source(error)
 }
+
+/// Without an answer, the error says that the action may have happened.
+pub(super) fn commit_failed(error: DbErr) -> StoreError {
+    store_error("confirm the operator's action", crate::sql::unconfirmed(error))
+}

@@ -1,6 +1,6 @@
 //! Lists and shows rows.
 
-use super::{SeaOrmStore, signals};
+use super::{SeaOrmStore, clock::clock};
 use crate::{
     sql::{
         ago,
@@ -104,7 +104,7 @@ pub(super) async fn list(store: &SeaOrmStore, request: &ListRequest<'_>) -> Resu
     if limit == 0 {
         return Ok(ListPage::default());
     }
-    let at = signals::clock(store, request.now).await.map_err(failed)?;
+    let at = clock(store, request.now).await.map_err(failed)?;
     let mut found = Vec::new();
     let mut last_read = None;
     let mut sections = sections(request.filter);

@@ -7,6 +7,7 @@ pub(crate) mod check;
 mod claim_at_once;
 mod claim_ordered;
 mod claim_unordered;
+pub(crate) mod clock;
 pub(crate) mod conflict;
 mod control;
 pub(crate) mod convert;

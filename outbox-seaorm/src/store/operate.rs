@@ -2,18 +2,15 @@
 
 use super::{
     SeaOrmStore,
-    conflict::is_conflict,
+    conflict::retried_action,
     control::{self, kind_of},
     history::record,
 };
 use crate::{
     connection::GuardedTransaction,
     save::insert::lock_keys,
-    sql::{
-        template::{Param, Params},
-        unconfirmed,
-    },
-    store::convert::{progress, store_error},
+    sql::template::{Param, Params},
+    store::convert::{commit_failed, progress, store_error},
 };
 use chrono::{DateTime, Utc};
 use outbox_core::{
@@ -107,7 +104,7 @@ impl SeaOrmStore {
         OperateError::check_texts(by, reason)?;
         let (table, store) = (Table::of(id), &*self.of(Table::of(id)));
         let (id, replay) = (table.id(id), RowState::replay);
-        retry_conflicts(|| async move {
+        retried_action(|| async move {
             let (tx, Locked { mut progress, message, last_replay, .. }) =
                 store.locked(id, replay, false).await?;
             progress.retain(|_, state| !all_handlers && *state != HandlerState::Refused);
@@ -145,7 +142,7 @@ impl OutboxOperator for SeaOrmStore {
             let status = self.show(id, false).await?.row.known_status();
             return Err(only_for_events(id, status.unwrap_or(Status::Pending)));
         }
-        retry_conflicts(|| async move {
+        retried_action(|| async move {
             let (tx, Locked { message, .. }) = self.locked(id, RowState::process_again, true).await?;
             let (new_id, conversation) = (MessageId::new(), message.id.to_string());
             let identity =
@@ -188,7 +185,7 @@ impl OutboxOperator for SeaOrmStore {
     ) -> Result<(), OperateError> {
         OperateError::check_texts(by, reason)?;
         let (store, id) = (&*self.view(Table::of(id), now), Table::of(id).id(id));
-        retry_conflicts(|| async move {
+        retried_action(|| async move {
             let (tx, Locked { status, message, earlier, .. }) =
                 store.locked(id, RowState::skip, false).await?;
             let action = earlier.map(|earlier| earlier.followed_by(by, reason));
@@ -209,7 +206,7 @@ impl OutboxOperator for SeaOrmStore {
 
     async fn retry_now_at(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<(), OperateError> {
         let (store, id) = (&*self.view(Table::of(id), now), Table::of(id).id(id));
-        retry_conflicts(|| async move {
+        retried_action(|| async move {
             let (tx, _) = store.locked(id, RowState::retry_now, false).await?;
             let params = store.now().with("id", id.0);
             store.execute(&tx, RETRY_NOW, &params).await.map_err(failed)?;
@@ -220,7 +217,7 @@ impl OutboxOperator for SeaOrmStore {
 
     async fn release_at(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<(), OperateError> {
         let (store, id) = (&*self.view(Table::of(id), now), Table::of(id).id(id));
-        retry_conflicts(|| async move {
+        retried_action(|| async move {
             let (tx, _) = store.locked(id, RowState::release, false).await?;
             record(store, &tx, &[(id, &FailedAttempt::lost())]).await.map_err(failed)?;
             let params = store.now().with("id", id.0);
@@ -239,7 +236,7 @@ impl OutboxOperator for SeaOrmStore {
     }
 
     async fn signals_at(&self, now: Option<DateTime<Utc>>) -> Result<Signals, StoreError> {
-        super::signals::signals(self, now).await
+        super::signals::signals(self, now, outbox_core::operate::EventSignals::MAX_COUNTED).await
     }
 
     async fn list(&self, request: &ListRequest<'_>) -> Result<ListPage, StoreError> {
@@ -398,19 +395,4 @@ impl SeaOrmStore {
 
 fn failed(error: DbErr) -> StoreError {
     store_error("carry out the operator's action", error)
-}
-
-/// Without an answer, the error says that the action may have happened.
-pub(super) fn commit_failed(error: DbErr) -> StoreError {
-    store_error("confirm the operator's action", unconfirmed(error))
-}
-
-/// Retries conflicts with other transactions.
-pub(super) async fn retry_conflicts<T, F>(operation: impl FnMut() -> F) -> Result<T, OperateError>
-where
-    F: Future<Output = Result<T, OperateError>>,
-{
-    let is_conflict =
-        |error: &OperateError| matches!(error, OperateError::Store(error) if is_conflict(error));
-    super::conflict::retry_conflicts(operation, is_conflict).await
 }

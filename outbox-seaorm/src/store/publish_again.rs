@@ -3,11 +3,7 @@
 //! A row keeps its id, and with it the message id and the place in its ordering key. So the events of a key are published in
 //! their order, before new ones.
 
-use super::{
-    SeaOrmStore,
-    operate::{commit_failed, retry_conflicts},
-    signals::clock,
-};
+use super::{SeaOrmStore, clock::clock, conflict::retried_action, convert::commit_failed};
 use crate::{connection::GuardedTransaction, sql::template::Params, store::convert::store_error};
 use chrono::{DateTime, Utc};
 use outbox_core::{
@@ -44,7 +40,7 @@ pub(super) async fn reopen_rows(
 ) -> Result<u64, OperateError> {
     let events = request.events(&store.control(request.now).await?)?;
     let now = clock(store, request.now).await.map_err(failed)?;
-    retry_conflicts(|| async {
+    retried_action(|| async {
         let tx = store.begin().await.map_err(failed)?;
         let rows = delivered(&tx, store, request, &events, now).await.map_err(failed)?;
         let count = request.check(rows.len());

@@ -1,6 +1,11 @@
 //! Deletes finished rows.
 
-use super::{SeaOrmStore, archive, conflict::retried, deletions, effects};
+use super::{
+    SeaOrmStore,
+    archive::{self, Archive},
+    conflict::retried,
+    deletions, effects, list,
+};
 use crate::{
     sql::{
         lists::one_of,
@@ -10,7 +15,7 @@ use crate::{
 };
 use outbox_core::{
     StoreError,
-    spi::{Purge, PurgeReport, PurgeTarget, delivery::Table},
+    spi::{Purge, PurgeReport, PurgeTarget, StoreErrorKind, delivery::Table},
 };
 use sea_orm::{ConnectionTrait, DbErr, QueryResult, TryGetable};
 
@@ -50,6 +55,11 @@ fn old_rows(target: PurgeTarget) -> (&'static str, &'static str) {
 /// One purge runs at a time.
 const LOCK: &str = "SELECT name FROM {control} WHERE kind = 'lock' AND name = 'purge'{skip_locked}";
 
+/// The payloads of one call of the archive.
+const MAX_BYTES: i64 = 8 * 1024 * 1024;
+
+const SIZES: &str = "SELECT o.id, o.payload_bytes FROM {outbox} AS o{by_id} WHERE o.id {ids} ORDER BY o.id";
+
 /// Purges all tables of a target, up to the limit.
 pub(super) async fn all(store: &SeaOrmStore, request: &Purge) -> Result<PurgeReport, StoreError> {
     let mut report = of_table(store, request).await?;
@@ -66,9 +76,56 @@ pub(super) async fn all(store: &SeaOrmStore, request: &Purge) -> Result<PurgeRep
 
 async fn of_table(store: &SeaOrmStore, request: &Purge) -> Result<PurgeReport, StoreError> {
     match store.archive.as_deref().filter(|_| archive::covers(request.target)) {
-        Some(function) => Box::pin(archive::purge(store, function, request)).await,
+        Some(function) => Box::pin(archive_and_purge(store, function, request)).await,
         None => retried(|| purge(store, request, None)).await,
     }
+}
+
+/// Deletes old rows of one table after the archive has stored them.
+async fn archive_and_purge(
+    store: &SeaOrmStore,
+    archive: &Archive,
+    request: &Purge,
+) -> Result<PurgeReport, StoreError> {
+    archive::require(store).await?;
+    let mut report = PurgeReport::default();
+    for ids in parts(store, request).await.map_err(failed)? {
+        let rows = list::whole(store, &ids).await?;
+        if rows.is_empty() {
+            continue; // Another purge was faster.
+        }
+        archive(rows).await.map_err(|error| {
+            StoreError::new(StoreErrorKind::Other, "the archive has failed, so its rows were not purged")
+                .with_source(error)
+        })?;
+        report.rows += retried(|| purge(store, request, Some(&ids))).await?.rows;
+    }
+    Ok(report)
+}
+
+/// The ids of the old rows, for each call.
+async fn parts(store: &SeaOrmStore, purge: &Purge) -> Result<Vec<Vec<i64>>, DbErr> {
+    let (mut parts, old) = (Vec::new(), old_ids(store, purge).await?);
+    for ids in old.chunks(1_000) {
+        let sizes = store
+            .search(SIZES, &Params::default().with("ids", store.dialect.ids(ids.iter().copied())))
+            .await?;
+        let read = |row: &QueryResult| {
+            Ok::<_, DbErr>((row.try_get("", "id")?, row.try_get::<i32>("", "payload_bytes")?))
+        };
+        let (mut part, mut bytes) = (Vec::new(), 0);
+        for row in &sizes {
+            let (id, size) = read(row)?;
+            part.push(id);
+            bytes += i64::from(size);
+            if bytes >= MAX_BYTES {
+                parts.push(std::mem::take(&mut part));
+                bytes = 0;
+            }
+        }
+        parts.extend(Some(part).filter(|part| !part.is_empty()));
+    }
+    Ok(parts)
 }
 
 fn params(store: &SeaOrmStore, purge: &Purge, only: Option<&[i64]>) -> Params {
@@ -85,12 +142,12 @@ fn params(store: &SeaOrmStore, purge: &Purge, only: Option<&[i64]>) -> Params {
 }
 
 /// The rows that a purge would delete now.
-pub(super) async fn old_ids(store: &SeaOrmStore, purge: &Purge) -> Result<Vec<i64>, DbErr> {
+async fn old_ids(store: &SeaOrmStore, purge: &Purge) -> Result<Vec<i64>, DbErr> {
     first_column(&store.search(old_rows(purge.target).0, &params(store, purge, None)).await?)
 }
 
 /// Deletes old rows of one table. With `archived`, only those, and without waiting for its turn, which would archive them again.
-pub(super) async fn purge(
+async fn purge(
     store: &SeaOrmStore,
     purge: &Purge,
     archived: Option<&[i64]>,

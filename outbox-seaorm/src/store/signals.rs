@@ -1,6 +1,6 @@
 //! Counts the rows of the outbox by event and state.
 
-use super::{SeaOrmStore, blocked};
+use super::{SeaOrmStore, blocked, clock::clock, control::tables};
 use crate::{
     sql::template::{Param, Params},
     store::convert::{event_name, store_error},
@@ -9,9 +9,9 @@ use chrono::{DateTime, TimeDelta, Utc};
 use outbox_core::{
     ErrorClass, EventName, OutboxStore, StoreError,
     operate::{BlockedSignals, EventSignals, HandlerFailures, Signals, Throughput},
-    spi::{Control, delivery::Table},
+    spi::Control,
 };
-use sea_orm::{ConnectionTrait, DbErr, QueryResult};
+use sea_orm::{DbErr, QueryResult};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
@@ -24,7 +24,23 @@ const EVENTS: usize = 100;
 
 type ByEvent = BTreeMap<(String, u16), EventSignals>;
 
-pub(super) async fn signals(store: &SeaOrmStore, now: Option<DateTime<Utc>>) -> Result<Signals, StoreError> {
+impl SeaOrmStore {
+    /// The signals, with up to `limit` unfinished rows of each event. Its cost grows with the backlog.
+    ///
+    /// # Errors
+    ///
+    /// The database's error.
+    #[doc(hidden)]
+    pub async fn signals_up_to(&self, limit: u32) -> Result<Signals, StoreError> {
+        signals(self, None, limit).await
+    }
+}
+
+pub(super) async fn signals(
+    store: &SeaOrmStore,
+    now: Option<DateTime<Utc>>,
+    limit: u32,
+) -> Result<Signals, StoreError> {
     let failed = |error| store_error("read the signals", error);
     let at = clock(store, now).await.map_err(failed)?;
     let control = store.control(Some(at)).await?;
@@ -33,7 +49,7 @@ pub(super) async fn signals(store: &SeaOrmStore, now: Option<DateTime<Utc>>) -> 
         let (mut events, mut failed) = (ByEvent::new(), Vec::new());
         for table in tables(&control) {
             let store = store.of(table);
-            events.append(&mut live_events(&store, &control, at).await?);
+            events.append(&mut live_events(&store, &control, at, limit).await?);
             add_dead_letters(&store, &control, &mut events).await?;
             add_failing(&store, &control, at, &mut events).await?;
             failed.append(&mut failures(&store, at).await?);
@@ -48,11 +64,6 @@ pub(super) async fn signals(store: &SeaOrmStore, now: Option<DateTime<Utc>>) -> 
     signals.failures = failures;
     signals.tables = store.names.names().outbox_table();
     Ok(signals)
-}
-
-/// The tables that can have open rows.
-pub(super) fn tables(control: &Control) -> impl Iterator<Item = Table> + use<> {
-    Table::ALL.into_iter().take(if control.queues.is_empty() { 1 } else { 2 })
 }
 
 /// Counts the live rows of one event. `unordered` and `ordered` are the times since when the first free row is due,
@@ -122,16 +133,6 @@ const FAILURES: &str =
      WHERE o.finished_at IS NULL
      ORDER BY a.failed_at DESC";
 
-/// Returns `now`, or the time of the database.
-pub(crate) async fn clock(store: &SeaOrmStore, now: Option<DateTime<Utc>>) -> Result<DateTime<Utc>, DbErr> {
-    if let Some(now) = now {
-        return Ok(now);
-    }
-    let statement = store.statement("SELECT :now AS at", &store.dialect.at(None));
-    let row = store.db.query_one_raw(statement).await?;
-    row.ok_or_else(|| DbErr::Custom("the database returned no time".to_owned()))?.try_get("", "at")
-}
-
 /// The index of finished rows makes this cheap, however many there are.
 async fn throughput(store: &SeaOrmStore, at: DateTime<Utc>) -> Result<Throughput, DbErr> {
     let minute = Params::default()
@@ -192,13 +193,18 @@ pub(super) async fn unfinished_events(store: &SeaOrmStore) -> Result<BTreeSet<Ev
     }
 }
 
-async fn live_events(store: &SeaOrmStore, control: &Control, at: DateTime<Utc>) -> Result<ByEvent, DbErr> {
+async fn live_events(
+    store: &SeaOrmStore,
+    control: &Control,
+    at: DateTime<Utc>,
+    limit: u32,
+) -> Result<ByEvent, DbErr> {
     let (mut all, mut last) = (ByEvent::new(), (String::new(), 0_u16));
     loop {
         let events = next_events(store, &last).await?;
         let Some(next) = events.last() else { return Ok(all) };
         last = next.clone();
-        count_events(store, control, at, events, &mut all).await?;
+        count_events(store, control, at, limit, events, &mut all).await?;
     }
 }
 
@@ -206,6 +212,7 @@ async fn count_events(
     store: &SeaOrmStore,
     control: &Control,
     at: DateTime<Utc>,
+    limit: u32,
     events: Vec<(String, u16)>,
     all: &mut ByEvent,
 ) -> Result<(), DbErr> {
@@ -214,14 +221,15 @@ async fn count_events(
         params
             .with("event_type", name.as_str())
             .with("event_version", i32::from(*version))
-            .with("limit", i64::from(EventSignals::MAX_COUNTED))
+            .with("limit", i64::from(limit))
     };
     let each = events.iter().enumerate().map(params).collect();
     let params = Params::default().with("events", Param::Union(EVENT, each));
     for row in store.search(":events", &params).await? {
         let n = usize::try_from(count(&row, "n")?).unwrap_or(usize::MAX);
         if let Some(event) = events.get(n) {
-            let signals = event_signals(&row, control, event, at)?;
+            let mut signals = event_signals(&row, control, event, at)?;
+            signals.is_complete = signals.unfinished() < u64::from(limit);
             all.insert(event.clone(), signals);
         }
     }
@@ -249,7 +257,6 @@ fn event_signals(
     let first: [Option<DateTime<Utc>>; 3] =
         [row.try_get("", "unordered")?, row.try_get("", "ordered")?, row.try_get("", "unavailable")?];
     signals.ready_since = first.into_iter().flatten().filter(|due| *due <= at).min();
-    signals.is_complete = signals.unfinished() < u64::from(EventSignals::MAX_COUNTED);
     Ok(signals)
 }
 

@@ -1,13 +1,11 @@
+/// Checks of the imports between files.
+mod imports;
 /// Checks of the documentation.
 mod pages;
 /// Checks of words and names.
 mod words;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fs,
-    path::Path,
-};
+use std::{collections::BTreeSet, fs, path::Path};
 
 /// The crates that are published.
 const PUBLISHED: [&str; 12] = [
@@ -121,8 +119,8 @@ fn members() -> Vec<String> {
 // Dependencies.
 
 #[test]
-fn the_macros_depend_only_on_syn_quote_and_proc_macro() {
-    let allowed = ["proc-macro2", "quote", "syn"].map(str::to_owned);
+fn the_macros_have_only_small_dependencies() {
+    let allowed = ["proc-macro2", "quote", "strsim", "syn"].map(str::to_owned);
     assert_eq!(dependencies("outbox-derive", &NORMAL), BTreeSet::from(allowed));
     // Not even for development: `outbox-tests` tests the macros.
     let all = dependencies("outbox-derive", &ALL);
@@ -240,81 +238,6 @@ fn lines_with(files: impl IntoIterator<Item = File>, words: &[&str]) -> Vec<Stri
         }
     }
     found
-}
-
-/// The modules that a file imports from its crate: the first word after each `crate::`.
-fn names_of_crate(text: &str) -> BTreeSet<String> {
-    let code: String = code(text).fold(String::new(), |code, (_, line)| code + line + "\n");
-    let mut names = BTreeSet::new();
-    for behind in code.split("crate::").skip(1) {
-        match behind.strip_prefix('{') {
-            Some(group) => names.extend(first_words_of_group(group)),
-            None => names.extend(first_word(behind)),
-        }
-    }
-    names
-}
-
-fn first_word(text: &str) -> Option<String> {
-    let text = text.trim_start();
-    let word: String = text.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
-    (!word.is_empty()).then_some(word)
-}
-
-/// `a::{b, c}, d}` is `a` and `d`.
-fn first_words_of_group(group: &str) -> Vec<String> {
-    let mut depth = 0_usize;
-    let mut items = vec![String::new()];
-    for c in group.chars() {
-        match c {
-            '{' => depth += 1,
-            '}' if depth == 0 => break,
-            '}' => depth -= 1,
-            ',' if depth == 0 => items.push(String::new()),
-            _ => {}
-        }
-        items.last_mut().expect("there is always one").push(c);
-    }
-    items.iter().filter_map(|item| first_word(item.trim_start_matches(','))).collect()
-}
-
-#[test]
-fn names_of_crate_finds_all_imports() {
-    let text = "use crate::{\n    a::{b, c},\n    D,\n    // crate::x,\n    e::f,\n};\n// crate::g\nfn f() { crate::h::i() }\n";
-    let expected = ["D", "a", "e", "h"].map(str::to_owned);
-    assert_eq!(names_of_crate(text), BTreeSet::from(expected));
-}
-
-/// The top-level modules of a crate, with the modules that they import.
-fn imports(package: &str) -> BTreeMap<String, BTreeSet<String>> {
-    let source = format!("{package}/src/");
-    let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for File { path, text } in files(&source, &[".rs"]) {
-        let path = path.trim_start_matches(&source);
-        let module = path.split('/').next().unwrap_or(path).trim_end_matches(".rs").to_owned();
-        // Re-exports and documentation of the whole crate.
-        if !["lib", "main", "spi", "compat", "__private"].contains(&&*module) {
-            imports.entry(module).or_default().extend(names_of_crate(&text));
-        }
-    }
-    imports
-}
-
-#[test]
-fn modules_have_no_import_cycles() {
-    for package in PUBLISHED {
-        let mut left = imports(package);
-        // Modules that import nothing that is left can't be part of a circle.
-        loop {
-            let modules: BTreeSet<_> = left.keys().cloned().collect();
-            let before = left.len();
-            left.retain(|module, names| names.iter().any(|name| name != module && modules.contains(name)));
-            if left.len() == before {
-                break;
-            }
-        }
-        assert!(left.is_empty(), "{package}: these modules import each other, or one that does: {left:#?}");
-    }
 }
 
 // Sizes.

@@ -1,0 +1,210 @@
+//! The builder's settings for single handlers.
+
+#[cfg(feature = "tower")]
+use super::layers::{HandlerService, wrap};
+use super::{
+    CodeLocation, RouterBuilder,
+    limits::{Kind, Limit},
+};
+#[cfg(feature = "tower")]
+use crate::handler::Call;
+use crate::handler::{AtMostOnce, ErasedHandler, FromMessage, HandlerError, MessageContext};
+use std::{sync::Arc, time::Duration};
+#[cfg(feature = "tower")]
+use tower::{BoxError, Layer, Service};
+
+impl RouterBuilder {
+    /// Gives a handler or publication its own queue, with its own order, retries and dead letters. When it fails, is slow or is
+    /// paused, the others go on. Use it for each one that calls another system. `*` in the id stands for any characters, so
+    /// `"*"` is all of them.
+    ///
+    /// It still gets the events of a key in order, but not in step with other handlers. Each event is copied for it, which
+    /// costs three more writes.
+    ///
+    /// ```
+    /// # use outbox_core as outbox_seaorm;
+    /// # use outbox_core::OutboxEvent;
+    /// # use schemars::JsonSchema;
+    /// # use serde::{Deserialize, Serialize};
+    /// # #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
+    /// # #[outbox(name = "orders.order-placed", version = 1, ordering = none)]
+    /// # struct OrderPlaced { order_id: i32 }
+    /// # async fn send_mail(_: OrderPlaced) -> Result<(), outbox_core::HandlerError> { Ok(()) }
+    /// use outbox_seaorm::Router;
+    ///
+    /// let router = Router::builder().on("mail.send", send_mail).independent("mail.send").build()?;
+    /// # let _ = router;
+    /// # Ok::<(), outbox_core::RouterErrors>(())
+    /// ```
+    #[track_caller]
+    pub fn independent(mut self, id: &str) -> Self {
+        self.subscriptions.independent.push((id.to_owned(), CodeLocation::caller()));
+        self
+    }
+
+    /// Renames a handler: `id` continues where `first_id` was. Keep the line, because the first id stays the one in tables,
+    /// logs and metrics. So nothing runs twice, and a rollback works. Commands accept both ids.
+    #[track_caller]
+    pub fn formerly(mut self, id: &str, first_id: &str) -> Self {
+        self.subscriptions.renamed.push((id.to_owned(), first_id.to_owned(), CodeLocation::caller()));
+        self
+    }
+
+    /// Declares that a handler is gone for good. Once no relay has it any more, it is owed no events, and **its deliveries are
+    /// deleted.** Without this, a missing handler looks like a rollback, and its events are kept for it.
+    #[track_caller]
+    pub fn retired(mut self, id: &str) -> Self {
+        self.subscriptions.retired.push((id.to_owned(), CodeLocation::caller()));
+        self
+    }
+
+    /// Calls a handler or publication at most so often, in all relays together. The calls are spread evenly. Its events wait
+    /// in the table, and use no attempt. It becomes [`independent`](Self::independent).
+    ///
+    /// After a pause, 4 % of `calls` can come at once, or those of 40 ms. `per` is 1 ms to 24 h.
+    #[track_caller]
+    pub fn rate(mut self, id: &str, calls: u32, per: Duration) -> Self {
+        self.of_calls.push(Limit {
+            id: id.to_owned(),
+            location: CodeLocation::caller(),
+            kind: Kind::Rate(calls, per),
+        });
+        self
+    }
+
+    /// Gives a handler or publication a [circuit](crate::CircuitPolicy) for each value that the function returns: a tenant, an
+    /// endpoint or a topic. When the calls for one fail or are slow, only its events wait. `None` is one more value.
+    ///
+    /// The calls for one value get at most a quarter of the relay's `concurrency`. Values appear in logs and in the errors of
+    /// rows, so use no secrets.
+    ///
+    /// ```
+    /// # use outbox_core as outbox_seaorm;
+    /// # use outbox_core::OutboxEvent;
+    /// # use schemars::JsonSchema;
+    /// # use serde::{Deserialize, Serialize};
+    /// # #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
+    /// # #[outbox(name = "orders.order-placed", version = 1, ordering = none)]
+    /// # struct OrderPlaced { order_id: i32 }
+    /// # async fn call(_: OrderPlaced) -> Result<(), outbox_core::HandlerError> { Ok(()) }
+    /// use outbox_seaorm::Router;
+    ///
+    /// let router = Router::builder()
+    ///     .on("webhooks.call", call)
+    ///     .circuit_by("webhooks.call", |message| message.header("tenant").map(str::to_owned))
+    ///     .build()?;
+    /// # let _ = router;
+    /// # Ok::<(), outbox_core::RouterErrors>(())
+    /// ```
+    #[track_caller]
+    pub fn circuit_by(
+        mut self,
+        id: &str,
+        value: impl Fn(&MessageContext) -> Option<String> + Send + Sync + 'static,
+    ) -> Self {
+        let kind = Kind::CircuitBy(Arc::new(value));
+        self.of_calls.push(Limit { id: id.to_owned(), location: CodeLocation::caller(), kind });
+        self
+    }
+
+    /// Calls of this handler don't count for the relay's `concurrency`. After a second, they don't count for its `batch_size`
+    /// either. Use it for a handler with [`circuit_by`](Self::circuit_by) that only waits for the network. Then tenants that
+    /// hang leave room for the others.
+    #[track_caller]
+    pub fn without_slot(mut self, id: &str) -> Self {
+        self.of_calls.push(Limit {
+            id: id.to_owned(),
+            location: CodeLocation::caller(),
+            kind: Kind::WithoutSlot,
+        });
+        self
+    }
+
+    /// Gives a handler with [`AtMostOnce`] a function that asks the provider what has happened. After a call without a result,
+    /// the next attempt runs it first, with the handler's time limit.
+    ///
+    /// | it returns | the relay |
+    /// | --- | --- |
+    /// | `Ok(Some(receipt))` | stores the receipt, and counts the handler as done without a call |
+    /// | `Ok(None)`: nothing has happened, and nothing will | calls the handler |
+    /// | an `uncertain` or `terminal` error | makes the event `uncertain` |
+    /// | another error | asks again later |
+    #[track_caller]
+    pub fn ask_provider<F, Fut>(mut self, id: &str, ask: F) -> Self
+    where
+        F: Fn(MessageContext) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<Option<String>, HandlerError>> + Send + 'static,
+    {
+        let ask: Arc<ErasedHandler> = Arc::new(move |call| {
+            let (once, answer) = (AtMostOnce::from_message(call)?, ask(call.context().clone()));
+            Ok(Box::pin(async move {
+                if let Some(receipt) = answer.await? {
+                    once.receipt(&receipt);
+                }
+                Ok(())
+            }))
+        });
+        self.of_calls.push(Limit {
+            id: id.to_owned(),
+            location: CodeLocation::caller(),
+            kind: Kind::Ask(ask),
+        });
+        self
+    }
+}
+
+#[cfg(feature = "tower")]
+impl RouterBuilder {
+    /// Adds a layer around every handler of this router, including those that are registered later. The layer that is
+    /// added last is outermost. Needs the feature `tower`.
+    ///
+    /// Each handler gets its own service: `ConcurrencyLimitLayer::new(2)` allows two calls of each handler. To limit
+    /// all handlers together, use tower's `GlobalConcurrencyLimitLayer`.
+    ///
+    /// Publications have no layers: a [`Publisher`](crate::publish::Publisher) has a time limit of its own, and sends many
+    /// messages at once.
+    ///
+    /// ```
+    /// # use outbox_core as outbox_seaorm;
+    /// use outbox_seaorm::Router;
+    /// use std::time::Duration;
+    /// use tower::timeout::TimeoutLayer;
+    ///
+    /// let router = Router::builder().layer(TimeoutLayer::new(Duration::from_secs(5))).discover().build()?;
+    /// # let _ = router;
+    /// # Ok::<(), outbox_core::RouterErrors>(())
+    /// ```
+    ///
+    /// The result of the layered service counts as the handler's result. The handler's time limit, the lease and the
+    /// panic handling include the layers. While a service isn't ready, calls of its handler wait. Errors are
+    /// classified like this:
+    ///
+    /// | error | class |
+    /// | --- | --- |
+    /// | the handler's own, directly or as a source | the handler's class ([`CallError`]) |
+    /// | tower's `Elapsed`, directly or as a source | `timeout` |
+    /// | any other | `transient` |
+    ///
+    /// A layer can call the handler several times for one message, as tower's `RetryLayer` does. Each call gets new
+    /// arguments. If the handler uses a transaction, each failed call rolls back its own, and only the successful one
+    /// commits.
+    pub fn layer<L>(mut self, layer: L) -> Self
+    where
+        L: Layer<HandlerService> + Send + Sync + 'static,
+        L::Service: Service<Call, Response = (), Error: Into<BoxError>, Future: Send> + Send + 'static,
+    {
+        self.layers.0.push((None, wrap(layer)));
+        self
+    }
+
+    /// Like [`layer`](Self::layer), for one handler.
+    #[track_caller]
+    pub fn layer_for<L>(mut self, id: &str, layer: L) -> Self
+    where
+        L: Layer<HandlerService> + Send + Sync + 'static,
+        L::Service: Service<Call, Response = (), Error: Into<BoxError>, Future: Send> + Send + 'static,
+    {
+        self.layers.0.push((Some((id.to_owned(), CodeLocation::caller())), wrap(layer)));
+        self
+    }
+}
