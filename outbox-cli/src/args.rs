@@ -3,7 +3,7 @@
 // A flag is a bool.
 #![allow(clippy::struct_excessive_bools)]
 
-use crate::values::{Moment, TimeSpan, backend, error_class, status};
+use crate::values::{Moment, TimeSpan, all_versions, backend, error_class, status};
 use clap::{Args, Parser, Subcommand};
 use outbox_core::Status;
 use sea_orm::DbBackend;
@@ -238,9 +238,9 @@ pub(crate) struct PublishAgain {
     #[arg(long, value_name = "ID")]
     pub(crate) publication: String,
     /// Only this event, in all versions
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = all_versions())]
     pub(crate) event: Option<String>,
-    /// Events that were published since this time: 2026-12-01T08:00:00Z
+    /// Events that were published since this time: 2026-12-01, '2026-12-01 08:00' (UTC), or 2h for two hours ago
     #[arg(long, value_name = "TIME")]
     pub(crate) since: Moment,
     /// Events that were published until this time [default: now]
@@ -265,9 +265,9 @@ pub(crate) struct CatchUp {
     #[arg(long, value_name = "ID")]
     pub(crate) handler: String,
     /// Only this event, in all versions
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = all_versions())]
     pub(crate) event: Option<String>,
-    /// Events that were dispatched since this time: 2026-12-01T08:00:00Z, or 7d for a week ago
+    /// Events that were dispatched since this time: 2026-12-01, '2026-12-01 08:00' (UTC), or 7d for a week ago
     #[arg(long, value_name = "TIME")]
     pub(crate) since: Moment,
     /// Count the events without delivering them
@@ -285,7 +285,7 @@ pub(crate) struct Retire {
     /// ID of the handler or publication
     pub(crate) handler: String,
     /// Only for this event, in all versions
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = all_versions())]
     pub(crate) event: Option<String>,
     /// Operator name to store [default: your user name on this machine]
     #[arg(long, value_name = "NAME")]
@@ -379,10 +379,10 @@ pub(crate) struct PauseTarget {
     /// All delivery
     #[arg(long, group = "target")]
     pub(crate) all: bool,
-    /// One event, in all versions
-    #[arg(long, value_name = "NAME", group = "target")]
+    /// One event, in all versions; with *, each known one that matches
+    #[arg(long, value_name = "NAME", value_parser = all_versions(), group = "target")]
     pub(crate) event: Option<String>,
-    /// One handler
+    /// One handler; with *, each known one that matches
     #[arg(long, value_name = "ID", group = "target")]
     pub(crate) handler: Option<String>,
 }

@@ -3,7 +3,7 @@
 use crate::{
     args::GlobalArgs,
     failure::Failure,
-    redact::{redact, without_login},
+    redact::{shown, without_parameter},
 };
 use outbox_seaorm::{SeaOrmStore, TableNames};
 use sea_orm::{ConnectOptions, Database, DatabaseConnection};
@@ -25,7 +25,7 @@ pub(crate) struct Target {
 
 pub(crate) async fn connect(args: &GlobalArgs) -> Result<Target, Failure> {
     let tables = tables(args)?;
-    let Some(url) = args.database_url.as_deref().filter(|url| !url.is_empty()) else {
+    let Some(url) = args.database_url.as_deref().map(plain).filter(|url| !url.is_empty()) else {
         return Err(Failure::usage(
             "no database given; set DATABASE_URL or pass --database-url postgres://user@host/database",
         ));
@@ -36,9 +36,9 @@ pub(crate) async fn connect(args: &GlobalArgs) -> Result<Target, Failure> {
             SCHEMES.join(", ")
         )));
     }
-    let shown_url = without_login(url);
-    let url = url.strip_prefix("mariadb://").map_or(url.to_owned(), |rest| format!("mysql://{rest}"));
-    let mut options = ConnectOptions::new(url);
+    let shown_url = shown(&url);
+    let url = url.strip_prefix("mariadb://").map_or_else(|| url.clone(), |rest| format!("mysql://{rest}"));
+    let mut options = ConnectOptions::new(&url);
     options
         .max_connections(3)
         .connect_timeout(args.timeout.0)
@@ -46,14 +46,20 @@ pub(crate) async fn connect(args: &GlobalArgs) -> Result<Target, Failure> {
         .sqlx_logging(false);
     let wait = args.timeout.0.saturating_add(Duration::from_secs(1));
     let unreachable = |why: &str| {
-        Failure::database(format!(
-            "cannot connect to {shown_url}: {why}; check the address and the login, and that the database is running"
-        ))
+        let remedy = if shown_url.ends_with('…') {
+            "in the password, write / ? # and @ as %2F %3F %23 and %40"
+        } else {
+            "check the address and the login, and that the database is running"
+        };
+        Failure::database(format!("cannot connect to {shown_url}: {why}; {remedy}"))
     };
     let db = match tokio::time::timeout(wait, Database::connect(options)).await {
         Ok(Ok(db)) => db,
         Ok(Err(error)) => {
-            let error = redact(&error.to_string());
+            let error = error.to_string();
+            // It repeats the URL, or a part of it that isn't what it seems.
+            let is_unsafe = error.contains(&url) || (shown_url.ends_with('…') && error.contains('@'));
+            let error = if is_unsafe { "the URL is invalid".to_owned() } else { without_parameter(&error) };
             let refusal = if error.contains("pool timed out") { refusal(&shown_url) } else { None };
             return Err(unreachable(&refusal.unwrap_or(error)));
         }
@@ -70,10 +76,19 @@ pub(crate) async fn connect(args: &GlobalArgs) -> Result<Target, Failure> {
     Ok(Target { db, tables, store, url: shown_url + &shown_tables })
 }
 
+/// A URL without the quotes and spaces that a file of variables leaves around it, and with its scheme in lower case.
+fn plain(url: &str) -> String {
+    let url = url.trim();
+    let unquoted = ['"', '\''].into_iter().find_map(|quote| url.strip_prefix(quote)?.strip_suffix(quote));
+    let url = unquoted.unwrap_or(url);
+    let (scheme, rest) = url.split_at(url.find(':').unwrap_or(0));
+    scheme.to_ascii_lowercase() + rest
+}
+
 /// Why the server accepts no connection. The driver repeats such attempts until its time is up, and then reports only that.
 fn refusal(shown_url: &str) -> Option<String> {
     let (scheme, rest) = shown_url.split_once("://")?;
-    let server = rest.split('/').next().filter(|server| !server.is_empty() && scheme != "sqlite")?;
+    let server = rest.split('/').next().filter(|server| !["", "…"].contains(server) && scheme != "sqlite")?;
     let has_port = server.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     let port = match (has_port, scheme.starts_with("postgres")) {
         (true, _) => "",

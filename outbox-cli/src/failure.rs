@@ -86,9 +86,9 @@ impl From<OperateError> for Failure {
     fn from(error: OperateError) -> Self {
         match error {
             OperateError::Store(error) => error.into(),
-            error @ (OperateError::Text { .. } | OperateError::Version { .. }) => {
-                Self::usage(error.to_string())
-            }
+            error @ (OperateError::Text { .. }
+            | OperateError::Version { .. }
+            | OperateError::Pattern { .. }) => Self::usage(error.to_string()),
             error @ OperateError::NotFound(id) if id.is_delivery() => {
                 Self::refused(format!("{error}; a delivery is deleted as soon as its handler has succeeded"))
             }

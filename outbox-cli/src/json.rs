@@ -11,7 +11,7 @@ use outbox_core::{
 use outbox_seaorm::doctor::Diagnosis;
 use serde_json::{Map, Value, json};
 
-fn time(at: DateTime<Utc>) -> String {
+pub(crate) fn time(at: DateTime<Utc>) -> String {
     at.to_rfc3339_opts(SecondsFormat::Micros, true)
 }
 
@@ -161,10 +161,11 @@ pub(crate) fn handlers(signals: &Signals) -> Vec<Value> {
     signals.handlers.iter().map(handler).collect()
 }
 
-pub(crate) fn catch_up(report: &CatchUpReport, dry_run: bool) -> Value {
+pub(crate) fn catch_up(report: &CatchUpReport, since: DateTime<Utc>, dry_run: bool) -> Value {
     json!({
         "dry_run": dry_run,
         "count": report.events,
+        "since": time(since),
         "oldest_dispatched_at": optional_time(report.oldest),
         "busy_keys": report.busy_keys,
     })

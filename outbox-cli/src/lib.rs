@@ -50,9 +50,10 @@ pub async fn run<I>(arguments: I, console: &mut Console) -> Exit
 where
     I: IntoIterator<Item: Into<OsString> + Clone>,
 {
-    let cli = match args::Cli::try_parse_from(arguments) {
+    let arguments: Vec<OsString> = arguments.into_iter().map(Into::into).collect();
+    let cli = match args::Cli::try_parse_from(&arguments) {
         Ok(cli) => cli,
-        Err(error) => return help_or_usage_error(&error, console),
+        Err(error) => return help_or_usage_error(&error, &arguments, console),
     };
     let result = commands::run(&cli, console).await;
     match result.and_then(|exit| console.finish().map(|()| exit)) {
@@ -65,12 +66,14 @@ where
 }
 
 /// clap reports `--help` and `--version` as errors, too.
-fn help_or_usage_error(error: &clap::Error, console: &mut Console) -> Exit {
+fn help_or_usage_error(error: &clap::Error, arguments: &[OsString], console: &mut Console) -> Exit {
     let text = error.to_string();
     if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) {
         console.print(text.trim_end());
         return console.finish().map_or_else(|failure| failure.exit(), |()| Exit::Success);
     }
-    console.print_error(text.trim_end());
+    let arguments: Vec<_> =
+        arguments.iter().skip(1).map(|argument| argument.to_string_lossy().into_owned()).collect();
+    console.print_error(redact::without_arguments(text, &arguments).trim_end());
     Exit::Usage
 }

@@ -88,6 +88,16 @@ pub(crate) fn count(n: u64, one: &str) -> String {
     if n == 1 { format!("1 {one}") } else { format!("{n} {one}s") }
 }
 
+/// A time that an operator has written, as it was understood.
+pub(crate) fn instant(at: DateTime<Utc>) -> String {
+    at.format("%Y-%m-%d %H:%M:%S UTC").to_string()
+}
+
+/// The events that a command was limited to, after a space.
+pub(crate) fn only(event: Option<&str>) -> String {
+    event.map(|name| format!(" of {} in all versions", cell(name))).unwrap_or_default()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

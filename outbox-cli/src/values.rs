@@ -1,39 +1,78 @@
 //! Parses the values of arguments.
 
 use chrono::{DateTime, Utc};
-use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::{
+    Arg, Command,
+    builder::{PossibleValue, PossibleValuesParser, StringValueParser, TypedValueParser},
+};
 use outbox_core::{
     ErrorClass, Status,
-    operate::{parse_span, parse_time},
+    operate::{SPAN_HINT, TIME_HINT, parse_event, parse_span, parse_time, stored_word},
 };
 use sea_orm::DbBackend;
-use std::{str::FromStr, time::Duration};
+use std::{ffi::OsStr, str::FromStr, time::Duration};
+
+/// One of some words, in any case.
+#[derive(Clone, Debug)]
+pub(crate) struct Word(PossibleValuesParser);
+
+impl TypedValueParser for Word {
+    type Value = String;
+
+    fn parse_ref(
+        &self,
+        command: &Command,
+        argument: Option<&Arg>,
+        value: &OsStr,
+    ) -> Result<String, clap::Error> {
+        let stored = stored_word(&value.to_string_lossy());
+        // The error quotes what was typed.
+        self.0
+            .parse_ref(command, argument, stored.as_ref())
+            .or_else(|_| self.0.parse_ref(command, argument, value))
+    }
+
+    fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
+        self.0.possible_values()
+    }
+}
 
 pub(crate) fn backend() -> impl TypedValueParser<Value = DbBackend> {
-    PossibleValuesParser::new(["postgres", "mysql", "sqlite"]).map(|name| match name.as_str() {
-        "postgres" => DbBackend::Postgres,
-        "mysql" => DbBackend::MySql,
-        _ => DbBackend::Sqlite,
+    let names = [
+        PossibleValue::new("postgres").aliases(["postgresql", "pg"]),
+        PossibleValue::new("mysql").alias("mariadb"),
+        PossibleValue::new("sqlite").alias("sqlite3"),
+    ];
+    Word(PossibleValuesParser::new(names)).map(|name| match name.as_str() {
+        "mysql" | "mariadb" => DbBackend::MySql,
+        "sqlite" | "sqlite3" => DbBackend::Sqlite,
+        _ => DbBackend::Postgres,
     })
 }
 
 pub(crate) fn status() -> impl TypedValueParser<Value = Status> {
-    PossibleValuesParser::new(Status::ALL.iter().map(|status| status.as_str())).try_map(|text| text.parse())
+    Word(PossibleValuesParser::new(Status::ALL.iter().map(|status| status.as_str())))
+        .try_map(|text| text.parse())
 }
 
-pub(crate) fn error_class() -> PossibleValuesParser {
-    PossibleValuesParser::new(ErrorClass::ALL.iter().map(|class| class.as_str()))
+pub(crate) fn error_class() -> Word {
+    Word(PossibleValuesParser::new(ErrorClass::ALL.iter().map(|class| class.as_str())))
 }
 
-/// A number with the unit s, m, h or d.
+/// The name of an event in all its versions. Tables show it with one.
+pub(crate) fn all_versions() -> impl TypedValueParser<Value = String> {
+    StringValueParser::new().map(|text| parse_event(&text).0)
+}
+
+/// Numbers with units.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TimeSpan(pub(crate) Duration);
 
 impl FromStr for TimeSpan {
-    type Err = &'static str;
+    type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        parse_span(text).map(Self).ok_or("expected a number and a unit, such as 90s, 15m, 2h or 7d")
+        parse_span(text).map(Self).ok_or_else(|| format!("it {SPAN_HINT}"))
     }
 }
 
@@ -42,11 +81,9 @@ impl FromStr for TimeSpan {
 pub(crate) struct Moment(pub(crate) DateTime<Utc>);
 
 impl FromStr for Moment {
-    type Err = &'static str;
+    type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        parse_time(text, Utc::now())
-            .map(Self)
-            .ok_or("expected a time such as 2026-12-01T08:00:00Z, or 2h for two hours ago")
+        parse_time(text, Utc::now()).map(Self).ok_or_else(|| format!("it {TIME_HINT}"))
     }
 }

@@ -5,7 +5,7 @@ use crate::{
     args,
     failure::{Exit, Failure},
     json,
-    table::{cell, count, time},
+    table::{cell, count, instant, only, time},
 };
 use outbox_core::{
     OutboxOperator,
@@ -23,22 +23,25 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::CatchUp) -> Resu
     if args.dry_run || !args.yes {
         let counted = context.target.store.catch_up(&request, &by, reason).await?;
         if args.dry_run || counted.events == 0 {
-            context.print(|| summary(handler, "would get", &counted), || json::catch_up(&counted, true));
+            context.print(
+                || summary(args, "would get", &counted),
+                || json::catch_up(&counted, args.since.0, true),
+            );
             return Ok(Exit::Success);
         }
         context.console.confirm(&format!(
             "In {}, {}.\nIt runs again for those that it has already handled, which repeats their effects, also with `Tx`.",
             context.target.url,
-            summary(handler, "will get", &counted)
+            summary(args, "will get", &counted)
         ))?;
     }
     request.dry_run = false;
     let report = context.target.store.catch_up(&request, &by, reason).await?;
-    context.print(|| summary(handler, "gets", &report), || json::catch_up(&report, false));
+    context.print(|| summary(args, "gets", &report), || json::catch_up(&report, args.since.0, false));
     check_keys(&report.busy_keys).map(|()| Exit::Success)
 }
 
-fn summary(handler: &str, verb: &str, report: &CatchUpReport) -> String {
+fn summary(args: &args::CatchUp, verb: &str, report: &CatchUpReport) -> String {
     let reach = match report.oldest {
         Some(at) => {
             format!("; the oldest was dispatched at {} UTC, and earlier ones may have been purged", time(at))
@@ -46,7 +49,12 @@ fn summary(handler: &str, verb: &str, report: &CatchUpReport) -> String {
         None if report.events == 0 => "; none of its events since then is kept".to_owned(),
         None => String::new(),
     };
-    format!("{handler} {verb} {}{reach}", count(report.events, "event"))
+    let (handler, since) = (&args.handler, instant(args.since.0));
+    format!(
+        "{handler} {verb} {}{} since {since}{reach}",
+        count(report.events, "event"),
+        only(args.event.as_deref())
+    )
 }
 
 fn check_keys(busy: &[String]) -> Result<(), Failure> {

@@ -6,7 +6,6 @@ use crate::{
     connect::tables,
     console::Console,
     failure::{Exit, Failure},
-    redact::redact,
     table::{Table, optional},
 };
 use outbox_seaorm::{MigrationState, migrate_for, migration::migration_sql_from, migration_states};
@@ -18,8 +17,7 @@ pub(super) async fn run(context: &mut Context<'_>, action: MigrateAction) -> Res
         // It has its own advice.
         DbErr::Migration(refusal) => Failure::database(format!("migration failed: {refusal}")),
         error => Failure::database(format!(
-            "migration failed: {}; fix that and run it again; the schema must exist, and the login must own the tables",
-            redact(&error.to_string())
+            "migration failed: {error}; fix that and run it again; the schema must exist, and the login must own the tables"
         )),
     };
     if matches!(action, MigrateAction::Up) {

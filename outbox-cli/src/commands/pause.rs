@@ -9,44 +9,88 @@ use crate::{
 };
 use outbox_core::{
     OutboxOperator, OutboxStore,
-    operate::{OperateError, Pause, PauseEntry},
+    operate::{OperateError, Pause, PauseEntry, Signals},
     spi::Control,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
-fn parse(target: &PauseTarget) -> Result<Pause, Failure> {
-    let pause = match (&target.event, &target.handler) {
+fn parse(target: &PauseTarget) -> Pause {
+    match (&target.event, &target.handler) {
         (Some(event), _) => Pause::Event(event.clone()),
         (_, Some(handler)) => Pause::Handler(handler.clone()),
         _ => Pause::All,
-    };
-    OperateError::check_pause(&pause)?;
-    Ok(pause)
+    }
+}
+
+fn is_pattern(pause: &Pause) -> bool {
+    *pause != Pause::All && pause.name().contains('*')
 }
 
 pub(super) async fn pause(context: &mut Context<'_>, args: &args::Pause) -> Result<Exit, Failure> {
+    let (wanted, by) = (parse(&args.target), operator_name(args.operator.by.as_deref())?);
     let control = context.target.store.control(None).await?;
-    let (pause, nearest) = stored(&control, parse(&args.target)?);
-    let by = operator_name(args.operator.by.as_deref())?;
-    if pause == Pause::All && !args.yes {
+    let (wanted, nearest) = stored(&control, wanted);
+    let mut pauses = vec![wanted.clone()];
+    let mut matching = Vec::new();
+    if wanted != Pause::All {
+        matching = pausable(&context.target.store.signals().await?);
+        matching.retain(|(name, _)| wanted.covers(name));
+    } else if !args.yes {
         let url = &context.target.url;
         context.console.confirm(&format!("This stops all delivery in {url} until `outbox resume --all`."))?;
     }
-    let is_known = is_known(&control, &pause);
-    context.target.store.pause(&pause, &by, args.operator.reason.as_deref()).await?;
-    let has_nearest = nearest.is_some();
+    if is_pattern(&wanted) {
+        pauses = matching.iter().map(|(_, pause)| pause.clone()).collect();
+        pauses.sort_by(|a, b| a.name().cmp(b.name()));
+        pauses.dedup();
+    }
+    if pauses.is_empty() {
+        let kind = wanted.kind();
+        return Err(Failure::refused(format!(
+            "nothing is paused, because no {kind} matches {:?}; `outbox {kind}s` lists them",
+            wanted.name()
+        )));
+    }
+    for pause in &pauses {
+        context.target.store.pause(pause, &by, args.operator.reason.as_deref()).await?;
+    }
+    let is_known = is_known(&control, &wanted);
     let advice =
         nearest.map_or_else(|| "check the spelling".to_owned(), |id| format!("did you mean {id:?}?"));
-    let warning = if is_known == Some(false) || (is_known.is_none() && has_nearest) {
+    let warning = if is_pattern(&wanted) {
+        format!("\nA new {} that matches won't be paused.", wanted.kind())
+    } else if wanted != Pause::All && (is_known == Some(false) || matching.is_empty()) {
         format!("\nwarning: no live relay has this name; {advice}")
     } else {
         String::new()
     };
     context.print(
-        || format!("{pause} is paused; relays stop delivery within about a second{warning}"),
-        || json!({ "paused": json::pause_target(&pause), "by": by, "is_known": is_known }),
+        || format!("{} paused; relays stop delivery within about a second{warning}", subject(&pauses)),
+        || json!({ "paused": json::pause_target(&wanted), "matched": targets(&pauses), "by": by, "is_known": is_known }),
     );
     Ok(Exit::Success)
+}
+
+/// The names of all known events and handlers, each with its pause. A renamed handler has two names.
+fn pausable(signals: &Signals) -> Vec<(Pause, Pause)> {
+    let stored = signals.events.iter().map(|event| &event.event_type);
+    let events = stored.chain(signals.handlers.iter().flat_map(|handler| &handler.events));
+    let events = events.map(|name| (Pause::Event(name.clone()), Pause::Event(name.clone())));
+    let handlers = signals.handlers.iter().flat_map(|handler| {
+        [handler.name(), &handler.id]
+            .map(|name| (Pause::Handler(name.to_owned()), Pause::Handler(handler.id.clone())))
+    });
+    events.chain(handlers).collect()
+}
+
+/// `event a.b is`, or `event a.b, event a.c are`.
+fn subject(pauses: &[Pause]) -> String {
+    let names: Vec<_> = pauses.iter().map(|pause| cell(&pause.to_string())).collect();
+    format!("{} {}", names.join(", "), if names.len() == 1 { "is" } else { "are" })
+}
+
+fn targets(pauses: &[Pause]) -> Vec<Value> {
+    pauses.iter().map(json::pause_target).collect()
 }
 
 /// Gives a renamed handler its stored id. An unknown one can be paused before its first deploy, and has the nearest id.
@@ -64,23 +108,38 @@ fn is_known(control: &Control, pause: &Pause) -> Option<bool> {
     let relays = &control.relays;
     let mut events = relays.iter().flat_map(|relay| &relay.handlers);
     let is_known = match pause {
-        Pause::Event(name) => events.any(|(event, _)| event.name == *name),
-        Pause::Handler(id) => events.any(|(_, ids)| ids.contains(id)),
+        Pause::Event(_) => events.any(|(event, _)| pause.covers(&Pause::Event(event.name.to_string()))),
+        Pause::Handler(_) => {
+            events.flat_map(|(_, ids)| ids).any(|id| pause.covers(&Pause::Handler(id.clone())))
+        }
         _ => true,
     };
     (!relays.is_empty()).then_some(is_known)
 }
 
 pub(super) async fn resume(context: &mut Context<'_>, target: &PauseTarget) -> Result<Exit, Failure> {
-    let mut pause = parse(target)?;
-    if !context.target.store.resume(&pause).await? {
-        let control = context.target.store.control(None).await?;
-        (pause, _) = stored(&control, pause);
-        if !context.target.store.resume(&pause).await? {
-            return Err(Failure::refused(not_paused(&pause, &control.pauses)));
+    let (typed, control) = (parse(target), context.target.store.control(None).await?);
+    let (wanted, _) = stored(&control, typed.clone());
+    let mut renamed = Vec::new();
+    if is_pattern(&wanted) {
+        renamed = pausable(&context.target.store.signals().await?);
+    }
+    let mut ended = Vec::new();
+    for PauseEntry { pause, .. } in &control.pauses {
+        let is_renamed = renamed.iter().any(|(name, own)| own == pause && wanted.covers(name));
+        if (typed.covers(pause) || wanted.covers(pause) || is_renamed)
+            && context.target.store.resume(pause).await?
+        {
+            ended.push(pause.clone());
         }
     }
-    context.print(|| format!("{pause} is resumed"), || json!({ "resumed": json::pause_target(&pause) }));
+    if ended.is_empty() {
+        return Err(Failure::refused(not_paused(&wanted, &control.pauses)));
+    }
+    context.print(
+        || format!("{} resumed", subject(&ended)),
+        || json!({ "resumed": json::pause_target(if is_pattern(&wanted) { &wanted } else { &ended[0] }), "matched": targets(&ended) }),
+    );
     Ok(Exit::Success)
 }
 

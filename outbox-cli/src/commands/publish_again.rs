@@ -4,7 +4,8 @@ use super::{Context, operator_name};
 use crate::{
     args,
     failure::{Exit, Failure},
-    table::count,
+    json,
+    table::{count, instant, only},
 };
 use outbox_core::{OutboxOperator, operate::PublishAgain};
 use serde_json::json;
@@ -24,22 +25,29 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::PublishAgain) ->
         dry_run: true,
         ..PublishAgain::new(publication, args.since.0)
     };
+    let range = format!(
+        "those{} that were published from {} to {}",
+        only(request.event),
+        instant(request.since),
+        instant(until)
+    );
+    let json = |n: u64, dry_run: bool| json!({ "dry_run": dry_run, "count": n, "since": json::time(args.since.0), "until": json::time(until) });
     if args.dry_run || !args.yes {
         let n = context.target.store.publish_again(&request, &by, reason).await?;
         if args.dry_run || n == 0 {
-            let text = || format!("{publication} would publish {} again", count(n, "event"));
-            context.print(text, || json!({ "dry_run": true, "count": n }));
+            let text = || format!("{publication} would publish {} again: {range}", count(n, "event"));
+            context.print(text, || json(n, true));
             return Ok(Exit::Success);
         }
         context.console.confirm(&format!(
-            "{publication} will publish {} in {} again. Consumers ignore those that they still have, by default for 7 days.",
+            "{publication} will publish {} in {} again: {range}. Consumers ignore those that they still have, by default for 7 days.",
             count(n, "event"),
             context.target.url
         ))?;
     }
     let request = PublishAgain { dry_run: false, ..request };
     let n = context.target.store.publish_again(&request, &by, reason).await?;
-    let text = || format!("{publication} publishes {} again", count(n, "event"));
-    context.print(text, || json!({ "dry_run": false, "count": n }));
+    let text = || format!("{publication} publishes {} again: {range}", count(n, "event"));
+    context.print(text, || json(n, false));
     Ok(Exit::Success)
 }

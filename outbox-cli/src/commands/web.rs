@@ -14,6 +14,7 @@ use axum::{
     middleware::{Next, from_fn_with_state},
     response::{IntoResponse, Redirect, Response},
 };
+use cookie::{Cookie, SameSite};
 use outbox_core::stop_signal;
 use outbox_web::{Console, Operator};
 use serde_json::json;
@@ -93,13 +94,14 @@ async fn sign_in(State(session): State<Arc<Session>>, mut request: Request, next
         return next.run(request).await;
     }
     // Browsers send a cookie to all ports of a host, so each console has its own name.
-    let own = format!("outbox_session_{port}={}", session.token);
+    let own = Cookie::new(format!("outbox_session_{port}"), &*session.token);
     if request.uri().query() == Some(&format!("token={}", session.token)) {
-        let cookie = format!("{own}; Path=/; HttpOnly; SameSite=Lax");
+        let cookie = Cookie::build(own).path("/").http_only(true).same_site(SameSite::Lax).to_string();
         return ([(SET_COOKIE, cookie)], Redirect::to("/")).into_response();
     }
     let cookies = request.headers().get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
-    if !cookies.flat_map(|cookies| cookies.split(';')).any(|cookie| cookie.trim() == own) {
+    if !cookies.flat_map(Cookie::split_parse).flatten().any(|cookie| cookie.name_value() == own.name_value())
+    {
         let text = "refused: open the address that `outbox web` printed last, with its token";
         return (StatusCode::FORBIDDEN, text).into_response();
     }

@@ -183,9 +183,6 @@ async fn pause_and_resume(database: &TestDatabase) {
     outbox(database, &["pause", "--handler", "mail.confirm"]).await.success();
     outbox(database, &["resume", "--all"]).await.failed(1, "one by one: handler mail.confirm");
     outbox(database, &["pause"]).await.failed(2, "--all");
-    outbox(database, &["pause", "--event", "orders.order-placed.v1"])
-        .await
-        .failed(2, "all versions of an event");
 }
 
 async fn pausing_an_unknown_name_prints_a_warning(database: &TestDatabase) {

@@ -79,7 +79,11 @@ async fn catch_up_gives_past_events_to_one_handler(database: &TestDatabase) {
         outbox(database, &[&["catch-up", "--handler", "ledger.book", "--since", "7d"], more].concat()).await
     };
     let text = catch_up(&["--dry-run"]).await.success().out;
-    assert!(text.starts_with("ledger.book would get 3 events; the oldest was dispatched at 20"), "{text}");
+    assert!(
+        text.starts_with("ledger.book would get 3 events since 20")
+            && text.contains("UTC; the oldest was dispatched at 20"),
+        "{text}"
+    );
     catch_up(&[]).await.failed(1, "repeats their effects, also with `Tx`");
     assert_eq!(database.count(LEDGER).await, 0);
     let json = catch_up(&["--yes", "--json", "--by", "ann"]).await.success().json();

@@ -7,6 +7,7 @@ mod large_ids;
 mod replay;
 mod rights;
 mod transcript;
+mod typed;
 
 use outbox_core::{
     Envelope, ErrorClass, OutboxStore, RowId,

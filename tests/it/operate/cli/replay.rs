@@ -134,7 +134,7 @@ async fn publishing_again_needs_a_publication_and_a_confirmation(database: &Test
     outbox(database, &wrong).await.failed(1, "no live relay has a publication \"mail.confirm\"");
     outbox(database, &with(&[])).await.failed(1, "broker.orders will publish 1 event in ");
     let dry = outbox(database, &with(&["--dry-run", "--json"])).await.success().json();
-    assert_eq!(dry, json!({ "dry_run": true, "count": 1 }));
+    assert_eq!([&dry["dry_run"], &dry["count"]], [&json!(true), &json!(1)]);
     assert_eq!(database.count("outbox WHERE status = 'dispatched'").await, 1);
     outbox(database, &with(&["--yes", "--reason", "the topic was lost"])).await.success();
     let shown = outbox(database, &["show", "1", "--json"]).await.success().json();
