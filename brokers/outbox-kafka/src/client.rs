@@ -56,6 +56,9 @@ const DEFAULTS: [(&str, &str); 4] = [
     ("topic.metadata.propagation.max.ms", "2000"),
 ];
 
+/// The settings with addresses, which librdkafka logs.
+const BROKER_LISTS: [&str; 2] = ["bootstrap.servers", "metadata.broker.list"];
+
 /// After this time, a member of a consumer group that has crashed loses its partitions to the others. The application can
 /// change it; the client's own default is 45 seconds.
 const SESSION_TIMEOUT: (&str, &str) = ("session.timeout.ms", "10000");
@@ -104,6 +107,19 @@ impl Client {
             let error =
                 format!("the setting {name:?} can't be changed, because messages could be lost; remove it");
             return Err(PublishError::rejected(error));
+        }
+        let mut lists = settings
+            .iter()
+            .filter(|(name, _)| BROKER_LISTS.contains(name))
+            .map(|(_, list)| *list)
+            .chain([brokers]);
+        if lists.any(|list| {
+            list.contains(['@', '='])
+                || list.split(',').any(|broker| outbox_core::spi::without_login(broker.trim()).is_none())
+        }) {
+            return Err(PublishError::rejected(
+                "this isn't a list of brokers; write them as \"host:9092,host:9092\", and a login as the settings `sasl.username` and `sasl.password`",
+            ));
         }
         let has_scheme =
             |broker: &str| broker.split_once("://").is_some_and(|(scheme, _)| !is_protocol(scheme));

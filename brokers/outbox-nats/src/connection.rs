@@ -9,7 +9,10 @@ use async_nats::{
     ConnectErrorKind, ConnectOptions, Event, ServerAddr,
     jetstream::{Context, context::ContextBuilder},
 };
-use outbox_core::publish::{PUBLISH_TIMEOUT, PublishError};
+use outbox_core::{
+    publish::{PUBLISH_TIMEOUT, PublishError},
+    spi::{HIDDEN_ADDRESS, without_login},
+};
 use std::{
     collections::BTreeMap,
     fmt::Display,
@@ -38,7 +41,11 @@ struct Status {
 
 impl Connection {
     /// Connects to the first server that answers.
-    pub(crate) async fn open(servers: &[ServerAddr], options: ConnectOptions) -> Result<Self, String> {
+    pub(crate) async fn open(
+        servers: &[ServerAddr],
+        names: &str,
+        options: ConnectOptions,
+    ) -> Result<Self, String> {
         let (sender, status) = watch::channel(Status::default());
         let listen = move |event| {
             sender.send_modify(|status| match event {
@@ -64,7 +71,7 @@ impl Connection {
                 }
                 _ => "check the address and whether the server runs",
             };
-            format!("can't connect to NATS at {}: {error}; {remedy}", names(servers))
+            format!("can't connect to NATS at {names}: {error}; {remedy}")
         })?;
         let context =
             ContextBuilder::new().timeout(PUBLISH_TIMEOUT).backpressure_on_inflight(true).build(client);
@@ -133,8 +140,15 @@ pub(crate) fn with_login(options: ConnectOptions, servers: &[ServerAddr]) -> Con
     }
 }
 
-/// The addresses without credentials.
-pub(crate) fn names(servers: &[ServerAddr]) -> String {
+/// The addresses of a list without credentials.
+pub(crate) fn names(list: &str, servers: &[ServerAddr]) -> String {
+    // The comma before such an address can be a part of its password.
+    let continues = |address: &str| address.contains('@') && !address.contains("://");
+    if list.split(',').skip(1).any(continues)
+        || list.split(',').any(|address| without_login(address.trim()).is_none())
+    {
+        return HIDDEN_ADDRESS.to_owned();
+    }
     let names: Vec<_> = servers.iter().map(|server| format!("{}:{}", server.host(), server.port())).collect();
     names.join(", ")
 }

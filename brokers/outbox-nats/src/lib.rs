@@ -31,6 +31,8 @@ use tokio::{
 #[derive(Clone)]
 pub struct Nats {
     servers: Arc<[ServerAddr]>,
+    /// What messages show of them.
+    names: Arc<str>,
     options: ConnectOptions,
     declares: bool,
     lossy: BTreeSet<String>,
@@ -61,16 +63,17 @@ impl Nats {
     ///
     /// If an address is invalid.
     pub fn with_options(servers: &str, options: ConnectOptions) -> Result<Self, PublishError> {
-        let servers: Result<Arc<[_]>, _> = servers.split(',').map(|server| server.trim().parse()).collect();
-        let servers = servers.map_err(|error| {
-            let text = format!(
-                "an address of a NATS server is invalid: {error}; write it like nats://127.0.0.1:4222"
-            );
-            PublishError::rejected(text)
+        let parsed: Result<Arc<[_]>, _> = servers.split(',').map(|server| server.trim().parse()).collect();
+        // The error could contain a part of the password.
+        let parsed = parsed.map_err(|_| {
+            PublishError::rejected(
+                "an address of a NATS server is invalid; write it like nats://127.0.0.1:4222, and percent-encode its password",
+            )
         })?;
+        let (names, servers) = (connection::names(servers, &parsed).into(), parsed);
         let options = connection::with_login(options, &servers);
         let (connection, connecting) = (Arc::default(), Arc::default());
-        Ok(Self { servers, options, declares: false, lossy: BTreeSet::new(), connection, connecting })
+        Ok(Self { servers, names, options, declares: false, lossy: BTreeSet::new(), connection, connecting })
     }
 
     /// Creates missing streams when a relay or a consumer starts: for the subject `orders.placed` a stream `orders` with the
@@ -115,7 +118,7 @@ impl Nats {
         if let Some((_, failure)) = last_failure.as_ref().filter(|(at, _)| *at >= asked) {
             return Err(PublishError::unavailable(failure.clone()));
         }
-        match Connection::open(&self.servers, self.options.clone()).await {
+        match Connection::open(&self.servers, &self.names, self.options.clone()).await {
             Ok(connection) => {
                 let connection = Arc::new(connection);
                 *self.connection.write().unwrap_or_else(PoisonError::into_inner) = Some(connection.clone());
@@ -209,6 +212,6 @@ impl Publisher for Nats {
 /// Without credentials.
 impl fmt::Debug for Nats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Nats").field("servers", &connection::names(&self.servers)).finish_non_exhaustive()
+        f.debug_struct("Nats").field("servers", &self.names).finish_non_exhaustive()
     }
 }

@@ -5,7 +5,8 @@ use async_nats::{
     jetstream::{self, context::PublishError, message::PublishMessage},
 };
 use outbox_core::publish::{Outgoing, PACKED_HEADERS};
-use std::{collections::BTreeMap, error::Error, fmt::Write};
+use percent_encoding::{percent_decode_str, percent_encode_byte};
+use std::{collections::BTreeMap, error::Error};
 
 /// The prefix of headers that the server obeys, such as `Nats-Rollup`. Some versions also find it inside names and values.
 const RESERVED: &str = "Nats-";
@@ -62,9 +63,7 @@ fn escaped(text: &str, is_plain: impl Fn(char) -> bool) -> String {
         if is_plain(c) {
             escaped.push(c);
         } else {
-            for byte in c.encode_utf8(&mut [0; 4]).bytes() {
-                let _ = write!(escaped, "%{byte:02X}");
-            }
+            escaped.extend(c.encode_utf8(&mut [0; 4]).bytes().map(percent_encode_byte));
         }
     }
     if escaped.contains(RESERVED) { escaped.replace(RESERVED, "%4Eats-") } else { escaped }
@@ -72,19 +71,7 @@ fn escaped(text: &str, is_plain: impl Fn(char) -> bool) -> String {
 
 /// The reverse of [`escaped`].
 pub(crate) fn unescaped(text: &str) -> String {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let [first, after @ ..] = rest {
-        let code = after.get(..2).filter(|_| *first == b'%').and_then(|code| std::str::from_utf8(code).ok());
-        if let Some(byte) = code.and_then(|code| u8::from_str_radix(code, 16).ok()) {
-            bytes.push(byte);
-            rest = &after[2..];
-        } else {
-            bytes.push(*first);
-            rest = after;
-        }
-    }
-    String::from_utf8(bytes).unwrap_or_else(|_| text.to_owned())
+    percent_decode_str(text).decode_utf8().map_or_else(|_| text.to_owned(), Into::into)
 }
 
 /// The headers without those of the server. The first one of a name counts.

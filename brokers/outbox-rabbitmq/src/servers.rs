@@ -4,7 +4,10 @@ use lapin::{
     tcp::{OwnedIdentity, OwnedTLSConfig},
     uri::{AMQPAuthority, AMQPScheme, AMQPUri},
 };
-use outbox_core::publish::PublishError;
+use outbox_core::{
+    publish::PublishError,
+    spi::{HIDDEN_ADDRESS, without_login},
+};
 use std::{
     fmt,
     future::Future,
@@ -24,7 +27,8 @@ const HEARTBEAT: u16 = 8;
 
 #[derive(Clone)]
 pub(crate) struct Servers {
-    uris: Vec<AMQPUri>,
+    /// Each with what messages show of it.
+    uris: Vec<(AMQPUri, String)>,
     /// The server that is tried first.
     preferred: Arc<AtomicUsize>,
     /// More trusted authorities, as PEM.
@@ -53,7 +57,7 @@ impl Servers {
         connect: impl Fn(AMQPUri, OwnedTLSConfig) -> F,
     ) -> Result<T, String> {
         let (mut errors, servers) = (Vec::new(), self.uris.iter().enumerate().cycle());
-        for (index, uri) in servers.skip(self.preferred.load(Relaxed)).take(self.uris.len()) {
+        for (index, (uri, name)) in servers.skip(self.preferred.load(Relaxed)).take(self.uris.len()) {
             let error = if uri.scheme == AMQPScheme::AMQP
                 && (self.authorities.is_some() || self.identity.is_some())
             {
@@ -66,8 +70,7 @@ impl Servers {
                 }
             };
             self.preferred.store(index + 1, Relaxed);
-            let AMQPAuthority { host, port, .. } = &uri.authority;
-            errors.push(format!("{host}:{port}: {error}"));
+            errors.push(format!("{name}: {error}"));
         }
         Err(format!("can't connect to RabbitMQ at {}", errors.join("; at ")))
     }
@@ -79,20 +82,22 @@ impl Servers {
     }
 }
 
-fn parse(address: &str) -> Result<AMQPUri, PublishError> {
+fn parse(address: &str) -> Result<(AMQPUri, String), PublishError> {
     // The error could contain the password.
     let mut uri: AMQPUri = address.parse().map_err(|_| {
         PublishError::rejected(
-            "the address of the RabbitMQ server is invalid; write it like amqp://user:password@127.0.0.1:5672/vhost",
+            "the address of the RabbitMQ server is invalid; write it like amqp://user:password@127.0.0.1:5672/vhost, and percent-encode its password",
         )
     })?;
     uri.query.heartbeat.get_or_insert(HEARTBEAT);
-    Ok(uri)
+    let AMQPAuthority { host, port, .. } = &uri.authority;
+    let name = without_login(address).map_or_else(|| HIDDEN_ADDRESS.to_owned(), |_| format!("{host}:{port}"));
+    Ok((uri, name))
 }
 
 /// Shows no password and no key.
 impl fmt::Debug for Servers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.uris.iter().map(|uri| &uri.authority.host)).finish()
+        f.debug_list().entries(self.uris.iter().map(|(_, name)| name)).finish()
     }
 }

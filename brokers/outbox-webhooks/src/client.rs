@@ -57,8 +57,9 @@ impl Settings {
                         "the proxy of webhooks is invalid; write it like http://proxy:3128".to_owned(),
                     )
                 };
-                let url =
-                    reqwest::Url::parse(url).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+                let url = reqwest::Url::parse(url).ok().filter(|url| {
+                    matches!(url.scheme(), "http" | "https") && !crate::endpoint::has_unclear_login(url)
+                });
                 http.proxy(Proxy::all(url.ok_or_else(invalid)?).map_err(|_| invalid())?)
             }
             None => http.dns_resolver(Resolver(self.allowed.clone())),

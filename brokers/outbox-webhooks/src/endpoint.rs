@@ -95,6 +95,12 @@ impl Endpoint {
         if !matches!(url.scheme(), "http" | "https") {
             return Err(invalid("it has another scheme than https or http".to_owned()));
         }
+        if has_unclear_login(&url) {
+            return Err(invalid(
+                "it isn't clear where its login ends; percent-encode the password, and an @ in the path"
+                    .to_owned(),
+            ));
+        }
         Ok(Self { url, secret: secret.parse()?, earlier: Vec::new() })
     }
 
@@ -119,4 +125,10 @@ impl fmt::Debug for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Endpoint").field("host", &self.url.host_str()).finish_non_exhaustive()
     }
+}
+
+/// Whether a part of a password may have become the host. Requests would then go to the wrong server.
+pub(crate) fn has_unclear_login(url: &Url) -> bool {
+    let tail = [Some(url.path()), url.query(), url.fragment()];
+    !url.username().is_empty() && tail.into_iter().flatten().any(|part| part.contains('@'))
 }
