@@ -129,6 +129,13 @@ pub enum ContractError {
         /// What changed.
         change: String,
     },
+    /// The schema of a published event can't be read, so the event can't be checked.
+    Unchecked {
+        /// Name and version.
+        event: EventName,
+        /// What is wrong with the schema.
+        reason: String,
+    },
 }
 
 impl ContractError {
@@ -223,6 +230,7 @@ impl ContractError {
                 f,
                 "{event_type} has a handler, but no document says that it is published. Correct the name of the event, or add the document of its publisher"
             ),
+            Self::Unchecked { event, reason } => write!(f, "{event} can't be checked: {reason}"),
             Self::VersionNotRead { event } => write!(
                 f,
                 "{event} is published, but this build doesn't read that version, so its events would wait. Add the version with `upcast_from`"

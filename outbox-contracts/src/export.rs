@@ -82,8 +82,7 @@ fn write(path: &Path, value: &Value) -> Result<(), ContractError> {
 
 /// The files of the previous export. Accepts only plain names, so that a modified index can't delete files elsewhere.
 fn listed_files(index: &Path) -> BTreeSet<String> {
-    let text = fs::read_to_string(index).unwrap_or_default();
-    let index: Value = serde_json::from_str(&text).unwrap_or_default();
+    let index = crate::file::read(index).ok().flatten().unwrap_or_default();
     let events = index["events"].as_array().into_iter().flatten();
     let files = events.flat_map(|event| [&event["written"], &event["readable"]]).filter_map(Value::as_str);
     let is_exported = |name: &&str| {

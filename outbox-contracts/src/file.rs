@@ -5,22 +5,66 @@ use serde::Serialize;
 use serde_json::Value;
 use std::{fs, io, path::Path};
 
-/// Reads a JSON file; `None` if it doesn't exist.
+/// Reads a file in JSON or YAML; `None` if it doesn't exist.
 pub(crate) fn read(path: &Path) -> Result<Option<Value>, ContractError> {
-    match fs::read_to_string(path) {
-        Ok(text) => {
-            let malformed = |error: serde_json::Error| ContractError::malformed(path, error.to_string());
-            serde_json::from_str(&text).map(Some).map_err(malformed)
+    match fs::read(path) {
+        Ok(bytes) => {
+            let value = decoded(&bytes)
+                .ok_or_else(|| "it isn't text in UTF-8".to_owned())
+                .and_then(|text| parsed(&text, is_yaml(path)));
+            value.map(Some).map_err(|reason| ContractError::malformed(path, reason))
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(ContractError::io(path, &error)),
     }
 }
 
-/// Writes a JSON file. An interrupted run leaves the old one, because the new one is renamed into place.
+/// Editors on Windows write a byte order mark, and PowerShell writes UTF-16.
+fn decoded(bytes: &[u8]) -> Option<String> {
+    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
+        String::from_utf16(&bytes.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>()).ok()
+    };
+    match bytes {
+        [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [0xEF, 0xBB, 0xBF, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
+    }
+}
+
+fn is_yaml(path: &Path) -> bool {
+    path.extension()
+        .is_some_and(|ending| ending.eq_ignore_ascii_case("yaml") || ending.eq_ignore_ascii_case("yml"))
+}
+
+/// A file with another name can be YAML too. But damaged JSON often is as well, so that has to begin without a brace.
+fn parsed(text: &str, is_yaml: bool) -> Result<Value, String> {
+    let yaml = || {
+        let mut yaml: yaml_serde::Value = yaml_serde::from_str(text).map_err(|error| error.to_string())?;
+        yaml.apply_merge().map_err(|error| error.to_string())?;
+        serde_json::to_value(yaml).map_err(|error| error.to_string())
+    };
+    serde_json::from_str(text).or_else(|error| {
+        if is_yaml {
+            return yaml();
+        }
+        yaml()
+            .ok()
+            .filter(|value| value.is_object() && !text.trim_start().starts_with('{'))
+            .ok_or_else(|| error.to_string())
+    })
+}
+
+/// Writes a file in JSON, or in YAML if its name says so. An interrupted run leaves the old one, because the new one is renamed
+/// into place.
 pub(crate) fn write(path: &Path, value: &impl Serialize) -> Result<(), ContractError> {
-    let mut text = serde_json::to_string_pretty(value).expect("a value without other map keys than text");
-    text.push('\n');
+    let mut text =
+        serde_json::to_string_pretty(value).expect("a value without other map keys than text") + "\n";
+    if is_yaml(path) {
+        // With serde_json's feature `arbitrary_precision`, only its own text has plain numbers.
+        let yaml =
+            yaml_serde::from_str::<yaml_serde::Value>(&text).and_then(|value| yaml_serde::to_string(&value));
+        text = yaml.map_err(|error| ContractError::malformed(path, error.to_string()))?;
+    }
     let temporary = path.with_extension(format!("json.{}", std::process::id()));
     let written = fs::write(&temporary, text).and_then(|()| fs::rename(&temporary, path));
     written.map_err(|error| {

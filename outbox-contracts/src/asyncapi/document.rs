@@ -5,7 +5,9 @@ use super::{
     message::{self, Form},
     schema::component_name,
 };
-use outbox_core::{EventDescriptor, EventName, Router, publish::PublicationDescriptor, registered_events};
+use outbox_core::{
+    EventDescriptor, EventName, Router, publish::PublicationDescriptor, registered_events, spi::without_login,
+};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,10 +33,8 @@ struct Channel {
 
 impl Document {
     pub(super) fn new(title: &str, broker: Broker, host: &str) -> Self {
-        // Without a scheme, a login and a path.
-        let host = host.split_once("://").map_or(host, |(_, rest)| rest);
-        let host =
-            host.split('/').next().unwrap_or_default().rsplit('@').next().unwrap_or_default().to_owned();
+        let address = without_login(host).unwrap_or("unknown");
+        let host = address.split('/').next().unwrap_or_default().to_owned();
         let schemas =
             Map::from_iter([("CloudEvent".to_owned(), message::attributes(broker.header_prefix()))]);
         let (channels, operations, messages) = (BTreeMap::new(), Map::new(), Map::new());

@@ -1,8 +1,8 @@
 //! Checks the events that a consumer expects against the documents of their publishers.
 
 use super::{
-    published::{Sent, sent},
     schema::canonical,
+    sent::{Sent, sent},
 };
 use crate::{
     compare::differences,
@@ -15,7 +15,7 @@ use std::{collections::BTreeSet, path::Path};
 
 /// Checks that a consumer can read what others publish.
 ///
-/// `documents` are copies of the publishers' AsyncAPI documents. Every event that the router handles must be in one of
+/// `documents` are copies of the publishers' AsyncAPI 3 documents, in JSON or YAML. Every event that the router handles must be in one of
 /// them, in versions that it reads.
 ///
 /// ```no_run
@@ -33,9 +33,17 @@ pub fn check_received(
     router: &Router,
     documents: impl IntoIterator<Item = impl AsRef<Path>>,
 ) -> Result<(), ContractErrors> {
-    let documents: Vec<_> =
-        documents.into_iter().map(|path| read(path.as_ref())).collect::<Result<_, _>>()?;
-    let published: Vec<_> = documents.iter().flat_map(sent).collect();
+    let documents = documents.into_iter().map(|path| Ok((read(path.as_ref())?, path)));
+    let documents: Vec<_> = documents.collect::<Result<_, ContractError>>()?;
+    let (mut published, mut unreadable) = (Vec::new(), Vec::new());
+    for (document, path) in &documents {
+        for message in sent(document) {
+            match message {
+                Ok(message) => published.push(message),
+                Err(reason) => unreadable.push(ContractError::malformed(path.as_ref(), reason)),
+            }
+        }
+    }
     let mut errors = Vec::new();
     let types: BTreeSet<_> = router.routes().iter().map(|route| &*route.name).collect();
     for event_type in types {
@@ -44,6 +52,8 @@ pub fn check_received(
         let mut messages = published.iter().filter(|message| message.event.name == event_type).peekable();
         if messages.peek().is_none() && is_current {
             errors.push(ContractError::NotReceived { event_type: event_type.to_owned() });
+            // It may be one of these.
+            errors.append(&mut unreadable);
         }
         errors.extend(messages.filter_map(|message| problem(message, router)));
     }
@@ -66,7 +76,10 @@ fn problem(message: &Sent<'_>, router: &Router) -> Option<ContractError> {
     let reader = reader(message)?;
     let readable = canonical(reader.schemas().readable.as_value());
     // Encoded payloads can't be checked.
-    let differences = differences(message.data()?, &readable, Compatibility::Received);
+    let differences = match (message.data()?, readable) {
+        (Ok(written), Ok(readable)) => differences(&written, &readable, Compatibility::Received),
+        (Err(reason), _) | (_, Err(reason)) => return Some(ContractError::Unchecked { event, reason }),
+    };
     let declared = reader.declared_at();
     (!differences.is_empty()).then_some(ContractError::CannotRead { event, declared, differences })
 }

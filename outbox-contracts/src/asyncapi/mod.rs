@@ -5,7 +5,9 @@ mod document;
 mod expected;
 mod message;
 mod published;
+mod references;
 mod schema;
+mod sent;
 
 pub use broker::Broker;
 pub use expected::check_received;
@@ -48,7 +50,7 @@ pub struct AsyncApi {
 
 impl AsyncApi {
     /// Creates a document with the name of the service and the address of its broker. A scheme, a login and a path are left
-    /// out.
+    /// out. If it isn't clear where the login ends, the host is `unknown`.
     pub fn new(title: &str, broker: Broker, host: &str) -> Self {
         let update = env::var_os("OUTBOX_LOCK").is_some_and(|value| value == "update");
         Self { document: Document::new(title, broker, host), update }
@@ -85,7 +87,8 @@ impl AsyncApi {
         self.document.to_json()
     }
 
-    /// Compares the document with the file at `path`. A relative path starts at the root of the package.
+    /// Compares the document with the file at `path`. A relative path starts at the root of the package. A name that ends
+    /// in `.yaml` or `.yml` is written as YAML.
     ///
     /// # Errors
     ///
@@ -93,13 +96,14 @@ impl AsyncApi {
     pub fn check(&self, path: impl AsRef<Path>) -> Result<(), ContractErrors> {
         let path = path.as_ref();
         let mut document = self.to_json();
-        let Some(known) = read(path)? else {
+        let Some(mut known) = read(path)? else {
             return if self.update {
                 Ok(file::write(path, &document)?)
             } else {
                 Err(ContractError::missing(path).into())
             };
         };
+        published::remove_formats(&mut known);
         published::keep_old_payloads(&known, &mut document);
         let errors = published::compare(&known, &document);
         if !errors.is_empty() {
@@ -118,16 +122,10 @@ impl AsyncApi {
 
 /// Reads a document; `None` if it doesn't exist.
 fn read(path: &Path) -> Result<Option<Value>, ContractError> {
-    let invalid = || ContractError::malformed(path, "it isn't an AsyncAPI 3 document in JSON".to_owned());
-    let document = file::read(path).map_err(|error| match error {
-        ContractError::Malformed { .. } => invalid(),
-        other => other,
-    })?;
-    let is_supported =
-        |document: &Value| document["asyncapi"].as_str().is_some_and(|version| version.starts_with("3."));
-    if document.as_ref().is_some_and(|document| !is_supported(document)) {
-        Err(invalid())
-    } else {
-        Ok(document)
+    let Some(mut document) = file::read(path)? else { return Ok(None) };
+    if !document["asyncapi"].as_str().is_some_and(|version| version.starts_with("3.")) {
+        return Err(ContractError::malformed(path, "it isn't an AsyncAPI 3 document".to_owned()));
     }
+    references::include_files(path, &mut document)?;
+    Ok(Some(document))
 }

@@ -4,6 +4,7 @@
 //! place, except recursive ones, which go to `#/components/schemas`. Tuples have other keywords, and keywords next to a
 //! reference have no effect.
 
+use super::references::{resolved, target};
 use crate::{
     canonical::canonicalize,
     inline::inline_definitions,
@@ -12,6 +13,13 @@ use crate::{
 use serde_json::{Map, Value, json};
 
 const COMPONENTS: &str = "#/components/schemas/";
+
+/// How the values of `schemaFormat` begin that are dialects of JSON Schema.
+const FORMATS: [&str; 3] =
+    ["application/vnd.aai.asyncapi", "application/schema+", "application/vnd.oai.openapi"];
+
+/// Keywords of these dialects that don't limit a value. Definitions count where they are referred to.
+const WITHOUT_EFFECT: [&str; 6] = ["$defs", "definitions", "discriminator", "example", "externalDocs", "xml"];
 
 /// Replaces the characters that names of components can't have.
 pub(super) fn component_name(text: &str) -> String {
@@ -61,27 +69,44 @@ fn converted(schema: &Value, owner: &str) -> Value {
     Value::Object(copy)
 }
 
-/// Returns the JSON Schema of a payload in a document, with its definitions.
-pub(super) fn from_asyncapi(schema: &Value, document: &Value) -> Value {
-    let mut names = Vec::new();
-    let mut root = restored(schema, &mut names);
+/// The schema inside `{"schemaFormat": …, "schema": …}`, or the value itself if it has no such frame.
+pub(super) fn without_format(value: &Value) -> Result<&Value, String> {
+    let is_known = |format: &&str| FORMATS.iter().any(|known| format.to_ascii_lowercase().starts_with(known));
+    match value["schemaFormat"].as_str() {
+        Some(format) if !is_known(&format) => Err(format!(
+            "its schema has the format {format:?}, and only JSON Schema can be checked; ask the publisher for that"
+        )),
+        _ => Ok(value.get("schema").unwrap_or(value)),
+    }
+}
+
+/// Returns a schema of a document as JSON Schema, with its definitions. `payload` is the schema that contains it.
+pub(super) fn from_asyncapi(schema: &Value, payload: &Value, document: &Value) -> Result<Value, String> {
+    let payload = without_format(resolved(payload, document)?)?;
+    let mut references = Vec::new();
+    let mut root = restored(without_format(schema)?, &mut references);
     let mut definitions = Map::new();
-    while let Some(name) = names.pop() {
-        if definitions.contains_key(&name) {
-            continue;
-        }
-        let definition = &document["components"]["schemas"][&name];
-        definitions.insert(name, restored(definition, &mut names));
+    while let Some(reference) = references.get(definitions.len()).cloned() {
+        // A schema that was pasted into the document still refers to its own `definitions`.
+        let definition =
+            target(&reference, document).or_else(|error| target(&reference, payload).map_err(|_| error))?;
+        definitions
+            .insert(definitions.len().to_string(), restored(without_format(definition)?, &mut references));
     }
     if let (Some(root), false) = (root.as_object_mut(), definitions.is_empty()) {
         root.insert("$defs".to_owned(), definitions.into());
     }
-    root
+    Ok(root)
 }
 
-fn restored(schema: &Value, names: &mut Vec<String>) -> Value {
+/// Each reference gets its place in `references` as its name.
+fn restored(schema: &Value, references: &mut Vec<String>) -> Value {
     let Value::Object(object) = schema else { return schema.clone() };
     let mut object = with_reference(object).unwrap_or_else(|| object.clone());
+    object.retain(|keyword, _| !WITHOUT_EFFECT.contains(&&**keyword));
+    if object.remove("nullable") == Some(true.into()) {
+        return json!({ "anyOf": [restored(&object.into(), references), { "type": "null" }] });
+    }
     if let Some(items @ Value::Array(_)) = object.get("items").cloned() {
         object.remove("items");
         if let Some(others) = object.remove("additionalItems").filter(|others| *others != json!(false)) {
@@ -89,11 +114,13 @@ fn restored(schema: &Value, names: &mut Vec<String>) -> Value {
         }
         object.insert("prefixItems".to_owned(), items);
     }
-    let mut copy = map_subschemas(&object, |child| restored(child, names));
-    let name = copy.get("$ref").and_then(Value::as_str).and_then(|name| name.strip_prefix(COMPONENTS));
-    if let Some(name) = name.map(str::to_owned) {
-        copy.insert("$ref".to_owned(), format!("#/$defs/{name}").into());
-        names.push(name);
+    let mut copy = map_subschemas(&object, |child| restored(child, references));
+    if let Some(Value::String(reference)) = copy.get_mut("$ref") {
+        let place = references.iter().position(|known| known == reference).unwrap_or_else(|| {
+            references.push(reference.clone());
+            references.len() - 1
+        });
+        *reference = format!("#/$defs/{place}");
     }
     Value::Object(copy)
 }
@@ -109,8 +136,9 @@ fn with_reference(schema: &Map<String, Value>) -> Option<Map<String, Value>> {
 }
 
 /// The canonical form of a schema, as it would come back from a document.
-pub(super) fn canonical(schema: &Value) -> Value {
+pub(super) fn canonical(schema: &Value) -> Result<Value, String> {
     let mut components = Map::new();
     let schema = to_asyncapi(schema, "event", &mut components);
-    canonicalize(&from_asyncapi(&schema, &json!({ "components": { "schemas": components } })))
+    let restored = from_asyncapi(&schema, &schema, &json!({ "components": { "schemas": components } }));
+    restored.map(|schema| canonicalize(&schema))
 }

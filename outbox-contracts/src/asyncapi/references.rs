@@ -1,0 +1,77 @@
+//! Follows the references of a document.
+
+use crate::{errors::ContractError, file};
+use percent_encoding::percent_decode_str;
+use serde_json::Value;
+use std::path::{Path, PathBuf};
+
+/// The member of a document that has the files which it refers to.
+const FILES: &str = "x-outbox-files";
+
+/// Longer chains of references are circles.
+pub(super) const MAX_CHAIN: usize = 16;
+
+/// Copies the files that a document refers to into it. References to URLs and to missing files stay as they are.
+pub(super) fn include_files(path: &Path, document: &mut Value) -> Result<(), ContractError> {
+    let mut paths = vec![path.canonicalize().map_err(|error| ContractError::io(path, &error))?];
+    redirect(document, 0, &mut paths);
+    let mut files = Vec::new();
+    while let Some(path) = paths.get(files.len() + 1) {
+        // Avro and Protobuf have other formats. That matters only if an event needs the file.
+        let mut file = file::read(path).ok().flatten().unwrap_or_default();
+        redirect(&mut file, files.len() + 1, &mut paths);
+        files.push(file);
+    }
+    if !files.is_empty() {
+        document[FILES] = files.into();
+    }
+    Ok(())
+}
+
+/// Points the references of the file `paths[own]` to the copies, and adds the files that are new.
+fn redirect(value: &mut Value, own: usize, paths: &mut Vec<PathBuf>) {
+    if let Some(Value::String(reference)) = value.get_mut("$ref") {
+        let (name, pointer) = reference.split_once('#').unwrap_or((reference, ""));
+        let path = paths[own].with_file_name(&*percent_decode_str(name).decode_utf8_lossy());
+        let path = if name.is_empty() { Some(paths[own].clone()) } else { path.canonicalize().ok() };
+        if let Some(path) = path.filter(|path| path.is_file()) {
+            let place = paths.iter().position(|known| *known == path).unwrap_or_else(|| {
+                paths.push(path);
+                paths.len() - 1
+            });
+            *reference =
+                if place == 0 { format!("#{pointer}") } else { format!("#/{FILES}/{}{pointer}", place - 1) };
+        }
+    }
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(|item| redirect(item, own, paths)),
+        Value::Object(members) => members.values_mut().for_each(|member| redirect(member, own, paths)),
+        _ => {}
+    }
+}
+
+/// What a reference points to.
+pub(super) fn target<'a>(reference: &str, document: &'a Value) -> Result<&'a Value, String> {
+    let Some(pointer) = reference.strip_prefix('#') else {
+        // A URL can have a login.
+        let name = reference
+            .split(['?', '#'])
+            .next()
+            .and_then(|path| path.rsplit(['/', '@']).next())
+            .unwrap_or_default();
+        return Err(format!(
+            "it refers to {name:?}, which isn't a file here; copy that next to the document, and refer to the copy"
+        ));
+    };
+    let found = document.pointer(&percent_decode_str(pointer).decode_utf8_lossy());
+    found.filter(|found| !found.is_null()).ok_or_else(|| format!("its reference {reference:?} leads nowhere"))
+}
+
+/// The value itself, or the end of its references.
+pub(super) fn resolved<'a>(mut value: &'a Value, document: &'a Value) -> Result<&'a Value, String> {
+    for _ in 0..MAX_CHAIN {
+        let Some(reference) = value["$ref"].as_str() else { return Ok(value) };
+        value = target(reference, document)?;
+    }
+    Err("its references form a circle".to_owned())
+}
