@@ -15,7 +15,7 @@ use axum::{
     response::Redirect,
     routing::get,
 };
-use outbox_core::operate::Signals;
+use outbox_core::{operate::Signals, spi::without_login};
 use outbox_seaorm::SeaOrmStore;
 use std::{fmt, sync::Arc};
 
@@ -41,10 +41,16 @@ impl Console {
         self
     }
 
-    /// Shows which database this is, for example `postgres://db.internal/shop`. Leave out the login.
+    /// Shows which database this is, for example `postgres://db.internal/shop`. A login and parameters are left out.
     #[must_use]
     pub fn database(mut self, address: impl Into<String>) -> Self {
-        self.settings.database = Some(address.into());
+        let mut address: String = address.into();
+        let may_have_login = address.contains(['@', '?', ';']) || without_login(&address).is_none();
+        let scheme = address.split_once(":/").map(|(scheme, _)| scheme).filter(|scheme| *scheme != "sqlite");
+        if let Some(scheme) = scheme.filter(|_| may_have_login) {
+            address = format!("{scheme}://{}", without_login(&address).unwrap_or("…"));
+        }
+        self.settings.database = Some(address);
         self
     }
 
@@ -79,7 +85,7 @@ impl Console {
         self
     }
 
-    /// Returns a function for [`Monitor::on_signals`](outbox_core::Monitor::on_signals), which keeps the curves of the
+    /// Returns a function for [`Monitor::on_signals`](outbox_core::Monitor::on_signals), which keeps the charts of the
     /// last hour complete. Without it, the console records them only while a page is open.
     pub fn record(&self) -> impl Fn(&Signals) + Send + Sync + 'static {
         let history = self.history.clone();
@@ -106,6 +112,7 @@ fn routes(shared: Arc<Shared>) -> Router {
         .route("/events/{id}/payload", get(pages::payload::download))
         .route("/keys", get(pages::keys::show))
         .route("/relays", get(pages::relays::show))
+        .route("/handler", get(pages::trends::show))
         .route("/doctor", get(pages::doctor::show))
         .route("/find", get(pages::find::show))
         .route("/metrics", get(metrics::show))

@@ -10,6 +10,7 @@ use axum::{
     Extension,
     http::{HeaderMap, StatusCode, header::COOKIE},
 };
+use cookie::Cookie;
 use std::sync::Arc;
 
 /// The request, as a handler receives it.
@@ -96,9 +97,8 @@ pub(crate) const VIEW: &str = "outbox_view";
 impl View {
     pub(crate) fn of(headers: &HeaderMap) -> Self {
         let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
-        let mut cookies = cookies.flat_map(|cookies| cookies.split(';'));
-        let value = cookies.find_map(|cookie| cookie.trim().strip_prefix(VIEW)?.strip_prefix('='));
-        value.map(Self::parse).unwrap_or_default()
+        let own = cookies.flat_map(Cookie::split_parse).flatten().find(|cookie| cookie.name() == VIEW);
+        own.map(|cookie| Self::parse(cookie.value())).unwrap_or_default()
     }
 
     fn parse(text: &str) -> Self {

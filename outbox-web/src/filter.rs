@@ -9,7 +9,7 @@ use chrono::{DateTime, Utc};
 use maud::{Markup, html};
 use outbox_core::{
     Status,
-    operate::{ListFilter, ListedRow, StateFilter, parse_time},
+    operate::{ListFilter, ListedRow, StateFilter, TIME_HINT, parse_time, stored_word},
 };
 
 /// A state as it appears in the address and in a heading.
@@ -92,7 +92,10 @@ impl Filter {
     pub(crate) fn parse(params: &Params, others: &[&str], now: DateTime<Utc>) -> Result<Self, Failure> {
         params.only(&[&["state"], &FIELDS[..], others].concat())?;
         let wanted = params.get("state").unwrap_or(DEAD.name);
-        let state = STATES.iter().find(|state| state.name == wanted);
+        let state = STATES
+            .iter()
+            .find(|state| state.name == stored_word(wanted) || state.title.eq_ignore_ascii_case(wanted));
+        let state = state.or_else(|| wanted.eq_ignore_ascii_case("dead").then_some(&DEAD));
         let state = state.ok_or_else(|| invalid("state", wanted))?;
         let value = |name: &'static str| Some((name, params.get(name)?.to_owned()));
         let mut filter = Self {
@@ -101,14 +104,22 @@ impl Filter {
             list: ListFilter::default(),
         };
         filter.list.state = state.filter;
-        for (name, value) in &filter.fields {
-            if *name == "dead-since" {
-                filter.list.dead_since = Some(parse_time(value, now).ok_or_else(|| invalid(name, value))?);
-                continue;
-            }
-            filter.list.set(name, value).map_err(|problem| {
-                Failure::address(format!("{name} {problem}, not {value:?}. Change or clear the filter."))
+        for (name, value) in &mut filter.fields {
+            let set = match *name {
+                "dead-since" => {
+                    parse_time(value, now).map(|at| filter.list.dead_since = Some(at)).ok_or(TIME_HINT)
+                }
+                _ => filter.list.set(name, value),
+            };
+            set.map_err(|problem| {
+                Failure::address(format!("{name} {problem}. Change {value:?}, or clear the filter."))
             })?;
+            // Links, choices and counts compare the stored form.
+            match (*name, &filter.list.event_type, filter.list.event_version) {
+                ("class", ..) => *value = stored_word(value),
+                ("event", Some(event), Some(version)) => *value = format!("{event}.v{version}"),
+                _ => {}
+            }
         }
         Ok(filter)
     }

@@ -1,74 +1,100 @@
-//! The last hour of the overview's figures, in memory.
+//! The last hour of backlog, lag and failures, in memory.
 
 use chrono::{DateTime, TimeDelta, Utc};
-use outbox_core::operate::{EventSignals, Signals};
+use outbox_core::operate::{EventSignals, HandlerSignals, Signals};
 use std::{
-    collections::VecDeque,
-    sync::{Mutex, PoisonError},
+    collections::{BTreeMap, VecDeque},
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
-/// One sample in 15 seconds, for an hour.
-const SAMPLES: usize = 240;
+const KEPT: TimeDelta = TimeDelta::hours(1);
+/// A monitor's interval is 15 seconds.
 const EVERY: TimeDelta = TimeDelta::seconds(14);
 
-/// The six figures of the overview.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Figure {
-    Lag,
-    Dispatched,
-    Ready,
-    Retrying,
-    Blocked,
-    Dead,
+/// The figures of all events, or of one handler, at one time.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct Point {
+    pub(crate) at: DateTime<Utc>,
+    /// Unfinished events, without those that are scheduled for later.
+    pub(crate) backlog: u64,
+    /// Whether the whole backlog was counted.
+    pub(crate) is_complete: bool,
+    /// Those of the backlog that wait for a retry, for an earlier event or for a handler.
+    pub(crate) held: u64,
+    pub(crate) lag: Duration,
+    pub(crate) retrying: u64,
+    pub(crate) dead: u64,
 }
 
-impl Figure {
-    pub(crate) fn of(self, signals: &Signals) -> f64 {
-        let count = match self {
-            Self::Lag => return signals.lag().as_secs_f64(),
-            Self::Dispatched => signals.throughput.last_minute,
-            Self::Ready => signals.total(ready),
-            Self::Retrying => signals.total(|event| event.retrying),
-            Self::Blocked => signals.total(|event| event.blocked),
-            Self::Dead => signals.total(EventSignals::dead_letters),
-        };
-        // Counts stop long before a float loses digits.
-        f64::from(u32::try_from(count).unwrap_or(u32::MAX))
+impl Point {
+    fn counted<'a>(at: DateTime<Utc>, events: impl Iterator<Item = &'a EventSignals>) -> Self {
+        events.fold(Self { at, is_complete: true, ..Self::default() }, |mut point, event| {
+            let backlog = event.unfinished() - event.scheduled;
+            point.backlog += backlog;
+            point.held +=
+                if event.is_routable == Some(false) { backlog } else { event.retrying + event.blocked };
+            point.is_complete &= event.is_complete;
+            point
+        })
+    }
+
+    pub(crate) fn of_all(signals: &Signals) -> Self {
+        let (retrying, dead) =
+            (signals.total(|event| event.retrying), signals.total(EventSignals::dead_letters));
+        Self { lag: signals.lag(), retrying, dead, ..Self::counted(signals.at, signals.events.iter()) }
+    }
+
+    pub(crate) fn of_handler(signals: &Signals, handler: &HandlerSignals) -> Self {
+        // A row that several handlers share doesn't show which of them has failed.
+        let failures = signals.failures.iter().filter(|failures| failures.handler == handler.id);
+        let own: u64 = handler.deliveries.iter().map(|event| event.retrying).sum();
+        Self {
+            lag: signals.age(handler.ready_since()),
+            retrying: own.max(failures.map(|failures| failures.events).sum()),
+            dead: handler.dead_letters(),
+            ..Self::counted(signals.at, handler.shared.iter().chain(&handler.deliveries))
+        }
     }
 }
 
-/// Events that a live relay can claim now. Those that no relay handles have their own entry on the overview.
-pub(crate) fn ready(event: &EventSignals) -> u64 {
-    if event.is_routable == Some(false) { 0 } else { event.ready }
-}
-
-const ALL: [Figure; 6] =
-    [Figure::Lag, Figure::Dispatched, Figure::Ready, Figure::Retrying, Figure::Blocked, Figure::Dead];
-
+/// The points of each handler by its id, and those of all events under `None`. The oldest is first.
 #[derive(Debug, Default)]
-pub(crate) struct History(Mutex<VecDeque<(DateTime<Utc>, [f64; 6])>>);
+pub(crate) struct History(Mutex<BTreeMap<Option<String>, VecDeque<Point>>>);
 
 impl History {
     pub(crate) fn record(&self, signals: &Signals) {
-        let mut samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if samples.back().is_some_and(|(at, _)| signals.at - *at < EVERY) {
-            return;
+        let handlers = signals
+            .handlers
+            .iter()
+            .map(|handler| (Some(handler.id.clone()), Point::of_handler(signals, handler)));
+        let mut all = self.lock();
+        for (id, point) in handlers.chain([(None, Point::of_all(signals))]) {
+            let points = all.entry(id).or_default();
+            let place = points.partition_point(|known| known.at <= point.at);
+            // A full count arrives later than the snapshots around it, and mustn't be dropped for them.
+            let mut earlier = points.range(..place).rev().take_while(|known| point.at - known.at < EVERY);
+            if !earlier.any(|known| known.is_complete || !point.is_complete) {
+                points.insert(place, point);
+            }
         }
-        if samples.len() >= SAMPLES {
-            samples.pop_front();
-        }
-        samples.push_back((signals.at, ALL.map(|figure| figure.of(signals))));
+        all.retain(|_, points| {
+            points.retain(|point| signals.at - point.at <= KEPT);
+            !points.is_empty()
+        });
     }
 
-    /// The points of a curve: the time from 0 (an hour ago) to 1, and the value from 0 to 1.
-    pub(crate) fn curve(&self, figure: Figure, now: DateTime<Utc>) -> Vec<(f64, f64)> {
-        let place = ALL.iter().position(|other| *other == figure).unwrap_or_default();
-        let samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let highest = samples.iter().map(|(_, values)| values[place]).fold(f64::MIN_POSITIVE, f64::max);
-        let hour = TimeDelta::hours(1).as_seconds_f64();
-        let recent = samples
-            .iter()
-            .map(|(at, values)| (1.0 - (now - *at).as_seconds_f64() / hour, values[place] / highest));
-        recent.filter(|(time, _)| (0.0..=1.0).contains(time)).collect()
+    /// The points before `now`, and then that one.
+    pub(crate) fn until(&self, handler: Option<&str>, now: Point) -> Vec<Point> {
+        let all = self.lock();
+        let points = all.get(&handler.map(str::to_owned)).into_iter().flatten().copied();
+        let mut points: Vec<_> =
+            points.filter(|point| now.at - point.at <= KEPT && point.at != now.at).chain([now]).collect();
+        points.sort_by_key(|point| point.at);
+        points
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Option<String>, VecDeque<Point>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

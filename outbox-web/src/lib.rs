@@ -27,6 +27,7 @@
 mod access;
 mod actions;
 mod assets;
+mod chart;
 mod console;
 mod context;
 mod failure;
@@ -35,6 +36,7 @@ mod guard;
 mod history;
 mod layout;
 mod metrics;
+mod outlook;
 mod pages;
 mod params;
 mod parts;

@@ -1,7 +1,8 @@
 //! The fields of a query string or a form.
 
-use crate::{failure::Failure, text::encode};
+use crate::failure::Failure;
 use outbox_core::RowId;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, Default)]
@@ -50,6 +51,10 @@ impl Params {
     }
 }
 
+/// What is escaped in a value. Keys such as `order/7` and times stay readable.
+const IN_QUERY: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'/').remove(b':');
+
 /// Builds a relative link.
 pub(crate) fn link<'a>(path: &str, pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
     let mut link = path.to_owned();
@@ -57,7 +62,7 @@ pub(crate) fn link<'a>(path: &str, pairs: impl IntoIterator<Item = (&'a str, &'a
         link.push(if place == 0 { '?' } else { '&' });
         link.push_str(name);
         link.push('=');
-        link.push_str(&encode(value));
+        link.extend(utf8_percent_encode(value, IN_QUERY));
     }
     link
 }

@@ -31,6 +31,11 @@ const EVERY: Duration = Duration::from_secs(5);
 const AT_LEAST_EVERY: Duration = Duration::from_secs(30);
 const SHARE: u32 = 20;
 
+/// A snapshot stops counting early. For its trend, a larger backlog is counted up to this many rows of each event, and at most
+/// once in this time or in [`SHARE`] times the duration of the count.
+const FULL_COUNT: u32 = 5_000_000;
+const COUNT_EVERY: Duration = Duration::from_secs(15);
+
 /// Maximum number of blocked keys to show.
 const KEYS: u32 = 1_000;
 
@@ -66,6 +71,8 @@ struct Last {
     seen: Seen,
     /// When the snapshot is read again; `None`: for the next page.
     next: Option<Instant>,
+    /// Before this time, no full count begins.
+    next_count: Option<Instant>,
 }
 
 /// The outbox as it was when it was last read.
@@ -184,6 +191,7 @@ impl Shared {
                 let reading = async move {
                     let _turn = turn;
                     shared.read().await;
+                    shared.count_fully();
                 };
                 // An answer that is too late for this page is there for the next one.
                 drop(tokio::spawn(reading).await);
@@ -232,6 +240,26 @@ impl Shared {
         };
         keys.sort_by_key(|key| (std::cmp::Reverse(key.followers), key.head));
         Ok((Snapshot { signals, keys, read: Instant::now() }, started.elapsed()))
+    }
+
+    /// Records the whole backlog for the charts, if the snapshot doesn't have it. No page waits for that.
+    fn count_fully(self: &Arc<Self>) {
+        let mut last = self.last();
+        let is_needed = last.seen.failure.is_none()
+            && last.seen.snapshot.as_ref().is_some_and(|snapshot| !snapshot.is_complete());
+        if !is_needed || last.next_count.is_some_and(|next| Instant::now() < next) {
+            return;
+        }
+        last.next_count = Some(Instant::now() + HANGING * 2);
+        let shared = self.clone();
+        tokio::spawn(async move {
+            let _slot = shared.slots.acquire().await;
+            let started = Instant::now();
+            if let Ok(Ok(signals)) = timeout(HANGING, shared.store.signals_up_to(FULL_COUNT)).await {
+                shared.history.record(&signals);
+            }
+            shared.last().next_count = Some(Instant::now() + COUNT_EVERY.max(started.elapsed() * SHARE));
+        });
     }
 
     /// Makes the next page read the outbox again.

@@ -1,6 +1,6 @@
 //! Numbers, durations and payloads as text.
 
-use std::{fmt::Write, time::Duration};
+use std::time::Duration;
 
 /// A number with separators: 1,234.
 pub(crate) fn number(n: u64) -> String {
@@ -47,20 +47,6 @@ pub(crate) fn span(duration: Duration) -> String {
 pub(crate) fn capitalized(text: &str) -> String {
     let mut letters = text.chars();
     letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect()
-}
-
-/// A part of a URL's query.
-pub(crate) fn encode(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-_.~/:".contains(&byte) {
-            encoded.push(char::from(byte));
-        } else {
-            // Writing into a String can't fail.
-            let _ = write!(encoded, "%{byte:02X}");
-        }
-    }
-    encoded
 }
 
 /// Indents JSON without changing its numbers, texts and order. Text that isn't JSON only gets other line breaks.

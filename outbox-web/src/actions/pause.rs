@@ -19,7 +19,7 @@ use axum::{
 use maud::html;
 use outbox_core::{
     OutboxOperator, OutboxStore,
-    operate::{EventSignals, Pause, PauseEntry},
+    operate::{EventSignals, OperateError, Pause, PauseEntry, parse_event},
 };
 
 /// What a link or a form names, with the field that names it.
@@ -28,7 +28,8 @@ pub(super) fn target(fields: &Params) -> Result<(Pause, (&'static str, String)),
     let named: Vec<_> = named.map(|(name, value)| (&**name, value.trim())).collect();
     match named[..] {
         [("event", name)] if !name.is_empty() => {
-            Ok((Pause::Event(name.to_owned()), ("event", name.to_owned())))
+            let (name, _) = parse_event(name);
+            Ok((Pause::Event(name.clone()), ("event", name)))
         }
         [("handler", id)] if !id.is_empty() => {
             Ok((Pause::Handler(id.to_owned()), ("handler", id.to_owned())))
@@ -59,7 +60,9 @@ enum Problem {
 
 pub(crate) async fn check(Extension(cx): Cx) -> Result<Response, Failure> {
     cx.require(Right::Act)?;
-    let entry = current(&cx, &target(&cx.params)?.0).await?;
+    let (pause, _) = target(&cx.params)?;
+    OperateError::check_pause(&pause)?;
+    let entry = current(&cx, &pause).await?;
     ask(&cx, &cx.params, entry.as_ref(), None)
 }
 

@@ -18,7 +18,7 @@ use axum::{
 use maud::{Markup, html};
 use outbox_core::{
     OutboxStore,
-    operate::{Purge, PurgeTarget, parse_span},
+    operate::{Purge, PurgeTarget, SPAN_HINT, parse_span},
 };
 use outbox_seaorm::SeaOrmStore;
 use std::time::Duration;
@@ -41,7 +41,7 @@ const TARGETS: [(&str, PurgeTarget, &str); 3] = [
 fn purge(fields: &Params, target: PurgeTarget) -> Result<Purge, Failure> {
     fields.only(&["older-than", "target", "count", "typed"])?;
     let age = fields.get("older-than").unwrap_or("7d");
-    let invalid = || Failure::address(format!("{age:?} is not a valid age. Write it like 12h or 7d."));
+    let invalid = || Failure::address(format!("{age:?} is not a valid age. It {SPAN_HINT}."));
     Ok(Purge { target, older_than: parse_span(age).ok_or_else(invalid)?, limit: LIMIT, now: None })
 }
 

@@ -2,7 +2,7 @@
 
 use super::{
     Fields, replay_many,
-    selected::{self, Question},
+    selected::{self, Question, replay},
 };
 use crate::{
     access::Right,
@@ -12,8 +12,8 @@ use crate::{
 };
 use axum::{Extension, Form, response::Response};
 use maud::html;
-use outbox_core::{ErrorClass, OutboxOperator, RowId, operate::ListedRow};
-use std::{collections::BTreeSet, sync::Arc};
+use outbox_core::{ErrorClass, RowId, operate::ListedRow};
+use std::collections::BTreeSet;
 
 pub(crate) async fn check(Extension(cx): Cx) -> Result<Response, Failure> {
     cx.require(Right::Act)?;
@@ -54,18 +54,4 @@ async fn ask(cx: &Context, ids: &BTreeSet<RowId>, problem: Option<&str>) -> Resu
     let facts = html! { section.card { dl { (selected::handlers(cx, &rows)?) } } };
     let reason = Some(ids.len() > 1);
     selected::check(cx, &events, &Question { path: "replay", verb: "Replay", note, reason, facts }, problem)
-}
-
-/// Replays one dead letter, and returns the new event or who was faster.
-pub(super) async fn replay(cx: &Arc<Context>, id: RowId, reason: Option<&str>) -> Result<RowId, Failure> {
-    let reason = reason.map(str::to_owned);
-    let replayed = cx.change(|cx| async move {
-        let new = cx.shared.store.replay(id, cx.operator.name(), reason.as_deref()).await?;
-        cx.report("replay", &id.to_string(), reason.as_deref());
-        Ok(new)
-    });
-    match replayed.await {
-        Ok(new) => Ok(new),
-        Err(failure) => Err(selected::explain(cx, id, failure).await),
-    }
 }

@@ -1,7 +1,10 @@
 //! Replays all dead letters that match a filter, in steps of up to 100. The browser asks for each step, so the server
 //! keeps no state, and closing the page stops the replay.
 
-use super::{already_replayed, replay::replay, selected};
+use super::{
+    already_replayed,
+    selected::{self, replay},
+};
 use crate::{
     context::Context,
     failure::Failure,

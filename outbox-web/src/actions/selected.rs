@@ -17,7 +17,7 @@ use outbox_core::{
     OutboxOperator, RowId,
     operate::{ListedRow, RowDetails},
 };
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// What a check page asks.
 pub(super) struct Question<'a> {
@@ -203,4 +203,18 @@ pub(super) fn outcome(cx: &Context, done: &str, mut outcomes: Vec<Outcome>) -> R
         p { a href="events" { "Dead letters" } }
     };
     Ok(Page::fixed(&title, Tab::Events).show(cx, &main).into_response())
+}
+
+/// Replays one dead letter, and returns the new event or who was faster.
+pub(super) async fn replay(cx: &Arc<Context>, id: RowId, reason: Option<&str>) -> Result<RowId, Failure> {
+    let reason = reason.map(str::to_owned);
+    let replayed = cx.change(|cx| async move {
+        let new = cx.shared.store.replay(id, cx.operator.name(), reason.as_deref()).await?;
+        cx.report("replay", &id.to_string(), reason.as_deref());
+        Ok(new)
+    });
+    match replayed.await {
+        Ok(new) => Ok(new),
+        Err(failure) => Err(explain(cx, id, failure).await),
+    }
 }

@@ -1,6 +1,6 @@
 //! Which events fail, and why?
 
-use super::events_table::table;
+use super::events_table::{is_selectable, table};
 use crate::{
     access::Right,
     assets::icons::{REPLAY, icon},
@@ -65,11 +65,6 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
         }
     };
     Ok(Page { opened: Some(now), ..Page::live(title, Tab::Events) }.show(&cx, &main))
-}
-
-/// Whether events can be selected, to be replayed or skipped.
-pub(super) fn is_selectable(cx: &Context, filter: &Filter) -> bool {
-    cx.may(Right::Act) && filter.state == &DEAD
 }
 
 /// The answer to the script of an open list: what it doesn't show yet.
@@ -138,7 +133,12 @@ fn form(snapshot: &Snapshot, filter: &Filter) -> Markup {
     let spans =
         [("15m", "15 minutes ago"), ("1h", "1 hour ago"), ("24h", "24 hours ago"), ("7d", "7 days ago")];
     let exact = filter.get(field).filter(|value| spans.iter().all(|(span, _)| span != value));
-    let exact = exact.map(|value| (value, "You opened the list"));
+    let instant = filter
+        .list
+        .dead_since
+        .filter(|_| field == "dead-since")
+        .map(|at| at.format("%Y-%m-%d %H:%M:%S UTC").to_string());
+    let exact = exact.map(|value| (value, instant.as_deref().unwrap_or(value)));
     let others = [
         ("handler", "Deliveries of handler", "mail.send"),
         ("aggregate", "Aggregate", "order/48112"),

@@ -1,7 +1,7 @@
 //! The table of events.
 
-use super::events::is_selectable;
 use crate::{
+    access::Right,
     context::Context,
     filter::{DEAD, Filter, SKIPPED},
     params::link,
@@ -107,4 +107,9 @@ fn row(snapshot: &Snapshot, filter: &Filter, event: &ListedRow, is_selectable: b
             td { (when(at, now)) }
         }
     }
+}
+
+/// Whether events can be selected, to be replayed or skipped.
+pub(super) fn is_selectable(cx: &Context, filter: &Filter) -> bool {
+    cx.may(Right::Act) && filter.state == &DEAD
 }

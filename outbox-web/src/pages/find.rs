@@ -78,7 +78,7 @@ fn named<'a>(
     snapshot: &'a Snapshot,
     text: &str,
 ) -> (BTreeSet<String>, BTreeMap<&'a str, BTreeSet<&'a EventName>>) {
-    let text = text.to_lowercase();
+    let text = text.to_lowercase().replace(" v", ".v");
     let is_named = |name: &str| name.to_lowercase().contains(&text);
     let signals = &snapshot.signals;
     let mut events: BTreeSet<_> = signals.events.iter().map(|event| event.event_name().to_string()).collect();

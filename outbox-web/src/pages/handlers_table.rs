@@ -1,6 +1,8 @@
 //! The handlers of the registry, with their backlogs.
 
+use super::trends::{of_handler, trend};
 use crate::{
+    context::Context,
     params::link,
     parts::{Tone, badge, when},
     text::{at_least, number, span},
@@ -8,7 +10,7 @@ use crate::{
 use maud::{Markup, html};
 use outbox_core::operate::{HandlerSignals, Signals};
 
-pub(super) fn table(signals: &Signals) -> Markup {
+pub(super) fn table(cx: &Context, signals: &Signals) -> Markup {
     html! {
         @if !signals.handlers.is_empty() {
             section.card #handlers {
@@ -16,16 +18,16 @@ pub(super) fn table(signals: &Signals) -> Markup {
                 table.cards {
                     thead { tr {
                         th { "Handler" } th { "State" } th.number { "Backlog" } th.number { "Lag" } th.number { "Dead letters" }
-                        th { "Last seen" }
+                        th { "Trend" } th { "Last seen" }
                     } }
-                    tbody { @for handler in &signals.handlers { (row(signals, handler)) } }
+                    tbody { @for handler in &signals.handlers { (row(cx, signals, handler)) } }
                 }
             }
         }
     }
 }
 
-fn row(signals: &Signals, handler: &HandlerSignals) -> Markup {
+fn row(cx: &Context, signals: &Signals, handler: &HandlerSignals) -> Markup {
     let state = match &handler.retired_by {
         _ if handler.is_running => badge(Tone::Good, None, "running"),
         Some(by) => html! { (badge(Tone::Plain, None, "retired")) span.second { "by " (by) } },
@@ -48,6 +50,7 @@ fn row(signals: &Signals, handler: &HandlerSignals) -> Markup {
             td.number.zero[backlog == 0] data-title="Backlog" { (at_least(backlog, handler.is_complete())) }
             td.number data-title="Lag" { (span(signals.age(handler.ready_since()))) }
             td.number.zero[dead == 0] data-title="Dead letters" { (number(dead)) }
+            td { (trend(handler, &of_handler(cx, signals, handler))) }
             td data-title="Last seen" {
                 @if let Some(at) = handler.seen_at { (when(at.min(signals.at), signals.at)) }
                 @if let Some(by) = &handler.registered_by { span.second { "registered by " (by) } }

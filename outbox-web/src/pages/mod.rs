@@ -13,3 +13,4 @@ pub(crate) mod payload;
 pub(crate) mod relays;
 pub(crate) mod settings;
 mod timeline;
+pub(crate) mod trends;

@@ -1,14 +1,17 @@
 //! Is delivery healthy? If not, what do I do?
 
-use super::overview_findings::{Attention, findings};
+use super::{
+    overview_findings::{Attention, findings},
+    trends,
+};
 use crate::{
     context::{Context, Cx},
     failure::Failure,
     filter::DEAD,
-    history::{Figure, ready},
+    history::Point,
     layout::{Page, Tab},
     params::link,
-    parts::{Tone, ago, badge, event_name, since},
+    parts::{Tone, ago, badge, event_name},
     shared::Snapshot,
     text::{at_least, plural},
 };
@@ -26,8 +29,10 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
             h1 { (title) }
             p.lead { (lead(&cx, snapshot, !found.is_empty())) }
             @if !found.is_empty() { div.card.findings { @for attention in &found { (finding(attention)) } } }
-            h2 { "Now, and in the last hour" }
-            div.figures { @for figure in FIGURES { (tile(&cx, snapshot, &figure)) } }
+            h2 { "Now" }
+            div.figures { @for figure in FIGURES { (tile(snapshot, &figure)) } }
+            (trends::charts(&cx.shared.history.until(None, Point::of_all(&snapshot.signals))))
+            (trends::behind(&cx, &snapshot.signals))
             (table(snapshot))
         }
     };
@@ -83,6 +88,21 @@ fn finding(attention: &Attention) -> Markup {
     }
 }
 
+#[derive(Clone, Copy)]
+enum Figure {
+    Lag,
+    Dispatched,
+    Ready,
+    Retrying,
+    Blocked,
+    Dead,
+}
+
+/// Events that a live relay can claim now. Those that no relay handles have their own finding.
+fn ready(event: &EventSignals) -> u64 {
+    if event.is_routable == Some(false) { 0 } else { event.ready }
+}
+
 struct Tile {
     figure: Figure,
     title: &'static str,
@@ -111,7 +131,7 @@ const FIGURES: [Tile; 6] = [
     figure(Figure::Dead, "Dead letters", "need your decision", Some(DEAD.name), Tone::Bad),
 ];
 
-fn tile(cx: &Context, snapshot: &Snapshot, tile: &Tile) -> Markup {
+fn tile(snapshot: &Snapshot, tile: &Tile) -> Markup {
     let signals = &snapshot.signals;
     let count = |n| at_least(n, snapshot.is_complete());
     let (value, unit) = match tile.figure {
@@ -126,12 +146,10 @@ fn tile(cx: &Context, snapshot: &Snapshot, tile: &Tile) -> Markup {
         Figure::Dead => (at_least(signals.total(EventSignals::dead_letters), snapshot.has_all_dead()), ""),
     };
     let tone = if value == "0" { Tone::Plain } else { tile.tone };
-    let curve = cx.shared.history.curve(tile.figure, snapshot.now());
     let content = html! {
         span.title { (tile.title) }
         span class={ "value " (tone.class()) } { (value) small { (unit) } }
         span.note { (tile.note) }
-        (chart(&curve, tone))
     };
     html! {
         @if let Some(state) = tile.state { a.figure href=(link("events", [("state", state)])) { (content) } }
@@ -144,22 +162,6 @@ fn lag(lag: Duration) -> (String, &'static str) {
         0 if lag.is_zero() => ("0".to_owned(), " s"),
         0..10 => (format!("{:.1}", lag.as_secs_f64()), " s"),
         _ => (crate::text::span(lag), ""),
-    }
-}
-
-/// The curve of the last hour. It has no numbers of its own, so screen readers skip it.
-fn chart(curve: &[(f64, f64)], tone: Tone) -> Markup {
-    let point = |(time, value): &(f64, f64)| format!("{:.1},{:.1}", time * 160.0, 31.0 - value * 29.0);
-    let points: Vec<_> = curve.iter().map(point).collect();
-    let points = points.join(" ");
-    let ends = curve.first().zip(curve.last()).map(|((first, _), (last, _))| (first * 160.0, last * 160.0));
-    html! {
-        svg class={ "chart " (tone.class()) } viewBox="0 0 160 32" preserveAspectRatio="none" aria-hidden="true" {
-            @if let Some((first, last)) = ends {
-                polygon points=(format!("{first:.1},32 {points} {last:.1},32")) {}
-                polyline points=(points) {}
-            }
-        }
     }
 }
 
@@ -220,9 +222,4 @@ fn row(snapshot: &Snapshot, event: &EventSignals) -> Markup {
             }
         }
     }
-}
-
-/// Since when the oldest event of this kind has waited.
-pub(super) fn oldest(event: &EventSignals, snapshot: &Snapshot) -> Option<String> {
-    event.oldest.map(|oldest| since(oldest, snapshot.now()))
 }

@@ -1,6 +1,5 @@
 //! What needs attention, with one button each.
 
-use super::overview::oldest;
 use crate::{
     access::Right,
     assets::icons::{ALERT, CLOCK, PAUSE, PLUG},
@@ -180,4 +179,9 @@ fn paused(cx: &Context, entry: &PauseEntry, snapshot: &Snapshot) -> Attention {
     let button = cx.may(Right::Act).then(|| ("Resume…", link("resume", fields)));
     let tone = if entry.pause == Pause::All { Tone::Bad } else { Tone::Warning };
     attention((PAUSE, tone), format!("{title} is paused"), text, button)
+}
+
+/// Since when the oldest event of this kind has waited.
+fn oldest(event: &EventSignals, snapshot: &Snapshot) -> Option<String> {
+    event.oldest.map(|oldest| since(oldest, snapshot.now()))
 }

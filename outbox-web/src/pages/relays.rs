@@ -32,7 +32,7 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
             }
             (pauses(&cx, snapshot))
             (missing(&cx, snapshot))
-            (handlers_table::table(&snapshot.signals))
+            (handlers_table::table(&cx, &snapshot.signals))
             (events(&cx, snapshot))
             (list(relays))
         }

@@ -11,6 +11,7 @@ use axum::{
     http::header::SET_COOKIE,
     response::{IntoResponse, Redirect},
 };
+use cookie::{Cookie, SameSite, time::Duration};
 use maud::{Markup, html};
 
 const THEMES: [(&str, &str); 3] = [("system", "Like the system"), ("light", "Light"), ("dark", "Dark")];
@@ -59,7 +60,10 @@ pub(crate) async fn change(
         view.no_keys = keys == "off";
     }
     // Without a path it is sent to the console only.
-    let cookie = format!("{VIEW}={}; Max-Age=31536000; SameSite=Lax", View::text(view));
+    let cookie = Cookie::build((VIEW, View::text(view)))
+        .max_age(Duration::days(365))
+        .same_site(SameSite::Lax)
+        .to_string();
     let back = fields.get("back").filter(|back| back.starts_with("./")).unwrap_or("settings");
     Ok(([(SET_COOKIE, cookie)], Redirect::to(back)))
 }

@@ -1,0 +1,170 @@
+//! Whether a backlog gets smaller, and when it will be gone.
+
+use crate::{
+    history::Point,
+    text::{counted, number, plural, span},
+};
+use chrono::TimeDelta;
+use std::time::Duration;
+
+/// The rate comes from this time. A longer one would show the end of an outage too late.
+const WINDOW: TimeDelta = TimeDelta::minutes(2);
+/// Over a shorter time, the rate depends on single batches.
+const SHORTEST: TimeDelta = TimeDelta::seconds(10);
+/// Older counts say nothing about the present. A full count of a large backlog can be that rare.
+const STALE: TimeDelta = TimeDelta::minutes(5);
+/// Up to this lag, events are just on their way.
+const IN_TIME: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outlook {
+    Empty,
+    InTime,
+    /// There aren't two full counts yet.
+    Unknown,
+    Shrinks {
+        each_minute: u64,
+        gone_in: Duration,
+    },
+    Stays,
+    Grows {
+        each_minute: u64,
+    },
+}
+
+/// The newest full count, or else the newest point.
+pub(crate) fn current(points: &[Point]) -> Point {
+    let last = points.last().copied().unwrap_or_default();
+    let mut recent = points.iter().rev().take_while(|point| last.at - point.at <= STALE);
+    recent
+        .find(|point| point.is_complete && (last.is_complete || point.backlog >= last.backlog))
+        .copied()
+        .unwrap_or(last)
+}
+
+impl Outlook {
+    pub(crate) fn of(points: &[Point]) -> Self {
+        let now = current(points);
+        match now {
+            Point { is_complete: false, .. } => return Self::Unknown,
+            Point { backlog: 0, .. } => return Self::Empty,
+            Point { held: 0, lag, .. } if lag < IN_TIME => return Self::InTime,
+            _ => {}
+        }
+        let earlier = || {
+            points
+                .iter()
+                .filter(|point| point.is_complete && (SHORTEST..=STALE).contains(&(now.at - point.at)))
+        };
+        let Some(then) =
+            earlier().find(|point| now.at - point.at <= WINDOW).or_else(|| earlier().next_back())
+        else {
+            return Self::Unknown;
+        };
+        let (seconds, change) =
+            ((now.at - then.at).num_seconds().unsigned_abs(), now.backlog.abs_diff(then.backlog));
+        let each_minute = (change * 60).div_ceil(seconds);
+        // What is left of a backlog can be stuck, for example behind a dead letter.
+        let is_stuck =
+            now.held == now.backlog && earlier().next_back().is_some_and(|last| last.backlog <= now.backlog);
+        match now.backlog.cmp(&then.backlog) {
+            std::cmp::Ordering::Less if is_stuck => Self::Stays,
+            std::cmp::Ordering::Less => Self::Shrinks {
+                each_minute,
+                gone_in: Duration::from_secs((now.backlog * seconds).div_ceil(change)),
+            },
+            std::cmp::Ordering::Equal => Self::Stays,
+            std::cmp::Ordering::Greater => Self::Grows { each_minute },
+        }
+    }
+
+    /// For a table.
+    pub(crate) fn short(self) -> String {
+        match self {
+            Self::Empty => "no backlog".to_owned(),
+            Self::InTime => "keeps up".to_owned(),
+            Self::Unknown => "not known yet".to_owned(),
+            Self::Shrinks { gone_in, .. } => format!("gone in about {}", span(gone_in)),
+            Self::Stays => "not shrinking".to_owned(),
+            Self::Grows { each_minute } => format!("grows by {} a minute", number(each_minute)),
+        }
+    }
+
+    pub(crate) fn sentence(self, now: Point) -> String {
+        let backlog = format!("The backlog of {}", counted(now.backlog, now.is_complete, "event"));
+        match self {
+            Self::Empty => "There is no backlog.".to_owned(),
+            Self::InTime => format!("Delivery keeps up, with {} on the way.", plural(now.backlog, "event")),
+            Self::Unknown => format!(
+                "{backlog} has no trend yet. That needs two full counts, so leave this page open for a minute."
+            ),
+            Self::Shrinks { each_minute, gone_in } => {
+                format!(
+                    "{backlog} shrinks by {} a minute. At this rate it is gone in about {}.",
+                    number(each_minute),
+                    span(gone_in)
+                )
+            }
+            Self::Stays if now.held == now.backlog => {
+                format!("{backlog} isn't shrinking. It waits for retries, earlier events or a handler.")
+            }
+            Self::Stays => format!("{backlog} isn't shrinking."),
+            Self::Grows { each_minute } => format!("{backlog} grows by {} a minute.", number(each_minute)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use chrono::DateTime;
+
+    /// A negative backlog is one whose count has stopped.
+    fn outlook(backlogs: &[(i64, i64)]) -> Outlook {
+        let point = |(seconds, backlog): &(i64, i64)| Point {
+            at: DateTime::UNIX_EPOCH + TimeDelta::seconds(*seconds),
+            backlog: backlog.unsigned_abs(),
+            is_complete: *backlog >= 0,
+            lag: Duration::from_mins(1),
+            ..Point::default()
+        };
+        Outlook::of(&backlogs.iter().map(point).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn the_rate_is_that_of_the_last_two_minutes() {
+        let shrinks = Outlook::Shrinks { each_minute: 100, gone_in: Duration::from_mins(7) };
+        assert_eq!(outlook(&[(0, 5), (100, 900), (160, 850), (220, 700)]), shrinks);
+        assert_eq!(outlook(&[(0, 900), (100, 500), (220, 700)]), Outlook::Grows { each_minute: 100 });
+        assert_eq!(outlook(&[(0, 700), (60, 700)]), Outlook::Stays);
+        assert_eq!(outlook(&[(0, 700), (60, 0)]), Outlook::Empty);
+    }
+
+    #[test]
+    fn a_rest_that_is_stuck_gets_no_time() {
+        let point = |(seconds, backlog)| Point {
+            at: DateTime::UNIX_EPOCH + TimeDelta::seconds(seconds),
+            backlog,
+            held: backlog,
+            is_complete: true,
+            ..Point::default()
+        };
+        assert_eq!(Outlook::of(&[(0, 900), (60, 12), (75, 12)].map(point)), Outlook::Stays);
+        assert!(matches!(Outlook::of(&[(0, 900), (60, 100), (75, 12)].map(point)), Outlook::Shrinks { .. }));
+    }
+
+    #[test]
+    fn counts_that_stopped_early_or_are_old_give_no_trend() {
+        for backlogs in [
+            &[(0, 700)][..],
+            &[(0, 900), (5, 700)],
+            &[(0, 900), (900, 700)],
+            &[(0, -10_000), (60, -10_000)],
+            &[(0, 0), (60, -10_000)],
+        ] {
+            assert_eq!(outlook(backlogs), Outlook::Unknown, "{backlogs:?}");
+        }
+        let shrinks = Outlook::Shrinks { each_minute: 10_000, gone_in: Duration::from_mins(5) };
+        assert_eq!(outlook(&[(0, 80_000), (90, -10_000), (180, 50_000), (190, -10_000)]), shrinks);
+    }
+}

@@ -1,0 +1,117 @@
+//! Is it getting better?
+
+use crate::{
+    chart::{Chart, Line, Unit},
+    context::{Context, Cx},
+    failure::Failure,
+    history::Point,
+    layout::{Page, Tab},
+    outlook::{Outlook, current},
+    params::link,
+    parts::Tone,
+    text::{at_least, number, span},
+};
+use axum::{Extension, http::StatusCode};
+use maud::{Markup, html};
+use outbox_core::operate::{HandlerSignals, Signals};
+
+/// The charts of one handler.
+pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
+    cx.params.only(&["id"])?;
+    let (id, signals) = (cx.params.get("id").unwrap_or_default(), &cx.snapshot()?.signals);
+    let handler = signals.handlers.iter().find(|handler| handler.id == id || handler.name() == id);
+    let unknown = || {
+        Failure::new(
+            StatusCode::NOT_FOUND,
+            format!("There is no handler {id:?}"),
+            "The page of the relays lists all handlers.",
+        )
+    };
+    let handler = handler.ok_or_else(unknown)?;
+    let main = html! {
+        p.path { a href="relays#handlers" { "Handlers" } }
+        h1 { (handler.name()) }
+        div #handler data-live {
+            (charts(&of_handler(&cx, signals, handler)))
+            @if !handler.shared.is_empty() {
+                p.muted { "Its backlog includes the events that it shares with other handlers. It may have handled some of them." }
+            }
+        }
+    };
+    Ok(Page::live(handler.name(), Tab::Relays).show(&cx, &main))
+}
+
+pub(super) fn of_handler(cx: &Context, signals: &Signals, handler: &HandlerSignals) -> Vec<Point> {
+    cx.shared.history.until(Some(&handler.id), Point::of_handler(signals, handler))
+}
+
+/// The outlook of a handler, as a link to its charts.
+pub(super) fn trend(handler: &HandlerSignals, points: &[Point]) -> Markup {
+    html! { a href=(link("handler", [("id", &*handler.id)])) { span.unseen { (handler.name()) ": " } (Outlook::of(points).short()) } }
+}
+
+/// The outlook, and the charts of backlog, lag and failures.
+pub(super) fn charts(points: &[Point]) -> Markup {
+    let (Some(first), Some(last)) = (points.first(), points.last()) else { return html! {} };
+    let now = current(points);
+    let line = |name, tone, is_dashed, value: &dyn Fn(&Point) -> Option<u64>| {
+        let values = points.iter().filter_map(|point| Some((point.at, value(point)?))).collect();
+        Line { name, tone, is_dashed, values }
+    };
+    let backlog = vec![
+        line("Events", Tone::Plain, false, &|point| point.is_complete.then_some(point.backlog)),
+        line("At least, where counting stopped", Tone::Plain, true, &|point| {
+            (!point.is_complete).then_some(point.backlog)
+        }),
+    ];
+    let lag = vec![line("Lag", Tone::Waiting, false, &|point| Some(point.lag.as_secs()))];
+    let failures = vec![
+        line("Dead letters", Tone::Bad, false, &|point| Some(point.dead)),
+        line("Retrying", Tone::Warning, true, &|point| Some(point.retrying)),
+    ];
+    let failed = format!("{} dead, {} retrying", number(last.dead), number(last.retrying));
+    let charts = [
+        Chart {
+            title: "Backlog",
+            value: at_least(now.backlog, now.is_complete),
+            unit: Unit::Events,
+            lines: backlog,
+        },
+        Chart { title: "Lag", value: span(last.lag), unit: Unit::Seconds, lines: lag },
+        Chart { title: "Failures", value: failed, unit: Unit::Events, lines: failures },
+    ];
+    html! {
+        section.card.trends {
+            div.head { h2 { "Is it getting better?" } p.outlook { (Outlook::of(points).sentence(now)) } }
+            div.charts { @for chart in &charts { (chart.show(first.at, last.at)) } }
+        }
+    }
+}
+
+/// The handlers that are behind or fail.
+pub(super) fn behind(cx: &Context, signals: &Signals) -> Markup {
+    let all = signals.handlers.iter().map(|handler| (handler, of_handler(cx, signals, handler)));
+    let is_fine = |points: &[Point]| {
+        matches!(Outlook::of(points), Outlook::Empty | Outlook::InTime) && current(points).dead == 0
+    };
+    let behind: Vec<_> = all.filter(|(_, points)| !is_fine(points)).collect();
+    html! {
+        @if !behind.is_empty() {
+            section.card {
+                div.head { h2 { "Handlers that are behind" } span.muted { "Each trend links to the handler's charts" } }
+                table.cards {
+                    thead { tr { th { "Handler" } th.number { "Backlog" } th.number { "Dead letters" } th { "Trend" } } }
+                    tbody { @for (handler, points) in &behind {
+                        @let now = current(points);
+                        tr {
+                            th scope="row" { code { (handler.name()) } }
+                            td.number.zero[now.backlog == 0] data-title="Backlog" { (at_least(now.backlog, now.is_complete)) }
+                            td.number.zero[now.dead == 0] data-title="Dead letters" { (number(now.dead)) }
+                            td { (trend(handler, points)) }
+                        }
+                    } }
+                }
+            }
+        }
+    }
+}
