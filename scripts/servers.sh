@@ -132,9 +132,10 @@ start_servers() {
     if [ "${!way}" = packages ]; then packages+=($("${name}_packages")); fi
   done
   if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
-    # For the TLS of Kafka's client, and for the clients in tests/foreign.
+    # For the TLS of Kafka's client, for the clients in tests/foreign, and for servers/npm.sh.
     { pkg-config --exists openssl && command -v openssl; } >/dev/null 2>&1 || packages+=(libssl-dev openssl pkg-config)
     python3 -c 'import ensurepip' 2>/dev/null || packages+=(python3-venv)
+    command -v curl >/dev/null || packages+=(ca-certificates curl)
   fi
   if [ ${#packages[@]} != 0 ]; then install_packages "${packages[@]}"; fi
   make_temporary

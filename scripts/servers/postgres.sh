@@ -2,9 +2,10 @@
 
 # The server lives as long as one test run, so commits needn't wait for the disk. Transactions, locks and isolation are
 # the same. Tests that crash a process crash a client, never the server. Parallel tests need many connections. Debezium
-# needs the logical level.
+# needs the logical level, and a test of the doctor a prepared transaction.
 postgres_settings=(
   -c max_connections=300 -c fsync=off -c synchronous_commit=off -c full_page_writes=off -c wal_level=logical
+  -c max_prepared_transactions=1
 )
 
 postgres_title() { echo PostgreSQL; }

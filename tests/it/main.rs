@@ -8,6 +8,7 @@ mod event;
 mod handler;
 mod operate;
 mod order;
+mod passwords;
 mod publish;
 mod relay;
 mod repo;

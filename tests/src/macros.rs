@@ -1,35 +1,31 @@
 //! Macros that run a test on every database.
 
-/// Runs each `async fn name(database: &TestDatabase)` on SQLite, PostgreSQL and MySQL/MariaDB.
+/// Runs each `async fn name(database: &TestDatabase)` on SQLite, PostgreSQL and MySQL/MariaDB. With `name on [postgres, mysql]`,
+/// there are tests only for those.
 #[macro_export]
 macro_rules! for_each_database {
-    ($($name:ident),+ $(,)?) => { $(
-        mod $name {
-            $crate::for_each_database!(@one $name, sqlite, Sqlite);
-            $crate::for_each_database!(@one $name, postgres, Postgres);
-            $crate::for_each_database!(@one $name, mysql, MySql);
-        }
-    )+ };
-    (@one $name:ident, $module:ident, $backend:ident) => {
-        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-        async fn $module() {
-            let path = concat!(module_path!(), "::", stringify!($module));
-            let database = $crate::database::TestDatabase::ready($crate::database::Backend::$backend, path).await;
-            super::$name(&database).await;
-            database.drop().await;
-        }
+    ($($name:ident $(on $only:tt)?),+ $(,)?) => { $($crate::for_each_database!(@tests ready $name $($only)?);)+ };
+    (@tests $new:ident $name:ident) => { $crate::for_each_database!(@tests $new $name [sqlite, postgres, mysql]); };
+    (@tests $new:ident $name:ident [$($kind:ident),+]) => {
+        mod $name { $(
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            async fn $kind() {
+                let (backend, path) = ($crate::for_each_database!(@backend $kind), concat!(module_path!(), "::", stringify!($kind)));
+                let database = $crate::database::TestDatabase::$new(backend, path).await;
+                super::$name(&database).await;
+                database.drop().await;
+            }
+        )+ }
     };
+    (@backend sqlite) => { $crate::database::Backend::Sqlite };
+    (@backend postgres) => { $crate::database::Backend::Postgres };
+    (@backend mysql) => { $crate::database::Backend::MySql };
 }
 
 /// Like [`for_each_database`], without SQLite: for connections that break, and for several writers at once.
 #[macro_export]
 macro_rules! for_each_server {
-    ($($name:ident),+ $(,)?) => { $(
-        mod $name {
-            $crate::for_each_database!(@one $name, postgres, Postgres);
-            $crate::for_each_database!(@one $name, mysql, MySql);
-        }
-    )+ };
+    ($($name:ident),+ $(,)?) => { $crate::for_each_database! { $($name on [postgres, mysql]),+ } };
 }
 
 /// Runs each `async fn name(subject: impl Subject)` of the conformance suite on all four stores.
@@ -70,20 +66,5 @@ macro_rules! for_each_store {
 /// Like [`for_each_database`], without any tables.
 #[macro_export]
 macro_rules! for_each_empty_database {
-    ($($name:ident),+ $(,)?) => { $(
-        mod $name {
-            $crate::for_each_empty_database!(@one $name, sqlite, Sqlite);
-            $crate::for_each_empty_database!(@one $name, postgres, Postgres);
-            $crate::for_each_empty_database!(@one $name, mysql, MySql);
-        }
-    )+ };
-    (@one $name:ident, $module:ident, $backend:ident) => {
-        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-        async fn $module() {
-            let path = concat!(module_path!(), "::", stringify!($module));
-            let database = $crate::database::TestDatabase::empty($crate::database::Backend::$backend, path).await;
-            super::$name(&database).await;
-            database.drop().await;
-        }
-    };
+    ($($name:ident $(on $only:tt)?),+ $(,)?) => { $($crate::for_each_database!(@tests empty $name $($only)?);)+ };
 }

@@ -326,19 +326,24 @@ async fn is_done<F: Future>(future: &mut Pin<Box<F>>) -> bool {
 async fn a_message_is_not_lost_if_the_call_that_stores_it_is_cancelled(database: &TestDatabase) {
     migrate_for(&database.db, INBOUND).await.unwrap();
     let local = LocalPublisher::new(SeaOrmStore::with_tables(database.db.clone(), INBOUND)).keep_unhandled();
-    let publish = |key| Box::pin(local.publish(message("orders.order-placed.v1", key)));
-    let [mut first, mut second, mut third] = ["a", "b", "c"].map(publish);
-    for call in [&mut first, &mut second, &mut third] {
-        if is_done(call).await {
-            return; // On a busy machine, the database can answer within one poll. Then nothing is cancelled.
+    // On a busy machine, the database can answer within one poll. Then nothing is cancelled, and it takes another round.
+    let (mut round, mut result) = (0, None);
+    while result.is_none() {
+        round += 1;
+        assert!(round < 100, "no call could be cancelled");
+        let publish =
+            |key| Box::pin(local.publish(message("orders.order-placed.v1", &format!("{key}-{round}"))));
+        let [mut first, mut second, mut third] = ["a", "b", "c"].map(publish);
+        if is_done(&mut first).await || is_done(&mut second).await || is_done(&mut third).await {
+            continue;
+        }
+        first.await.unwrap();
+        // Now the second one stores its message and the third one's.
+        if !is_done(&mut second).await {
+            drop(second);
+            result = Some(third.await);
         }
     }
-    first.await.unwrap();
-    // Now the second one stores its message and the third one's.
-    if is_done(&mut second).await {
-        return;
-    }
-    drop(second);
-    let result = third.await;
-    assert!(result.is_err() || database.count("in_outbox").await > 1, "the message is lost");
+    let stored = database.count(&format!("in_outbox WHERE ordering_key LIKE '%c-{round}'")).await;
+    assert!(result.unwrap().is_err() || stored == 1, "the message is lost");
 }

@@ -1,5 +1,8 @@
+/// Documents as other tools and people write them.
+pub(super) mod spellings;
+
 use super::differences;
-use crate::web::browser::Browser;
+use crate::web::browser::{Browser, downloaded};
 use outbox_contracts::{AsyncApi, Broker, ContractError, ContractErrors, check_received};
 use outbox_core::{
     HandlerError, OutboxEvent, Router,
@@ -164,7 +167,7 @@ fn only_error(result: Result<(), ContractErrors>) -> ContractError {
 #[tokio::test]
 async fn the_official_parser_accepts_the_document() {
     let browser = Browser::open().await;
-    let parser = include_str!("asyncapi-parser/index.js");
+    let parser = downloaded("asyncapi");
     let parse = "const [text, done] = arguments;
         const Parser = AsyncAPIParser.default || AsyncAPIParser.Parser || AsyncAPIParser;
         new Parser().parse(text).then(({ document, diagnostics }) => done({
@@ -333,10 +336,10 @@ fn the_schema_of_a_deleted_type_is_kept() {
 #[test]
 fn a_file_of_another_kind_is_not_overwritten() {
     let (document, path) = published("kind", |_| ());
-    for text in ["[]", r#"{"asyncapi":"2.6.0"}"#, "asyncapi: 3.0.0"] {
+    for text in ["[]", r#"{"asyncapi":"2.6.0"}"#, "openapi: 3.0.0"] {
         fs::write(&path, text).unwrap();
         let error = only_error(document.clone().update(true).check(&path)).to_string();
-        assert!(error.contains("it isn't an AsyncAPI 3 document in JSON"), "{error}");
+        assert!(error.contains("it isn't an AsyncAPI 3 document"), "{error}");
         assert_eq!(fs::read_to_string(&path).unwrap(), text);
     }
 }

@@ -93,6 +93,18 @@ fn without_changes_the_lock_file_stays_as_it_is() {
 }
 
 #[test]
+fn a_lock_file_from_windows_is_read_like_the_plain_one() {
+    let lock = LockFile::new("encodings");
+    lock.update(&[payload::<First>()]).unwrap();
+    let broken = lock.check(&[payload::<u8>()]).unwrap_err().to_string();
+    for bytes in super::asyncapi::spellings::encodings(&lock.text()) {
+        std::fs::write(&lock.0, bytes).unwrap();
+        assert_eq!(lock.check(&[payload::<First>()]).unwrap().events, 1);
+        assert_eq!(lock.check(&[payload::<u8>()]).unwrap_err().to_string(), broken);
+    }
+}
+
+#[test]
 fn a_compatible_change_must_be_recorded() {
     let lock = LockFile::new("additive");
     lock.update(&[payload::<First>()]).unwrap();

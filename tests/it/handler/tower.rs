@@ -6,7 +6,7 @@ use outbox_core::{
 };
 use outbox_seaorm::{HandlerPool, OutboxTransaction, SeaOrmStore, Tx};
 use outbox_tests::{
-    database::{Backend, TestDatabase, connect},
+    database::{TestDatabase, connect},
     events::{OrderPlaced, OrderShipped, placed, placed_many},
     for_each_database,
     proxy::Proxy,
@@ -39,7 +39,7 @@ use tower::{
 
 for_each_database! {
     a_retry_layer_repeats_no_effect,
-    a_retry_layer_repeats_no_effect_after_a_lost_commit_response,
+    a_retry_layer_repeats_no_effect_after_a_lost_commit_response on [postgres, mysql], // SQLite has no connection that could break.
     a_layer_that_calls_a_handler_twice_causes_one_effect,
     a_broker_that_never_answers_times_out_and_frees_its_connection,
 }
@@ -341,9 +341,6 @@ async fn a_retry_layer_repeats_no_effect(database: &TestDatabase) {
 }
 
 async fn a_retry_layer_repeats_no_effect_after_a_lost_commit_response(database: &TestDatabase) {
-    if database.backend == Backend::Sqlite {
-        return; // SQLite has no connection that could break.
-    }
     let calls = Arc::new(AtomicU32::new(0));
     let count = calls.clone();
     let handle = move |event: OrderPlaced, tx: Tx| {

@@ -13,9 +13,9 @@ use std::sync::atomic::{AtomicI32, Ordering::Relaxed};
 for_each_database! {
     an_effect_happens_once_when_its_relay_is_killed_at_any_statement,
     an_effect_happens_once_when_its_relay_is_killed_at_any_time,
-    an_effect_happens_once_when_several_relays_are_killed,
+    an_effect_happens_once_when_several_relays_are_killed on [postgres, mysql], // One relay on SQLite.
     an_effect_of_a_handler_that_kills_its_process_is_undone,
-    a_relay_that_was_stopped_past_its_lease_undoes_its_effect_when_it_resumes,
+    a_relay_that_was_stopped_past_its_lease_undoes_its_effect_when_it_resumes on [postgres, mysql], // A stopped writer blocks all others, so no relay can recover the row.
 }
 
 /// Orders with two handlers that count them.
@@ -107,9 +107,6 @@ async fn an_effect_happens_once_when_its_relay_is_killed_at_any_time(database: &
 }
 
 async fn an_effect_happens_once_when_several_relays_are_killed(database: &TestDatabase) {
-    if database.backend == Backend::Sqlite {
-        return; // One relay on SQLite.
-    }
     let counted = Counted::new(database).await;
     for round in 0..6 {
         counted.place(60, 1).await;
@@ -141,9 +138,6 @@ async fn an_effect_of_a_handler_that_kills_its_process_is_undone(database: &Test
 }
 
 async fn a_relay_that_was_stopped_past_its_lease_undoes_its_effect_when_it_resumes(database: &TestDatabase) {
-    if database.backend == Backend::Sqlite {
-        return; // A stopped writer blocks all others, so no relay can recover the row.
-    }
     let counted = Counted::new(database).await;
     // Otherwise the two relays would wait for each other's lock on the counter.
     database.db.execute_unprepared("DELETE FROM counter").await.unwrap();

@@ -33,7 +33,7 @@ for_each_database! {
     a_running_relay_purges,
     the_history_of_a_row_stays_until_it_is_dispatched_or_resolved,
     resolved_dead_letters_have_their_own_purge,
-    one_purge_runs_at_a_time,
+    one_purge_runs_at_a_time on [postgres, mysql], // There is only one writer.
     live_relays_announce_their_handlers,
     a_lost_row_is_not_recovered_while_its_event_is_paused,
 }
@@ -334,9 +334,6 @@ async fn resolved_dead_letters_have_their_own_purge(database: &TestDatabase) {
 }
 
 async fn one_purge_runs_at_a_time(database: &TestDatabase) {
-    if !database.backend.has_concurrent_writers() {
-        return; // There is only one writer.
-    }
     let subject = Sql::new(database);
     subject.append(&placed_many(1)).await;
     let (token, rows) = claim(&subject, 1, at(0)).await;

@@ -3,7 +3,7 @@ use outbox_core::{
 };
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
-    database::{Backend, TestDatabase, connect},
+    database::{TestDatabase, connect},
     events::{OrderPlaced, placed, placed_many},
     for_each_database,
     interposed::{Asked, Interposed},
@@ -23,8 +23,8 @@ use std::{
 use tokio::sync::Semaphore;
 
 for_each_database! {
-    a_relay_recovers_when_its_database_comes_back,
-    a_relay_on_a_standby_is_unhealthy_until_the_standby_is_promoted,
+    a_relay_recovers_when_its_database_comes_back on [postgres, mysql], // It has no network connection.
+    a_relay_on_a_standby_is_unhealthy_until_the_standby_is_promoted on [postgres], // On MySQL, read-only is a setting of the whole server, which other tests use.
 }
 
 fn accepting() -> Router {
@@ -33,9 +33,6 @@ fn accepting() -> Router {
 }
 
 async fn a_relay_recovers_when_its_database_comes_back(database: &TestDatabase) {
-    if database.backend == Backend::Sqlite {
-        return; // It has no network connection.
-    }
     let proxy = Proxy::before(&database.url).await;
     let subject = Sql::new(database);
     subject.append(&placed_many(20)).await;
@@ -77,9 +74,6 @@ async fn a_relay_recovers_when_its_database_comes_back(database: &TestDatabase) 
 }
 
 async fn a_relay_on_a_standby_is_unhealthy_until_the_standby_is_promoted(database: &TestDatabase) {
-    if database.backend != Backend::Postgres {
-        return; // On MySQL, read-only is a setting of the whole server, which other tests use.
-    }
     let name = database.url.rsplit_once('/').unwrap().1.to_owned();
     let server = connect(&database.url, 1).await;
     let db = connect(&database.url, 4).await;

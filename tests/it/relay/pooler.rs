@@ -4,20 +4,17 @@ use outbox_seaorm::{
     notify,
 };
 use outbox_tests::{
-    database::{Backend, TestDatabase, behind_pooler, connect},
+    database::{TestDatabase, behind_pooler, connect},
     for_each_database,
 };
 use sea_orm::{ConnectionTrait, DbBackend, Statement};
 
 for_each_database! {
-    wake_ups_are_not_received_through_a_pooler,
-    the_doctor_finds_a_pooler_that_loses_statements,
+    wake_ups_are_not_received_through_a_pooler on [postgres], // Only PostgreSQL has wake-ups.
+    the_doctor_finds_a_pooler_that_loses_statements on [postgres],
 }
 
 async fn wake_ups_are_not_received_through_a_pooler(database: &TestDatabase) {
-    if database.backend != Backend::Postgres {
-        return; // Only PostgreSQL has wake-ups.
-    }
     let db = connect(&behind_pooler(database), 1).await;
     let refused = notify::receive_wakeups(db.clone()).await.unwrap_err().to_string();
     assert!(refused.starts_with("a pooler in front of PostgreSQL can't pass on wake-ups"), "{refused}");
@@ -29,9 +26,6 @@ async fn wake_ups_are_not_received_through_a_pooler(database: &TestDatabase) {
 
 /// PgBouncer before 1.21 loses them, and so do later versions without `max_prepared_statements`.
 async fn the_doctor_finds_a_pooler_that_loses_statements(database: &TestDatabase) {
-    if database.backend != Backend::Postgres {
-        return;
-    }
     let url = behind_pooler(database);
     let mut loses_statements = false;
     // All get the one session, with the prepared statement of the first. They stay, because the pooler can close it with them.

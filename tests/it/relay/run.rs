@@ -24,7 +24,7 @@ use std::{
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
 for_each_database! {
-    an_event_that_commits_after_a_later_one_is_dispatched,
+    an_event_that_commits_after_a_later_one_is_dispatched on [postgres, mysql], // SQLite has one writer at a time.
     nothing_that_many_writers_commit_is_lost,
     a_commit_in_the_same_process_wakes_the_relay,
     polling_finds_events_without_a_wake_up,
@@ -71,10 +71,6 @@ fn only_woken() -> RelayConfig {
 async fn an_event_that_commits_after_a_later_one_is_dispatched(database: &TestDatabase) {
     let seen = Seen::default();
     let relay = relay(database, seeing(&seen));
-    if !database.backend.has_concurrent_writers() {
-        // There is one writer at a time, so a later transaction can't commit first.
-        return;
-    }
     let slow = database.db.begin().await.unwrap();
     append(&slow, OrderPlaced { order_id: 1, total_cents: 1 }).await.unwrap();
     let quick = database.db.begin().await.unwrap();

@@ -14,7 +14,7 @@ use std::time::Duration;
 for_each_database! {
     an_appended_event_is_stored_only_if_its_transaction_commits,
     append_once_stores_a_message_id_once,
-    append_once_finds_a_message_that_is_newer_than_its_snapshot,
+    append_once_finds_a_message_that_is_newer_than_its_snapshot on [postgres, mysql],
     concurrent_producers_of_one_message_store_one_row,
     an_event_ordered_by_aggregate_needs_an_aggregate,
     events_can_be_scheduled_but_not_in_order,
@@ -56,9 +56,6 @@ async fn append_once_stores_a_message_id_once(database: &TestDatabase) {
 }
 
 async fn append_once_finds_a_message_that_is_newer_than_its_snapshot(database: &TestDatabase) {
-    if !database.backend.has_concurrent_writers() {
-        return;
-    }
     let id = MessageId::new();
     let tx = database.db.begin().await.unwrap();
     // On MySQL, the first query fixes what the transaction sees.

@@ -31,8 +31,8 @@ for_each_database! {
     a_half_finished_save_is_never_committed,
     a_commit_wakes_the_relay,
     a_commit_that_stores_nothing_is_an_error,
-    a_commit_without_an_answer_is_not_repeated,
-    a_transaction_without_its_savepoint_stores_nothing,
+    a_commit_without_an_answer_is_not_repeated on [postgres, mysql], // It has no connection that could break.
+    a_transaction_without_its_savepoint_stores_nothing on [postgres, mysql], // It has no such errors.
 }
 
 async fn counts(database: &TestDatabase) -> (i64, i64) {
@@ -76,9 +76,6 @@ async fn a_failed_closure_rolls_back_everything(database: &TestDatabase) {
 }
 
 async fn a_commit_without_an_answer_is_not_repeated(database: &TestDatabase) {
-    if database.backend == Backend::Sqlite {
-        return; // It has no connection that could break.
-    }
     let proxy = Proxy::before(&database.url).await;
     let db = connect(&proxy.url, 1).await;
     proxy.lose_the_next_commits_answer();
@@ -122,7 +119,7 @@ async fn a_transaction_without_its_savepoint_stores_nothing(database: &TestDatab
             let level = Some(IsolationLevel::ReadCommitted);
             assert!(tx.begin_with_config(level, None).await.is_err());
         }
-        Backend::Sqlite => return, // It has no such errors.
+        Backend::Sqlite => unreachable!(),
     }
     for code in ["A-2", "A-3"] {
         assert!(Order::place(code).save(&tx).await.is_err());

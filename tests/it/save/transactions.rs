@@ -25,9 +25,9 @@ for_each_database! {
     a_save_with_a_lost_commit_response_is_recognised_as_stored,
     a_save_that_failed_before_its_commit_can_be_repeated,
     an_ordered_event_locks_an_unchanged_root,
-    a_deadlock_in_a_save_reaches_the_caller,
-    a_row_that_changed_after_the_snapshot_ends_the_transaction,
-    ids_that_exist_already_do_not_look_like_a_stored_message,
+    a_deadlock_in_a_save_reaches_the_caller on [postgres, mysql], // A single writer can't deadlock.
+    a_row_that_changed_after_the_snapshot_ends_the_transaction on [mysql],
+    ids_that_exist_already_do_not_look_like_a_stored_message on [postgres], // The others continue after the highest id.
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -284,9 +284,6 @@ async fn change_both<C: TransactionTrait>(
 }
 
 async fn a_deadlock_in_a_save_reaches_the_caller(database: &TestDatabase) {
-    if database.backend == Backend::Sqlite {
-        return; // A single writer can't deadlock.
-    }
     let db = connect(&database.url, 2).await;
     for code in ["A-1", "A-2"] {
         Order::place(code).save(&db).await.unwrap();
@@ -330,14 +327,9 @@ async fn a_deadlock_in_a_save_reaches_the_caller(database: &TestDatabase) {
 
 /// With this setting, which newer versions of MariaDB have by default, the error undoes the whole transaction.
 async fn a_row_that_changed_after_the_snapshot_ends_the_transaction(database: &TestDatabase) {
-    if database.backend != Backend::MySql {
-        return;
-    }
     Order::place("A-1").save(&database.db).await.unwrap();
     let db = connect(&database.url, 1).await;
-    if db.execute_unprepared("SET innodb_snapshot_isolation = ON").await.is_err() {
-        return; // MySQL doesn't have it.
-    }
+    let has_setting = db.execute_unprepared("SET innodb_snapshot_isolation = ON").await.is_ok();
     let tx = OutboxTransaction::begin(&db).await.unwrap();
     Order::place("undone").save(&tx).await.unwrap();
     let mut order = Order::from(orders::Entity::find().one(&tx).await.unwrap().unwrap());
@@ -346,18 +338,17 @@ async fn a_row_that_changed_after_the_snapshot_ends_the_transaction(database: &T
     database.db.execute_unprepared(change).await.unwrap();
     order.status = Set("mine".into());
     order.raise(OrderShipped { carrier: "x".into() });
-    let failed = order.save(&tx).await.unwrap_err();
-    assert!(failed.is_transient(), "{failed}");
-    assert!(Order::place("too late").save(&tx).await.is_err());
-    assert!(tx.commit().await.is_err());
-    assert_eq!((database.count("orders").await, database.count("outbox").await), (1, 1));
+    // MySQL doesn't have the setting, and changes the row.
+    let failed = order.save(&tx).await.err();
+    assert_eq!(failed.as_ref().map(SaveError::is_transient), has_setting.then_some(true), "{failed:?}");
+    assert_eq!(Order::place("too late").save(&tx).await.is_err(), has_setting);
+    assert_eq!(tx.commit().await.is_err(), has_setting);
+    let expected = if has_setting { (1, 1) } else { (3, 4) };
+    assert_eq!((database.count("orders").await, database.count("outbox").await), expected);
 }
 
 /// This happens if a database was restored without the values of its sequences.
 async fn ids_that_exist_already_do_not_look_like_a_stored_message(database: &TestDatabase) {
-    if database.backend != Backend::Postgres {
-        return; // The others continue after the highest id.
-    }
     Order::place("A-1").save(&database.db).await.unwrap();
     database.db.execute_unprepared("ALTER TABLE outbox ALTER COLUMN id RESTART WITH 1").await.unwrap();
     let mut order = Order::place("A-2");

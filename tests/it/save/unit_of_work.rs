@@ -4,7 +4,7 @@ use outbox_seaorm::{
     migrate_for, save_all,
 };
 use outbox_tests::{
-    database::{Backend, TestDatabase, connect},
+    database::{TestDatabase, connect},
     entities::{FullOrder, Note, Order, Ticket, notes, orders, tickets},
     events::{CustomerMoved, NoteTaken, OrderPlaced, OrderShipped},
     for_each_database,
@@ -25,7 +25,7 @@ for_each_database! {
     a_failed_unit_writes_nothing_and_can_be_repeated,
     a_failed_unit_inside_a_transaction_writes_nothing,
     all_aggregates_of_a_unit_learn_of_a_rollback,
-    a_unit_with_a_lost_commit_response_is_recognised_as_stored,
+    a_unit_with_a_lost_commit_response_is_recognised_as_stored on [postgres, mysql], // SQLite has no connection that could break; another test cancels a unit.
     an_already_stored_message_blocks_only_its_own_aggregate,
     a_cancelled_unit_keeps_roots_and_events,
     a_unit_may_need_several_inserts,
@@ -177,10 +177,6 @@ async fn all_aggregates_of_a_unit_learn_of_a_rollback(database: &TestDatabase) {
 }
 
 async fn a_unit_with_a_lost_commit_response_is_recognised_as_stored(database: &TestDatabase) {
-    // SQLite has no connection that could break; another test cancels a unit.
-    if database.backend == Backend::Sqlite {
-        return;
-    }
     let mut all = orders_named(1..3);
     let proxy = Proxy::before(&database.url).await;
     let db = connect(&proxy.url, 1).await;

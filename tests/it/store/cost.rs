@@ -18,13 +18,13 @@ use std::time::Duration;
 for_each_database! {
     rows_without_a_handler_cost_a_claim_nothing,
     rows_that_are_due_later_cost_a_claim_nothing,
-    rows_that_are_due_as_well_cost_a_claim_nothing,
+    rows_that_are_due_as_well_cost_a_claim_nothing on [sqlite, mysql], // The first claim of a backlog may scan a small table; see plans.rs.
     rows_that_are_finished_cost_a_claim_nothing,
     rows_that_are_finished_cost_the_signals_nothing,
     a_claim_respects_its_limit_with_any_statistics,
     rows_that_are_finished_cost_a_list_of_others_nothing,
     later_rows_of_a_key_cost_a_claim_nothing,
-    claims_and_marks_wait_for_the_disk,
+    claims_and_marks_wait_for_the_disk on [postgres], // The others have no setting for a single transaction.
 }
 
 /// The number of other rows, and the additional reads that they can cause because an index gets another level.
@@ -173,9 +173,6 @@ async fn rows_that_are_due_later_cost_a_claim_nothing(database: &TestDatabase) {
 }
 
 async fn rows_that_are_due_as_well_cost_a_claim_nothing(database: &TestDatabase) {
-    if database.backend == Backend::Postgres {
-        return; // The first claim of a backlog may scan a small table; see plans.rs.
-    }
     let subject = Sql::new(database);
     same_cost(database, async || {
         // Rows of one transaction are due at the same time, and are read together.
@@ -466,9 +463,6 @@ const NOTE_COMMITS: &str = "
 
 /// If the server lost a claim in a crash, its fencing token would be used again.
 async fn claims_and_marks_wait_for_the_disk(database: &TestDatabase) {
-    if database.backend != Backend::Postgres {
-        return; // The others have no setting for a single transaction.
-    }
     database.db.execute_unprepared(NOTE_COMMITS).await.unwrap();
     Sql::new(database).append(&[placed(1), placed(2).with_ordering_key("k")]).await;
     let router = Router::builder().ignore::<OrderPlaced>().build().unwrap();

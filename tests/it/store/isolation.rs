@@ -5,7 +5,7 @@ use outbox_core::{
 use outbox_seaorm::{Outbox, SeaOrmStore};
 use outbox_tests::{
     conformance::{at, claim},
-    database::{Backend, TestDatabase, connect},
+    database::{TestDatabase, connect},
     entities::Order,
     events::{OrderPlaced, placed, placed_many},
     for_each_database,
@@ -29,12 +29,12 @@ use tokio::{
 };
 
 for_each_database! {
-    a_relay_uses_read_committed_whatever_the_default_is,
+    a_relay_uses_read_committed_whatever_the_default_is on [postgres], // Only on PostgreSQL can a trigger read the isolation level.
     producers_and_relays_do_not_disturb_each_other,
-    a_mark_is_retried_after_a_deadlock,
+    a_mark_is_retried_after_a_deadlock on [postgres, mysql], // With one writer at a time, there are no deadlocks.
     purges_conflict_with_no_other_transaction,
     an_old_lock_of_a_key_is_purged_unless_it_is_held,
-    an_open_transaction_is_not_reported_as_missing_tables,
+    an_open_transaction_is_not_reported_as_missing_tables on [sqlite, mysql], // It accepts a second BEGIN.
 }
 
 const PLACED: OrderPlaced = OrderPlaced { order_id: 1, total_cents: 100 };
@@ -56,9 +56,6 @@ fn relay(db: sea_orm::DatabaseConnection, name: &str) -> Relay<SeaOrmStore> {
 }
 
 async fn a_relay_uses_read_committed_whatever_the_default_is(database: &TestDatabase) {
-    if database.backend != Backend::Postgres {
-        return; // Only on PostgreSQL can a trigger read the isolation level.
-    }
     Sql::new(database).append(&placed_many(40)).await;
     let name = database.url.rsplit_once('/').unwrap().1;
     for sql in [
@@ -122,9 +119,6 @@ async fn producers_and_relays_do_not_disturb_each_other(database: &TestDatabase)
 }
 
 async fn a_mark_is_retried_after_a_deadlock(database: &TestDatabase) {
-    if !database.backend.has_concurrent_writers() {
-        return; // With one writer at a time, there are no deadlocks.
-    }
     let subject = Sql::new(database);
     subject.append(&placed_many(30)).await;
     let (token, rows) = claim(&subject, 30, None).await;
@@ -227,9 +221,6 @@ async fn an_old_lock_of_a_key_is_purged_unless_it_is_held(database: &TestDatabas
 }
 
 async fn an_open_transaction_is_not_reported_as_missing_tables(database: &TestDatabase) {
-    if database.backend == Backend::Postgres {
-        return; // It accepts a second BEGIN.
-    }
     let db = connect(&database.url, 1).await;
     db.execute_unprepared("BEGIN").await.unwrap();
     db.query_one_raw(Statement::from_string(db.get_database_backend(), "SELECT 1")).await.unwrap();

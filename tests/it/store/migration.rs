@@ -22,7 +22,7 @@ for_each_empty_database! {
 
 for_each_database! {
     constraints_reject_invalid_states,
-    no_index_names_a_column_that_a_claim_changes,
+    no_index_names_a_column_that_a_claim_changes on [postgres],
 }
 
 struct Migrator;
@@ -144,9 +144,6 @@ async fn constraints_reject_invalid_states(database: &TestDatabase) {
 
 /// On PostgreSQL, an index on such a column, even in its predicate, would prevent heap-only updates (HOT).
 async fn no_index_names_a_column_that_a_claim_changes(database: &TestDatabase) {
-    if database.backend != Backend::Postgres {
-        return;
-    }
     let sql = "SELECT indexname, indexdef FROM pg_indexes WHERE tablename = 'outbox'";
     let rows =
         database.db.query_all_raw(Statement::from_string(sea_orm::DbBackend::Postgres, sql)).await.unwrap();

@@ -16,7 +16,7 @@ use sea_orm::{ConnectionTrait, DbBackend, QueryResult, Statement, TransactionTra
 
 for_each_database! {
     no_statement_scans_a_table_with_statistics_of_an_empty_one,
-    a_backlog_is_not_scanned_with_plans_for_an_empty_table,
+    a_backlog_is_not_scanned_with_plans_for_an_empty_table on [postgres], // The others plan each statement again.
 }
 
 /// Tables that grow.
@@ -55,9 +55,6 @@ const CLAIMS: i32 = 30;
 
 /// PostgreSQL keeps the plans of prepared statements until the table is analysed again.
 async fn a_backlog_is_not_scanned_with_plans_for_an_empty_table(database: &TestDatabase) {
-    if database.backend != Backend::Postgres {
-        return; // The others plan each statement again.
-    }
     let subject = Sql::new(database);
     freeze_statistics(database).await;
     let relay = connect(&database.url, 1).await;

@@ -17,7 +17,7 @@ use outbox_core::{
 use outbox_seaorm::{HandlerPool, Inbox, Once, Outbox, SaveError, SeaOrmStore, Tx, migrate};
 use outbox_tests::{
     conformance::{Time, at, request},
-    database::{Backend, TestDatabase},
+    database::TestDatabase,
     entities::Note,
     events::{CodeRequested, CustomerMoved, NoteTaken, placed},
     for_each_database,
@@ -35,8 +35,8 @@ use std::{
 };
 
 for_each_database! {
-    each_role_may_do_its_work,
-    no_role_may_do_more,
+    each_role_may_do_its_work on [postgres, mysql], // SQLite has no logins.
+    no_role_may_do_more on [postgres, mysql], // SQLite has no logins.
 }
 
 /// A store that does each operation with the login for it.
@@ -147,9 +147,6 @@ impl Subject for LeastRights {
 }
 
 async fn each_role_may_do_its_work(database: &TestDatabase) {
-    if database.backend == Backend::Sqlite {
-        return; // SQLite has no logins.
-    }
     let logins = Logins::create(database).await;
     let (relay, producer) = (logins.connect("relay").await, logins.connect("producer").await);
     let store = ByRole {
@@ -224,9 +221,6 @@ async fn handle(db: &DatabaseConnection) {
 }
 
 async fn no_role_may_do_more(database: &TestDatabase) {
-    if database.backend == Backend::Sqlite {
-        return; // SQLite has no logins.
-    }
     let event = placed(1);
     let id = Sql::new(database).append(std::slice::from_ref(&event)).await[0];
     let logins = Logins::create(database).await;

@@ -138,3 +138,11 @@ impl Browser {
         self.0.close().await.unwrap();
     }
 }
+
+/// A script of others, by its name in `scripts/servers/npm.sh`.
+pub(crate) fn downloaded(name: &str) -> String {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/servers/npm.sh");
+    let output = std::process::Command::new("bash").args([script, name]).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}

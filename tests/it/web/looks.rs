@@ -1,4 +1,8 @@
-use super::{INVOICE, Service, ann, browser::Browser, console, database, shop};
+use super::{
+    INVOICE, Service, ann,
+    browser::{Browser, downloaded},
+    console, database, shop,
+};
 use crate::operate::handed_over::handed_over;
 use chrono::{DateTime, TimeDelta};
 use fantoccini::Locator;
@@ -6,7 +10,7 @@ use outbox_core::{OutboxOperator, RowId, operate::Signals};
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::database::TestDatabase;
 use serde_json::json;
-use std::{fs, path::Path, time::Duration};
+use std::{fs, path::Path};
 
 /// Checks a page for barriers, by the rules of WCAG 2.2 A and AA.
 const AXE: &str = "const done = arguments[arguments.length - 1];
@@ -38,7 +42,7 @@ const SMALL: &str = "return [...document.querySelectorAll('nav a, #find, main bu
         return box.left < 0 || box.right > innerWidth || box.height < least;
     }).map((control) => control.outerHTML)";
 
-async fn size(browser: &Browser, width: u32, height: u32, scheme: &str) {
+pub(super) async fn size(browser: &Browser, width: u32, height: u32, scheme: &str) {
     let size = json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 700 });
     browser.chromium("Emulation.setDeviceMetricsOverride", size).await;
     let touch = json!({ "enabled": width < 700, "maxTouchPoints": 1 });
@@ -93,8 +97,8 @@ async fn handlers_and_deliveries_are_accessible_and_fit_on_a_phone() {
     database.drop().await;
 }
 
-async fn assert_usable(browser: &Browser, service: &Service, pages: &[String]) {
-    let axe = include_str!("axe-core/axe.min.js");
+pub(super) async fn assert_usable(browser: &Browser, service: &Service, pages: &[String]) {
+    let axe = downloaded("axe");
     let mut problems = Vec::new();
     for (width, scheme) in [(1280, "light"), (360, "light"), (320, "dark")] {
         size(browser, width, 900, scheme).await;
@@ -165,13 +169,12 @@ async fn record_an_hour(database: &TestDatabase, record: &impl Fn(&Signals)) {
     let now = SeaOrmStore::new(database.db.clone()).signals().await.unwrap();
     for sample in (1..240_i32).rev() {
         let mut signals = now.clone();
-        let wave = (f64::from(sample) / 9.0).sin() * 40.0 + (f64::from(sample) / 3.7).cos() * 25.0;
-        let wave = Duration::from_secs_f64(150.0 + wave).as_secs();
+        // An outage that ended 25 minutes ago.
+        let rest = u64::try_from(((200 - sample) * 9).min((sample - 10) * 10)).unwrap_or(0);
         signals.at = now.at - TimeDelta::seconds(i64::from(sample) * 15);
-        signals.throughput.last_minute = wave / 50 + 1;
         for event in &mut signals.events {
-            event.ready = wave;
-            event.ready_since = Some(signals.at - TimeDelta::milliseconds(i64::try_from(wave).unwrap() * 9));
+            event.ready = rest;
+            event.ready_since = Some(signals.at - TimeDelta::seconds(i64::try_from(rest).unwrap()));
             let share = u64::try_from(90 - sample.min(90)).unwrap();
             event.blocked = event.blocked * share / 90;
             event.dead.values_mut().for_each(|n| *n = *n * share / 90);

@@ -6,6 +6,8 @@ mod access;
 mod actions;
 /// A browser that a test controls.
 pub(crate) mod browser;
+/// Charts, and the time until a backlog is gone.
+mod charts;
 /// The command `outbox web`.
 mod command;
 /// Handlers, and the events that were handed over to them.
@@ -18,6 +20,8 @@ mod looks;
 mod operators;
 /// Replays in many steps.
 mod replay_many;
+/// Forms and addresses, as people fill them in.
+mod typed;
 /// Updates of open pages, and a database that is away.
 mod updates;
 

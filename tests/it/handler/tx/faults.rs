@@ -1,12 +1,6 @@
 use super::*;
 use outbox_core::{MessageContext, Status};
-use outbox_tests::{
-    database::{Backend, connect},
-    for_each_database,
-    proxy::Proxy,
-    running::Running,
-    wait::until,
-};
+use outbox_tests::{database::connect, for_each_database, proxy::Proxy, running::Running, wait::until};
 use sea_orm::TransactionTrait;
 use std::sync::{
     Arc,
@@ -15,20 +9,17 @@ use std::sync::{
 use tokio::sync::Barrier;
 
 for_each_database! {
-    a_lost_commit_response_is_resolved_by_the_stored_progress,
-    progress_with_a_lost_commit_response_survives_other_marks,
+    a_lost_commit_response_is_resolved_by_the_stored_progress on [postgres, mysql], // SQLite has no connection that could break; another test cancels commits.
+    progress_with_a_lost_commit_response_survives_other_marks on [postgres, mysql],
     a_cancelled_commit_has_its_effect_once,
-    broken_connections_repeat_no_effect,
+    broken_connections_repeat_no_effect on [postgres, mysql],
     a_handler_that_lost_its_lease_is_rolled_back,
-    a_message_handled_by_two_relays_has_one_effect,
-    a_deadlock_between_handlers_is_retried,
-    a_handler_that_ignores_a_deadlock_stores_nothing,
+    a_message_handled_by_two_relays_has_one_effect on [postgres, mysql], // The second transaction waits for the first.
+    a_deadlock_between_handlers_is_retried on [postgres, mysql], // A single writer cannot deadlock.
+    a_handler_that_ignores_a_deadlock_stores_nothing on [postgres, mysql],
 }
 
 async fn a_lost_commit_response_is_resolved_by_the_stored_progress(database: &TestDatabase) {
-    if database.backend == Backend::Sqlite {
-        return; // SQLite has no connection that could break; another test cancels commits.
-    }
     let (mut effects, order) = Effects::of_one(database).await;
     let proxy = Proxy::before(&database.url).await;
     effects.pool = connect(&proxy.url, 2).await;
@@ -42,9 +33,6 @@ async fn a_lost_commit_response_is_resolved_by_the_stored_progress(database: &Te
 
 /// The relay knows only the progress at the time of the claim and the results reported since.
 async fn progress_with_a_lost_commit_response_survives_other_marks(database: &TestDatabase) {
-    if database.backend == Backend::Sqlite {
-        return;
-    }
     let (mut effects, order) = Effects::of_one(database).await;
     let proxy = Proxy::before(&database.url).await;
     effects.pool = connect(&proxy.url, 2).await;
@@ -84,9 +72,6 @@ async fn a_cancelled_commit_has_its_effect_once(database: &TestDatabase) {
 }
 
 async fn broken_connections_repeat_no_effect(database: &TestDatabase) {
-    if database.backend == Backend::Sqlite {
-        return;
-    }
     let mut effects = Effects::new(database).await;
     let proxy = Proxy::before(&database.url).await;
     effects.pool = connect(&proxy.url, 4).await;
@@ -136,9 +121,6 @@ async fn a_handler_that_lost_its_lease_is_rolled_back(database: &TestDatabase) {
 
 /// The second relay recovers the row during the first one's transaction, and both write their effect.
 async fn a_message_handled_by_two_relays_has_one_effect(database: &TestDatabase) {
-    if database.backend == Backend::Sqlite {
-        return; // The second transaction waits for the first.
-    }
     for _ in 0..10 {
         let order = placed(1);
         let effects = match database.count("outbox").await {
@@ -199,9 +181,6 @@ async fn lock_own(
 }
 
 async fn a_deadlock_between_handlers_is_retried(database: &TestDatabase) {
-    if database.backend == Backend::Sqlite {
-        return; // A single writer cannot deadlock.
-    }
     let effects = Effects::new(database).await;
     prepare_deadlock(&effects).await;
     let both_locked = Arc::new(Barrier::new(2));
@@ -222,9 +201,6 @@ async fn a_deadlock_between_handlers_is_retried(database: &TestDatabase) {
 
 /// On MySQL a deadlock ends the transaction, so later statements would be committed separately.
 async fn a_handler_that_ignores_a_deadlock_stores_nothing(database: &TestDatabase) {
-    if database.backend == Backend::Sqlite {
-        return;
-    }
     let effects = Effects::new(database).await;
     prepare_deadlock(&effects).await;
     let both_locked = Arc::new(Barrier::new(2));

@@ -9,9 +9,9 @@ for_each_database! {
     a_handler_that_ends_its_transaction_is_detected,
     an_implicit_commit_is_detected,
     an_ignored_error_prevents_the_commit_on_postgresql,
-    a_task_that_still_holds_the_transaction_fails_the_attempt,
-    an_open_savepoint_fails_the_attempt,
-    handler_transactions_are_read_committed_whatever_the_default,
+    a_task_that_still_holds_the_transaction_fails_the_attempt on [postgres, mysql], // The open transaction blocks all writes, including marks.
+    an_open_savepoint_fails_the_attempt on [postgres, mysql], // The open transaction blocks all writes, including marks.
+    handler_transactions_are_read_committed_whatever_the_default on [postgres, mysql], // On SQLite no other transaction can commit meanwhile.
 }
 
 async fn every_failure_rolls_back_the_effect(database: &TestDatabase) {
@@ -113,9 +113,6 @@ async fn an_ignored_error_prevents_the_commit_on_postgresql(database: &TestDatab
 }
 
 async fn a_task_that_still_holds_the_transaction_fails_the_attempt(database: &TestDatabase) {
-    if database.backend == Backend::Sqlite {
-        return; // The open transaction blocks all writes, including marks.
-    }
     let (effects, order) = Effects::of_one(database).await;
     let (end, ended) = tokio::sync::oneshot::channel::<()>();
     let ended = Arc::new(Mutex::new(Some(ended)));
@@ -139,9 +136,6 @@ async fn a_task_that_still_holds_the_transaction_fails_the_attempt(database: &Te
 
 /// SeaORM would release the savepoint instead of committing, and report success.
 async fn an_open_savepoint_fails_the_attempt(database: &TestDatabase) {
-    if database.backend == Backend::Sqlite {
-        return; // The open transaction blocks all writes, including marks.
-    }
     let (effects, order) = Effects::of_one(database).await;
     let kept = Arc::new(Mutex::new(None));
     let keep = kept.clone();
@@ -165,7 +159,7 @@ async fn an_open_savepoint_fails_the_attempt(database: &TestDatabase) {
 async fn handler_transactions_are_read_committed_whatever_the_default(database: &TestDatabase) {
     let (mut effects, order) = Effects::of_one(database).await;
     match database.backend {
-        Backend::Sqlite => return, // On SQLite no other transaction can commit meanwhile.
+        Backend::Sqlite => unreachable!(),
         Backend::Postgres => {
             let name = database.url.rsplit_once('/').unwrap().1;
             let sql = format!("ALTER DATABASE {name} SET default_transaction_isolation = 'serializable'");

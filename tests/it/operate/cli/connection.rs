@@ -20,7 +20,7 @@ for_each_empty_database! {
 
 for_each_database! {
     passwords_are_never_printed,
-    connections_can_be_encrypted,
+    connections_can_be_encrypted on [postgres, mysql], // It has no connections.
 }
 
 async fn migrate_up_creates_missing_tables(database: &TestDatabase) {
@@ -170,7 +170,7 @@ async fn passwords_are_never_printed(database: &TestDatabase) {
 /// The server of the tests may have no certificate, but the command must not be the one that refuses.
 async fn connections_can_be_encrypted(database: &TestDatabase) {
     let mode = match database.backend {
-        Backend::Sqlite => return, // It has no connections.
+        Backend::Sqlite => unreachable!(),
         Backend::Postgres => "sslmode=require",
         Backend::MySql => "ssl-mode=required",
     };

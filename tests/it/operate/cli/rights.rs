@@ -17,8 +17,8 @@ use tower::ServiceExt;
 
 for_each_database! {
     a_viewer_reads_everything_and_changes_nothing,
-    an_operator_may_run_every_command,
-    tables_with_a_prefix_in_a_schema_have_their_own_roles,
+    an_operator_may_run_every_command on [postgres, mysql], // SQLite has no logins.
+    tables_with_a_prefix_in_a_schema_have_their_own_roles on [postgres, mysql], // SQLite has no logins.
 }
 
 const SINCE: [&str; 4] = ["--publication", "broker.orders", "--since", "2020-01-01 00:00:00"];
@@ -73,9 +73,6 @@ async fn a_viewer_reads_everything_and_changes_nothing(database: &TestDatabase) 
 }
 
 async fn an_operator_may_run_every_command(database: &TestDatabase) {
-    if database.backend == Backend::Sqlite {
-        return; // SQLite has no logins.
-    }
     let subject = Sql::new(database);
     let mut ids = Vec::new();
     for _ in 0..3 {
@@ -114,7 +111,7 @@ async fn an_operator_may_run_every_command(database: &TestDatabase) {
 
 async fn tables_with_a_prefix_in_a_schema_have_their_own_roles(database: &TestDatabase) {
     let schema = match database.backend {
-        Backend::Sqlite => return, // SQLite has no logins.
+        Backend::Sqlite => unreachable!(),
         Backend::Postgres => "billing",
         Backend::MySql => database.url.rsplit_once('/').unwrap().1,
     };

@@ -11,6 +11,7 @@ use outbox_tests::{
     events::placed_many,
     for_each_database,
     logins::Logins,
+    own_server::OwnServer,
     subject::{Sql, Subject},
     wait::until,
 };
@@ -19,13 +20,11 @@ use std::time::Duration;
 
 for_each_database! {
     clock_skew_is_reported,
-    a_serializable_default_level_is_reported,
-    long_transactions_are_reported_until_they_end,
-    prepared_transactions_are_reported,
-    checks_that_the_login_may_not_run_are_reported,
-    sqlite_without_a_write_ahead_log_is_reported,
-    a_reader_that_blocks_the_sqlite_checkpoint_is_reported,
-    a_held_sqlite_write_lock_is_reported,
+    a_serializable_default_level_is_reported on [postgres, mysql], // SQLite has one level.
+    long_transactions_are_reported_until_they_end on [postgres, mysql], // SQLite shows no other connections; a growing log reveals them.
+    checks_that_the_login_may_not_run_are_reported on [postgres, mysql], // SQLite has no logins.
+    a_reader_that_blocks_the_sqlite_checkpoint_is_reported on [sqlite], // The other databases report the transaction itself.
+    a_held_sqlite_write_lock_is_reported on [sqlite], // Only SQLite has a global write lock.
     an_unreachable_database_is_an_error,
 }
 
@@ -48,7 +47,7 @@ async fn clock_skew_is_reported(database: &TestDatabase) {
 
 async fn a_serializable_default_level_is_reported(database: &TestDatabase) {
     let sql = match database.backend {
-        Backend::Sqlite => return, // SQLite has one level.
+        Backend::Sqlite => unreachable!(),
         Backend::Postgres => "SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL SERIALIZABLE",
         Backend::MySql => "SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE",
     };
@@ -69,7 +68,7 @@ async fn a_serializable_default_level_is_reported(database: &TestDatabase) {
 
 async fn long_transactions_are_reported_until_they_end(database: &TestDatabase) {
     let own = match database.backend {
-        Backend::Sqlite => return, // SQLite shows no other connections; a growing log reveals them.
+        Backend::Sqlite => unreachable!(),
         Backend::Postgres => "SELECT CAST(pg_backend_pid() AS bigint)",
         Backend::MySql => "SELECT CAST(CONNECTION_ID() AS SIGNED)",
     };
@@ -104,29 +103,7 @@ async fn long_transactions_are_reported_until_they_end(database: &TestDatabase) 
     db.close().await.unwrap();
 }
 
-async fn prepared_transactions_are_reported(database: &TestDatabase) {
-    if database.backend != Backend::Postgres
-        || number(&database.db, "SELECT CAST(current_setting('max_prepared_transactions') AS bigint)").await
-            == 0
-    {
-        return; // Only PostgreSQL lists them, and servers rarely allow them.
-    }
-    let db = connect(&database.url, 1).await;
-    let name = database.url.rsplit_once('/').unwrap().1;
-    execute(&db, &format!("BEGIN; DELETE FROM outbox_inbox; PREPARE TRANSACTION '{name}'")).await;
-    let mut strict = DoctorOptions::default();
-    strict.long_transaction = Duration::ZERO;
-    let diagnosis = look(database, &strict).await;
-    assert!(only(&diagnosis, "prepared-transaction").fix.contains("ROLLBACK PREPARED"), "{diagnosis:?}");
-    execute(&db, &format!("ROLLBACK PREPARED '{name}'")).await;
-    assert_eq!(look(database, &strict).await.findings, []);
-    db.close().await.unwrap();
-}
-
 async fn checks_that_the_login_may_not_run_are_reported(database: &TestDatabase) {
-    if database.backend == Backend::Sqlite {
-        return; // SQLite has no logins.
-    }
     let logins = Logins::create(database).await;
     let db = logins.connect("viewer").await;
     let diagnosis = examine(&SeaOrmStore::new(db.clone()), &DoctorOptions::default()).await.unwrap();
@@ -138,10 +115,8 @@ async fn checks_that_the_login_may_not_run_are_reported(database: &TestDatabase)
     assert!(diagnosis.checked.contains(&"indexes") && diagnosis.checked.contains(&"dead letters"));
 }
 
-async fn sqlite_without_a_write_ahead_log_is_reported(database: &TestDatabase) {
-    if database.backend != Backend::Sqlite {
-        return;
-    }
+#[tokio::test]
+async fn sqlite_without_a_write_ahead_log_is_reported() {
     let file = std::env::temp_dir().join(format!("obx_journal_{}.sqlite", std::process::id()));
     drop(std::fs::remove_file(&file));
     let db = Database::connect(format!("sqlite://{}?mode=rwc", file.display())).await.unwrap();
@@ -157,9 +132,6 @@ async fn sqlite_without_a_write_ahead_log_is_reported(database: &TestDatabase) {
 }
 
 async fn a_reader_that_blocks_the_sqlite_checkpoint_is_reported(database: &TestDatabase) {
-    if database.backend != Backend::Sqlite {
-        return; // The other databases report the transaction itself.
-    }
     announce(database, "one", &["a.b"], &[]).await;
     let reader = database.connect().await;
     let tx = reader.begin().await.unwrap();
@@ -177,9 +149,6 @@ async fn a_reader_that_blocks_the_sqlite_checkpoint_is_reported(database: &TestD
 }
 
 async fn a_held_sqlite_write_lock_is_reported(database: &TestDatabase) {
-    if database.backend != Backend::Sqlite {
-        return; // Only SQLite has a global write lock.
-    }
     let writer = database.connect().await;
     let tx = begin_immediate(&writer).await;
     let diagnosis = look(database, &DoctorOptions::default()).await;
@@ -195,4 +164,19 @@ async fn an_unreachable_database_is_an_error(database: &TestDatabase) {
     db.close().await.unwrap();
     let error = examine(&store, &DoctorOptions::default()).await.unwrap_err();
     assert_eq!(error.kind(), StoreErrorKind::Unavailable, "{error}");
+}
+
+/// Few servers allow them, and on a shared one it would keep other tests from vacuuming.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn prepared_transactions_are_reported() {
+    let server = OwnServer::start("postgres");
+    let db = connect(&server.url, 1).await;
+    migrate(&db).await.unwrap();
+    execute(&db, "BEGIN; DELETE FROM outbox_inbox; PREPARE TRANSACTION 'forgotten'").await;
+    let (store, mut strict) = (SeaOrmStore::new(db.clone()), DoctorOptions::default());
+    strict.long_transaction = Duration::ZERO;
+    let diagnosis = examine(&store, &strict).await.unwrap();
+    assert!(only(&diagnosis, "prepared-transaction").fix.contains("ROLLBACK PREPARED"), "{diagnosis:?}");
+    execute(&db, "ROLLBACK PREPARED 'forgotten'").await;
+    assert_eq!(examine(&store, &strict).await.unwrap().findings, []);
 }

@@ -24,12 +24,12 @@ for_each_database! {
     migrations_may_be_recorded_in_another_table,
     a_missing_index_is_reported_with_a_command_that_creates_it,
     an_index_on_other_columns_is_reported,
-    an_invalid_index_is_reported,
-    an_index_on_a_column_that_claims_change_is_reported,
+    an_invalid_index_is_reported on [postgres], // Only PostgreSQL leaves invalid indexes behind.
+    an_index_on_a_column_that_claims_change_is_reported on [postgres], // Only PostgreSQL has HOT updates.
     missing_lock_rows_are_reported_with_a_command_that_creates_them,
     rows_beyond_the_retention_are_reported,
-    table_and_index_bloat_is_reported,
-    unused_space_is_reported,
+    table_and_index_bloat_is_reported on [postgres], // Only PostgreSQL keeps old row versions in the table.
+    unused_space_is_reported on [sqlite, mysql], // There, dead row versions are reported instead.
 }
 
 async fn missing_tables_are_reported_and_the_migration_creates_them(database: &TestDatabase) {
@@ -102,9 +102,6 @@ async fn an_index_on_other_columns_is_reported(database: &TestDatabase) {
 }
 
 async fn an_invalid_index_is_reported(database: &TestDatabase) {
-    if database.backend != Backend::Postgres {
-        return; // Only PostgreSQL leaves invalid indexes behind.
-    }
     let sql = "UPDATE pg_index SET indisvalid = false WHERE indexrelid = CAST('outbox_live' AS regclass)";
     execute(&database.db, sql).await;
     let diagnosis = look(database, &DoctorOptions::default()).await;
@@ -115,9 +112,6 @@ async fn an_invalid_index_is_reported(database: &TestDatabase) {
 }
 
 async fn an_index_on_a_column_that_claims_change_is_reported(database: &TestDatabase) {
-    if database.backend != Backend::Postgres {
-        return; // Only PostgreSQL has HOT updates.
-    }
     execute(&database.db, "CREATE INDEX harmless ON outbox (correlation_id)").await;
     assert_eq!(look(database, &DoctorOptions::default()).await.findings, []);
     for sql in [
@@ -180,9 +174,6 @@ async fn rows_beyond_the_retention_are_reported(database: &TestDatabase) {
 }
 
 async fn table_and_index_bloat_is_reported(database: &TestDatabase) {
-    if database.backend != Backend::Postgres {
-        return; // Only PostgreSQL keeps old row versions in the table.
-    }
     let mut strict = DoctorOptions::default();
     strict.bytes = 0;
     let diagnosis = look(database, &strict).await;
@@ -215,15 +206,6 @@ async fn table_and_index_bloat_is_reported(database: &TestDatabase) {
 }
 
 async fn unused_space_is_reported(database: &TestDatabase) {
-    if database.backend == Backend::Postgres {
-        return; // There, dead row versions are reported instead.
-    }
-    let is_late = "SET SESSION information_schema_stats_expiry = 0";
-    if database.backend == Backend::MySql
-        && sea_orm::ConnectionTrait::execute_unprepared(&database.db, is_late).await.is_ok()
-    {
-        return; // MySQL itself knows the size of a table only a day later.
-    }
     let columns = "message_id, event_type, event_version, payload, headers, occurred_at";
     if database.backend == Backend::Sqlite {
         let large = "x".repeat(500_000);
@@ -252,6 +234,9 @@ async fn unused_space_is_reported(database: &TestDatabase) {
             let sql = format!("ALTER TABLE outbox {}", each.collect::<Vec<_>>().join(", "));
             execute(&database.db, &sql).await;
         }
+        // Otherwise MySQL knows the size of a table only a day later.
+        let analyze = sea_orm::Statement::from_string(sea_orm::DbBackend::MySql, "ANALYZE TABLE outbox");
+        sea_orm::ConnectionTrait::query_all_raw(&database.db, analyze).await.unwrap();
     }
     let mut strict = DoctorOptions::default();
     strict.bytes = 1_000_000;

@@ -2,7 +2,7 @@ use outbox_core::{HandlerError, Relay, RelayConfig, Router, Status};
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
     conformance::{BESIDE, at, claim, recover},
-    database::{Backend, TestDatabase},
+    database::TestDatabase,
     events::{OrderPlaced, placed, placed_many},
     for_each_database,
     running::Running,
@@ -19,16 +19,13 @@ use std::{
 };
 
 for_each_database! {
-    a_locked_row_does_not_prevent_the_recovery_of_others,
-    a_mark_that_ran_into_a_timeout_is_written_later,
-    a_locked_row_does_not_cost_others_their_leases,
-    a_locked_row_does_not_stop_the_relay,
+    a_locked_row_does_not_prevent_the_recovery_of_others on [postgres, mysql], // There is only one writer.
+    a_mark_that_ran_into_a_timeout_is_written_later on [postgres], // On MySQL, the timeout is a setting of the whole server.
+    a_locked_row_does_not_cost_others_their_leases on [postgres, mysql], // There is only one writer.
+    a_locked_row_does_not_stop_the_relay on [postgres, mysql], // There is only one writer.
 }
 
 async fn a_locked_row_does_not_prevent_the_recovery_of_others(database: &TestDatabase) {
-    if database.backend == Backend::Sqlite {
-        return; // There is only one writer.
-    }
     let subject = Sql::new(database);
     let ids = subject.append(&placed_many(3)).await;
     claim(&subject, 3, at(0)).await;
@@ -44,9 +41,6 @@ async fn a_locked_row_does_not_prevent_the_recovery_of_others(database: &TestDat
 }
 
 async fn a_mark_that_ran_into_a_timeout_is_written_later(database: &TestDatabase) {
-    if database.backend != Backend::Postgres {
-        return; // On MySQL, the timeout is a setting of the whole server.
-    }
     let subject = Sql::new(database);
     subject.append(&placed_many(1)).await;
     let name = database.url.rsplit_once('/').unwrap().1;
@@ -113,9 +107,6 @@ async fn slow_relay(database: &TestDatabase, takes: Duration) -> (Running, Arc<[
 }
 
 async fn a_locked_row_does_not_cost_others_their_leases(database: &TestDatabase) {
-    if database.backend == Backend::Sqlite {
-        return; // There is only one writer.
-    }
     let subject = Sql::new(database);
     let ids = subject.append(&placed_many(2)).await;
     let (running, calls) = slow_relay(database, Duration::from_secs(7)).await;
@@ -132,9 +123,6 @@ async fn a_locked_row_does_not_cost_others_their_leases(database: &TestDatabase)
 }
 
 async fn a_locked_row_does_not_stop_the_relay(database: &TestDatabase) {
-    if database.backend == Backend::Sqlite {
-        return; // There is only one writer.
-    }
     let subject = Sql::new(database);
     let ids = subject.append(&placed_many(1)).await;
     let (running, calls) = slow_relay(database, Duration::from_millis(500)).await;

@@ -1,0 +1,235 @@
+use super::{MESSAGE, file, only_error, payload, published, received};
+use crate::{
+    contracts::differences,
+    web::browser::{Browser, downloaded},
+};
+use outbox_contracts::{AsyncApi, Broker, ContractError, ContractErrors, check_received};
+use outbox_core::{HandlerError, OutboxEvent, Router};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::fs;
+
+/// A text as editors and shells save it.
+pub(in crate::contracts) fn encodings(text: &str) -> [Vec<u8>; 4] {
+    let marked = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    let utf16 = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect();
+    [text.into(), marked.clone().into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)]
+}
+
+/// The same document in JSON and YAML, with and without `schemaFormat`.
+fn spellings(document: &Value) -> Vec<Vec<u8>> {
+    let mut framed = document.clone();
+    let frame = |schema: &mut Value| {
+        *schema = json!({ "schemaFormat": "application/schema+json;version=draft-07", "schema": schema });
+    };
+    frame(payload(&mut framed));
+    framed["components"]["schemas"].as_object_mut().unwrap().values_mut().for_each(frame);
+    let texts = [document, &framed]
+        .into_iter()
+        .flat_map(|own| [format!("{own:#}"), yaml_serde::to_string(own).unwrap()]);
+    texts.flat_map(|text| encodings(&text)).collect()
+}
+
+#[test]
+fn each_spelling_gives_the_result_of_the_plain_file() {
+    let (document, path) = published("spellings", |_| ());
+    let mut json = document.to_json();
+    for bytes in spellings(&json) {
+        fs::write(&path, bytes).unwrap();
+        document.check(&path).unwrap();
+        check_received(&received(), [&path]).unwrap();
+    }
+    payload(&mut json)["properties"]["weight"] = json!({ "type": "string" });
+    for bytes in spellings(&json) {
+        fs::write(&path, bytes).unwrap();
+        assert_eq!(differences(&document.check(&path).unwrap_err()), ["> type-changed weight"]);
+        assert_eq!(
+            differences(&check_received(&received(), [&path]).unwrap_err()),
+            ["= type-changed weight"]
+        );
+    }
+}
+
+#[test]
+fn a_file_with_the_ending_of_yaml_is_written_as_yaml() {
+    let (document, path) = published("yaml", |_| ());
+    let path = path.with_extension("yaml");
+    drop(fs::remove_file(&path));
+    document.clone().update(true).check(&path).unwrap();
+    assert!(fs::read_to_string(&path).unwrap().contains("asyncapi: 3.0.0\n"));
+    document.check(&path).unwrap();
+    assert!(fs::read_to_string(&path).unwrap().contains(MESSAGE));
+}
+
+#[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
+#[outbox(name = "asyncapi-tests.greeted", version = 1, ordering = none)]
+struct Greeted {
+    name: String,
+}
+
+const SEND: &str = "{ action: send, channel: { $ref: '#/channels/greetings' } }";
+const NAMED: &str = "name: asyncapi-tests.greeted.v1";
+const OBJECT: &str = "{ type: object, required: [name], properties: { name: { type: KIND } } }";
+
+/// Documents written by hand, in which the type of the field is `KIND`: the operation, and the messages of its channel.
+fn by_hand() -> Vec<String> {
+    let message = |members: &str| format!("one: {{ {members} }}");
+    let plain = message(&format!("{NAMED}, payload: {OBJECT}"));
+    let with_payload = |payload: &str| message(&format!("{NAMED}, payload: {payload}"));
+    let kind = "{ const: asyncapi-tests.greeted.v1 }";
+    let cases = [
+        (SEND, plain.clone()),
+        ("{ $ref: '#/components/operations/greet' }", plain.clone()),
+        (
+            "{ action: receive, channel: { $ref: '#/channels/greetings' }, reply: { channel: { $ref: '#/channels/greetings' } } }",
+            plain,
+        ),
+        (SEND, format!("asyncapi-tests.greeted.v1: {{ payload: {OBJECT} }}")),
+        (
+            SEND,
+            message(&format!(
+                "traits: [{{ name: other.v1 }}, {{ $ref: '#/components/messageTraits/named' }}], payload: {OBJECT}"
+            )),
+        ),
+        (
+            SEND,
+            message(&format!(
+                "name: Greeted, headers: {{ type: object, properties: {{ ce_type: {kind} }} }}, payload: {OBJECT}"
+            )),
+        ),
+        (SEND, message(&format!("<<: {{ {NAMED} }}, payload: {OBJECT}"))),
+        (SEND, with_payload("{ $ref: '#/components/schemas/framed' }")),
+        (SEND, with_payload("{ $ref: '#/components/schemas/framed/schema' }")),
+        (SEND, with_payload("{ $ref: '#/components/schemas/outer/properties/a~1b%20c' }")),
+        (
+            SEND,
+            with_payload(&format!(
+                "{{ schemaFormat: 'application/vnd.aai.asyncapi+yaml;version=3.0.0', schema: {OBJECT} }}"
+            )),
+        ),
+        (
+            SEND,
+            with_payload(&format!("{{ externalDocs: {{ url: 'https://example.com' }}, allOf: [{OBJECT}] }}")),
+        ),
+        (
+            SEND,
+            message(&format!(
+                "contentType: application/cloudevents+json, payload: {{ allOf: [{{ properties: {{ type: {kind} }} }}, \
+             {{ properties: {{ data: {{ $ref: '#/components/schemas/framed/schema' }} }} }}] }}"
+            )),
+        ),
+    ];
+    cases.iter().map(|(operation, messages)| document(operation, messages)).collect()
+}
+
+fn document(operation: &str, messages: &str) -> String {
+    format!(
+        "# Written by hand.
+asyncapi: 3.0.0
+info: {{ title: Greeter, version: '1' }}
+channels:
+  greetings: {{ address: greetings, messages: {{ {messages} }} }}
+operations:
+  greet: {operation}
+components:
+  operations: {{ greet: {SEND} }}
+  messageTraits: {{ named: {{ {NAMED} }} }}
+  schemas:
+    framed: {{ schemaFormat: 'application/schema+yaml;version=draft-07', schema: {OBJECT} }}
+    outer: {{ type: object, properties: {{ a/b c: {OBJECT} }} }}
+"
+    )
+}
+
+fn check(test: &str, text: &str) -> Result<(), ContractErrors> {
+    let path = file(test).with_extension("yml");
+    fs::write(&path, text).unwrap();
+    let handle = |_: Greeted| async { Ok::<_, HandlerError>(()) };
+    check_received(&Router::builder().on("tests.greet", handle).build().unwrap(), [path])
+}
+
+#[test]
+fn documents_that_are_written_by_hand_are_checked() {
+    for text in by_hand() {
+        check("by-hand", &text.replace("KIND", "string")).unwrap_or_else(|errors| panic!("{errors}\n{text}"));
+        let errors = check("by-hand", &text.replace("KIND", "integer")).expect_err(&text);
+        assert_eq!(differences(&errors), ["= type-changed name"], "{errors}\n{text}");
+    }
+}
+
+#[tokio::test]
+async fn the_official_parser_accepts_these_documents() {
+    let (browser, library) = (Browser::open().await, downloaded("asyncapi"));
+    let parse = "const [texts, done] = arguments;
+        const Parser = AsyncAPIParser.default || AsyncAPIParser.Parser || AsyncAPIParser;
+        Promise.all(texts.map((text) => new Parser().parse(text).then(({ diagnostics }) =>
+            diagnostics.filter(({ severity }) => severity === 0).map(({ message }) => message + ' in ' + text))))
+            .then((found) => done(found.flat()), (error) => done(String(error)))";
+    let texts: Vec<_> = by_hand().iter().map(|text| text.replace("KIND", "string")).collect();
+    assert_eq!(
+        browser.0.execute_async(&format!("{library}; {parse}"), vec![json!(texts)]).await.unwrap(),
+        json!([])
+    );
+    browser.close().await;
+}
+
+#[test]
+fn references_to_other_files_and_to_own_definitions_are_followed() {
+    let pasted = format!("{{ allOf: [{{ $ref: '#/definitions/own' }}], definitions: {{ own: {OBJECT} }} }}");
+    let folder = file("files").with_file_name("other schemas");
+    fs::create_dir_all(&folder).unwrap();
+    fs::write(
+        folder.join("first.json"),
+        r##"{ "a": { "$ref": "#/b" }, "b": { "$ref": "../other schemas/second.yaml" } }"##,
+    )
+    .unwrap();
+    for payload in ["{ $ref: './other%20schemas/first.json#/a' }", &pasted] {
+        let text = document(SEND, &format!("one: {{ {NAMED}, payload: {payload} }}"));
+        let with = |kind| {
+            fs::write(folder.join("second.yaml"), OBJECT.replace("KIND", kind)).unwrap();
+            check("files", &text.replace("KIND", kind))
+        };
+        with("string").unwrap();
+        assert_eq!(differences(&with("integer").unwrap_err()), ["= type-changed name"]);
+        assert!(matches!(only_error(with("string, nullable: true")), ContractError::CannotRead { .. }));
+    }
+}
+
+#[test]
+fn a_schema_that_cannot_be_read_is_an_error_with_its_cause() {
+    for (payload, cause) in [
+        (
+            "{ schemaFormat: 'application/vnd.apache.avro;version=1.9.0', schema: { type: record } }",
+            "only JSON Schema",
+        ),
+        (
+            "{ $ref: 'https://ann:secret@example.com/greeted.json' }",
+            "\"greeted.json\", which isn't a file here",
+        ),
+        ("{ $ref: '#/components/schemas/missing' }", "leads nowhere"),
+        ("{ $ref: '#/channels/greetings/messages/one/payload' }", "circle"),
+    ] {
+        let error =
+            only_error(check("unread", &document(SEND, &format!("one: {{ {NAMED}, payload: {payload} }}"))))
+                .to_string();
+        assert!(
+            error.contains("greeted.v1 can't be checked")
+                && error.contains(cause)
+                && !error.contains("secret"),
+            "{error}"
+        );
+    }
+    let errors = check("unread", &document(SEND, "one: { $ref: 'missing.yaml' }")).unwrap_err();
+    assert!(errors.to_string().contains("missing.yaml"), "{errors}");
+    let without = "{ action: send, channel: { $ref: '#/channels/greetings' }, messages: [] }";
+    let error = only_error(check("unread", &document(without, &format!("one: {{ {NAMED} }}"))));
+    assert!(matches!(error, ContractError::NotReceived { .. }), "{error}");
+}
+
+#[test]
+fn no_part_of_a_password_is_written_into_a_document() {
+    for url in crate::passwords::urls("amqp") {
+        crate::passwords::assert_hidden(&AsyncApi::new("Shop", Broker::RabbitMq, &url).to_json().to_string());
+    }
+}
