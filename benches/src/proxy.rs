@@ -14,20 +14,26 @@ pub struct Proxy {
     /// SQLite has no server, so nothing is cut.
     pub has_server: bool,
     is_up: watch::Sender<bool>,
+    server: watch::Sender<String>,
 }
 
 impl Proxy {
     /// Starts a proxy for the server of a URL.
     pub async fn start(url: &str) -> Self {
         let is_up = watch::Sender::new(true);
+        let server = watch::Sender::new(address(url).to_owned());
         if url.starts_with("sqlite") {
-            return Self { url: url.to_owned(), has_server: false, is_up };
+            return Self { url: url.to_owned(), has_server: false, is_up, server };
         }
-        let server = address(url);
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let own = listener.local_addr().expect("an address").to_string();
-        tokio::spawn(accept(listener, server.to_owned(), is_up.subscribe()));
-        Self { url: url.replacen(server, &own, 1), has_server: true, is_up }
+        tokio::spawn(accept(listener, server.subscribe(), is_up.subscribe()));
+        Self { url: url.replacen(address(url), &own, 1), has_server: true, is_up, server }
+    }
+
+    /// Sends new connections to the server of another URL.
+    pub fn move_to(&self, url: &str) {
+        self.server.send_replace(address(url).to_owned());
     }
 
     /// Ends all connections and refuses new ones, or accepts them again.
@@ -42,9 +48,9 @@ pub fn address(url: &str) -> &str {
     place.split('/').next().unwrap_or_default().rsplit('@').next().unwrap_or_default()
 }
 
-async fn accept(listener: TcpListener, server: String, is_up: watch::Receiver<bool>) {
+async fn accept(listener: TcpListener, server: watch::Receiver<String>, is_up: watch::Receiver<bool>) {
     while let Ok((mut client, _)) = listener.accept().await {
-        let (server, mut is_up) = (server.clone(), is_up.clone());
+        let (server, mut is_up) = (server.borrow().clone(), is_up.clone());
         tokio::spawn(async move {
             if !*is_up.borrow_and_update() {
                 return;

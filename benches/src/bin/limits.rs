@@ -97,11 +97,7 @@ async fn run(
     calls: &Calls,
     count: u32,
 ) -> Vec<(Instant, u64)> {
-    // Otherwise the handlers of the last measurement would be owed these events.
-    let forget = "DELETE FROM outbox_control WHERE kind IN ('registry', 'program', 'queue', 'rate')";
-    for sql in [forget, "DELETE FROM outbox_deliveries"] {
-        pools[0].execute_unprepared(sql).await.expect("empty tables");
-    }
+    pools[0].execute_unprepared("DELETE FROM outbox_deliveries").await.expect("an empty table");
     let mut relays = Vec::new();
     for db in pools {
         relays.push(Relay::new(SeaOrmStore::new(db.clone()), router.clone()).spawn().await.expect("a start"));

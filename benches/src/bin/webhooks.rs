@@ -8,7 +8,7 @@ use outbox_benches::{Backlog, OrderPlaced, connect, fill};
 use outbox_core::{HandlerError, Relay, Router, RouterBuilder, publish::Outgoing};
 use outbox_seaorm::SeaOrmStore;
 use outbox_webhooks::{Endpoint, Endpoints, Secret, Webhooks};
-use sea_orm::{ConnectionTrait, DatabaseConnection};
+use sea_orm::DatabaseConnection;
 use std::{
     sync::{
         Arc,
@@ -115,10 +115,6 @@ async fn client_alone(url: &str, calls: &AtomicUsize) -> f64 {
 }
 
 async fn drain(db: &DatabaseConnection, backlog: Backlog, router: RouterBuilder, calls: &AtomicUsize) -> f64 {
-    // Otherwise the handlers of the last run would still be owed the events.
-    db.execute_unprepared("DELETE FROM outbox_control WHERE kind NOT IN ('lock', 'version')")
-        .await
-        .expect("no registry");
     fill(db, backlog, EVENTS).await;
     calls.store(0, Relaxed);
     let relay = Relay::new(SeaOrmStore::new(db.clone()), router.build().expect("a router"))

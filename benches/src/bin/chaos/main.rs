@@ -1,30 +1,42 @@
 //! Runs a service under load while everything around it fails, and checks what its handlers saw.
 //!
-//! `cargo run --release -p outbox-benches --bin chaos -- URL [MINUTES]`, an hour by default. The outbox of the database
-//! is emptied.
+//! `cargo run --release -p outbox-benches --bin chaos -- [MINUTES] [URL]`, an hour by default. It starts NATS, Kafka and a
+//! PostgreSQL with a synchronous standby, which `scripts/test.sh` has installed. With the URL of an empty database, it uses that
+//! one, without failovers.
 //!
-//! Producers save events, with and without ordering keys. Relays run in processes of their own. Meanwhile relays are
-//! killed, the database is cut off, handlers fail for minutes, and new versions are deployed. Each version adds a handler.
-//! Afterwards, every handler must have seen every event that was saved since its first relay started, under one message id
-//! and in the order of its key. No event may be a dead letter, and no operator command is run.
+//! Producers save orders with their events, with and without ordering keys, and roll some back. Relays run handlers and publish
+//! to both brokers, and another service consumes from both. Meanwhile processes are killed, brokers stop, the database is cut off
+//! and fails over, handlers fail for minutes, and new versions are deployed and rolled back. Each version adds a handler.
+//!
+//! Afterwards, every handler must have seen every event that was committed since its first relay started and no event that was
+//! rolled back, under one message id and in the order of its key. Each consumer must have written one row for each event. No
+//! event may be a dead letter, and no operator command is run.
 
 // It is a program that prints.
 #![allow(clippy::print_stdout)]
 
+mod consumers;
 mod ledger;
+#[path = "../../../../tests/src/own_server.rs"]
+#[allow(dead_code, unreachable_pub, reason = "the tests use all of it")]
+mod own_server;
 mod relays;
+mod servers;
 mod trouble;
 
-use ledger::Ledger;
-use outbox_benches::{Backlog, OrderPlaced, connect, fill, proxy::Proxy};
+use ledger::{Ledger, Outcome};
+use outbox_benches::{OrderPlaced, connect, proxy::Proxy};
 use outbox_core::Envelope;
 use outbox_seaorm::Outbox;
-use sea_orm::{DatabaseConnection, DbErr, TransactionTrait};
+use relays::{Addresses, CONSUMERS};
+use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr, QueryResult, Statement, TransactionTrait};
+use servers::Servers;
 use std::{
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 use tokio::{sync::watch, time::sleep};
+use trouble::World;
 
 const PRODUCERS: u64 = 4;
 /// Keys of each producer.
@@ -35,36 +47,81 @@ const PATIENCE: Duration = Duration::from_mins(3);
 #[tokio::main]
 async fn main() {
     let arguments: Vec<_> = std::env::args().skip(1).collect();
-    if arguments.first().is_some_and(|first| first == "--relay") {
-        return relays::run(&arguments[1..]).await;
+    if let [flag, addresses, version] = &arguments[..]
+        && flag == "--process"
+    {
+        let addresses = serde_json::from_str(addresses).expect("addresses");
+        match version.parse().expect("a version") {
+            CONSUMERS => consumers::run(&addresses).await,
+            version => relays::run(&addresses, version).await,
+        }
+        // Reading the input blocks a thread.
+        std::process::exit(0);
     }
-    let url = arguments.first().expect("the URL of a database whose outbox may be emptied");
-    let minutes: u64 = arguments.get(1).map_or(60, |text| text.parse().expect("a number of minutes"));
-    let db = connect(url).await;
-    fill(&db, Backlog::Unordered, 0).await;
-    let (ledger, proxy) = (Arc::new(Mutex::new(Ledger::default())), Proxy::start(url).await);
+    let minutes: u64 = arguments.first().map_or(60, |text| text.parse().expect("a number of minutes"));
+    let mut servers = Servers::start(arguments.len() < 2).await;
+    let proxy = Proxy::start(servers.pair.as_ref().map_or_else(|| &*arguments[1], servers::Pair::url)).await;
+    let db = connect(&proxy.url).await;
+    for table in ["chaos_orders (number BIGINT)", "chaos_effects (handler INTEGER, number BIGINT)"] {
+        db.execute_unprepared(&format!("CREATE TABLE {table}")).await.expect("an empty database");
+    }
+    let addresses = Addresses {
+        database: proxy.url.clone(),
+        nats: servers.nats.url.clone(),
+        kafka: servers.kafka.url.clone(),
+        failing: std::env::temp_dir().join(format!("outbox-chaos-{}", std::process::id())),
+    };
+    let ledger = Arc::new(Mutex::new(Ledger::default()));
+    let (relays, consumers) = Default::default();
+    let mut world =
+        World { servers: &mut servers, proxy: &proxy, addresses, ledger: ledger.clone(), relays, consumers };
+    world.begin().await;
     let (stop, stopped) = watch::channel(false);
-    let through = connect(&proxy.url).await;
     let producers: Vec<_> = (0..PRODUCERS)
-        .map(|producer| tokio::spawn(produce(through.clone(), producer, ledger.clone(), stopped.clone())))
+        .map(|producer| tokio::spawn(produce(db.clone(), producer, ledger.clone(), stopped.clone())))
         .collect();
-    let ends = Instant::now() + Duration::from_mins(minutes);
-    let relays = trouble::cause(&proxy, &ledger, ends).await;
+    world.cause_trouble(Instant::now() + Duration::from_mins(minutes)).await;
     stop.send_replace(true);
     for producer in producers {
         producer.await.expect("no panic");
     }
     let healed = Instant::now();
-    while !ledger::lock(&ledger).is_complete() && healed.elapsed() < PATIENCE {
-        sleep(Duration::from_millis(100)).await;
+    let orders = rows(&db, "SELECT number FROM chaos_orders").await;
+    ledger::lock(&ledger).settle(&orders.iter().map(number).collect());
+    // A consumer's call comes before its commit.
+    let effects = async || rows(&db, "SELECT number, handler FROM chaos_effects").await;
+    while healed.elapsed() < PATIENCE {
+        let is_complete = ledger::lock(&ledger).is_complete();
+        if is_complete && effects().await.len() >= orders.len() * 2 {
+            break;
+        }
+        sleep(Duration::from_secs(1)).await;
     }
-    println!(
-        "the last event was handled {:.0} s after the end of all trouble",
-        healed.elapsed().as_secs_f64()
-    );
-    relays.stop().await;
-    let dead = ledger::dead_letters(&db).await;
-    ledger::lock(&ledger).check(dead);
+    println!("the last event was handled {} s after the end of all trouble", healed.elapsed().as_secs());
+    world.stop().await;
+    let effect =
+        |row: &QueryResult| (row.try_get_by_index::<i32>(1).expect("a handler").unsigned_abs(), number(row));
+    let effects: Vec<_> = effects().await.iter().map(effect).collect();
+    let dead = dead_letters(&db).await;
+    ledger::lock(&ledger).check(dead, &effects);
+}
+
+async fn rows(db: &DatabaseConnection, sql: &str) -> Vec<QueryResult> {
+    db.query_all_raw(Statement::from_string(db.get_database_backend(), sql)).await.expect(sql)
+}
+
+fn number(row: &QueryResult) -> u64 {
+    row.try_get_by_index::<i64>(0).expect("a number").unsigned_abs()
+}
+
+async fn dead_letters(db: &DatabaseConnection) -> usize {
+    let mut dead = 0;
+    for prefix in consumers::PREFIXES.into_iter().chain([""]) {
+        for table in ["outbox", "outbox_deliveries"] {
+            dead += rows(db, &format!("SELECT id FROM {prefix}{table} WHERE status = 'dead'")).await.len();
+        }
+    }
+    dead
 }
 
 /// Saves events, one after the other, until it is stopped.
@@ -80,19 +137,22 @@ async fn produce(
         let envelope = Envelope::new(&OrderPlaced::numbered(number)).expect("a small event");
         let key = number.is_multiple_of(3).then(|| producer * KEYS + fastrand::u64(..KEYS));
         let envelope = key.map_or(envelope.clone(), |key| envelope.with_ordering_key(&format!("key-{key}")));
-        let required = ledger::lock(&ledger).version;
-        match save(&db, &envelope).await {
-            Ok(()) => ledger::lock(&ledger).saved(number, envelope.message_id, key, required),
-            // The database may have committed it.
-            Err(_) => ledger::lock(&ledger).attempted(number, envelope.message_id, key),
-        }
+        ledger::lock(&ledger).raised(number, envelope.message_id, key);
+        // After an error, the database may have committed it.
+        let outcome = save(&db, number, &envelope).await.unwrap_or(Outcome::Unknown);
+        ledger::lock(&ledger).ended(number, outcome);
         sleep(Duration::from_millis(fastrand::u64(10..100))).await;
     }
 }
 
-async fn save(db: &DatabaseConnection, envelope: &Envelope) -> Result<(), DbErr> {
+/// Rolls back one in twenty.
+async fn save(db: &DatabaseConnection, number: u64, envelope: &Envelope) -> Result<Outcome, DbErr> {
     let tx = db.begin().await?;
+    tx.execute_unprepared(&format!("INSERT INTO chaos_orders VALUES ({number})")).await?;
     let stored = Outbox::default().append_envelopes(&tx, std::slice::from_ref(envelope)).await;
     stored.map_err(|error| DbErr::Custom(error.to_string()))?;
-    tx.commit().await
+    if fastrand::u8(..20) == 0 {
+        return tx.rollback().await.map(|()| Outcome::RolledBack);
+    }
+    tx.commit().await.map(|()| Outcome::Committed)
 }

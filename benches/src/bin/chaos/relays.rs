@@ -1,9 +1,12 @@
-//! Relays in processes of their own.
+//! Relays and consumers in processes of their own.
 
 use crate::ledger::{Ledger, lock};
 use outbox_benches::{OrderPlaced, connect};
-use outbox_core::{HandlerError, MessageContext, Relay, RelayConfig, Router};
+use outbox_core::{HandlerError, MessageContext, Relay, RelayConfig, Router, publish::Publication};
+use outbox_kafka::Kafka;
+use outbox_nats::Nats;
 use outbox_seaorm::SeaOrmStore;
+use serde::{Deserialize, Serialize};
 use std::{
     path::PathBuf,
     process::Stdio,
@@ -17,17 +20,37 @@ use tokio::{
     time::sleep,
 };
 
-/// The file with the number of the handler that fails now. `main` is the id of the main process.
-pub(crate) fn failing(main: &str) -> PathBuf {
-    std::env::temp_dir().join(format!("outbox-chaos-{main}"))
+/// The topic and the subject.
+pub(crate) const TOPIC: &str = "chaos";
+
+/// What a process needs to know.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Addresses {
+    pub(crate) database: String,
+    pub(crate) nats: String,
+    pub(crate) kafka: String,
+    /// The file with the number of the handler that fails now.
+    pub(crate) failing: PathBuf,
 }
 
-/// Runs a relay until its input ends: `URL VERSION MAIN`.
-pub(crate) async fn run(arguments: &[String]) {
-    let version: u32 = arguments[1].parse().expect("a version");
-    let mut router = Router::builder();
+pub(crate) fn config() -> RelayConfig {
+    RelayConfig { lease: Duration::from_secs(10), ..RelayConfig::default() }
+}
+
+pub(crate) async fn input_ends() {
+    drop(tokio::io::stdin().read_to_end(&mut Vec::new()).await);
+}
+
+/// Runs a relay until its input ends. Its publication to NATS is independent, and that to Kafka isn't.
+pub(crate) async fn run(addresses: &Addresses, version: u32) {
+    let nats = Publication::new("chaos.nats", Nats::new(&addresses.nats).expect("an address").declare());
+    let kafka = Publication::new("chaos.kafka", Kafka::new(&addresses.kafka).expect("an address").declare());
+    let mut router = Router::builder()
+        .publish(nats.event::<OrderPlaced>().to(TOPIC))
+        .publish(kafka.event::<OrderPlaced>().to(TOPIC))
+        .independent("chaos.nats");
     for handler in 1..=version {
-        let failing = failing(&arguments[2]);
+        let failing = addresses.failing.clone();
         let handle = move |order: OrderPlaced, cx: MessageContext| {
             let fails = std::fs::read_to_string(&failing).is_ok_and(|failing| failing == handler.to_string());
             async move {
@@ -41,9 +64,8 @@ pub(crate) async fn run(arguments: &[String]) {
         };
         router = router.on(&format!("chaos.h{handler}"), handle);
     }
-    let store = SeaOrmStore::new(connect(&arguments[0]).await);
-    let config = RelayConfig { lease: Duration::from_secs(10), ..RelayConfig::default() };
-    let relay = Relay::new(store, router.build().expect("a router")).with_config(config);
+    let store = SeaOrmStore::new(connect(&addresses.database).await);
+    let relay = Relay::new(store, router.build().expect("a router")).with_config(config());
     let health = relay.health();
     tokio::spawn(async move {
         while !health.is_healthy() {
@@ -51,22 +73,24 @@ pub(crate) async fn run(arguments: &[String]) {
         }
         println!("started");
     });
-    let ended = async { drop(tokio::io::stdin().read_to_end(&mut Vec::new()).await) };
-    relay.run(ended).await.expect("a relay");
+    relay.run(input_ends()).await.expect("a relay");
 }
 
-/// A relay in another process.
+/// The version of a process that is no relay, but the consumers.
+pub(crate) const CONSUMERS: u32 = 0;
+
+/// A relay or the consumers, in another process.
 pub(crate) struct Process {
     child: Child,
     pub(crate) version: u32,
 }
 
 impl Process {
-    /// Starts a relay and waits until it works.
-    pub(crate) async fn start(url: &str, version: u32, ledger: &Arc<Mutex<Ledger>>) -> Self {
+    /// Starts it and waits until it works.
+    pub(crate) async fn start(addresses: &Addresses, version: u32, ledger: &Arc<Mutex<Ledger>>) -> Self {
         let program = std::env::current_exe().expect("this program");
         let mut command = Command::new(program);
-        command.args(["--relay", url, &version.to_string(), &std::process::id().to_string()]);
+        command.args(["--process", &serde_json::to_string(addresses).expect("JSON"), &version.to_string()]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn().expect("a process");
         let mut lines = BufReader::new(child.stdout.take().expect("its output")).lines();
@@ -89,12 +113,13 @@ impl Process {
     }
 
     pub(crate) async fn kill(mut self) {
+        assert!(matches!(self.child.try_wait(), Ok(None)), "version {} has ended by itself", self.version);
         self.child.kill().await.expect("a process that can be killed");
     }
 
-    /// Stops the relay gracefully.
+    /// Stops it gracefully.
     pub(crate) async fn stop(mut self) {
         drop(self.child.stdin.take());
-        self.child.wait().await.expect("an end");
+        assert!(self.child.wait().await.expect("an end").success(), "version {} has failed", self.version);
     }
 }

@@ -1,93 +1,160 @@
-//! Kills, outages and deploys.
+//! Kills, outages, failovers, deploys and their rollbacks.
 
 use crate::{
-    ledger::Ledger,
-    relays::{Process, failing},
+    ledger::{FROM_NATS, Ledger, lock},
+    relays::{Addresses, CONSUMERS, Process},
+    servers::Servers,
 };
 use outbox_benches::proxy::Proxy;
 use std::{
+    collections::BTreeMap,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
-use tokio::time::sleep;
+use tokio::{task::block_in_place, time::sleep};
 
-/// Relays of each version.
-const RELAYS: usize = 2;
+/// Processes of each kind.
+const INSTANCES: usize = 2;
 
-/// The relays that run now.
-pub(crate) struct Relays {
-    url: String,
-    ledger: Arc<Mutex<Ledger>>,
-    running: Vec<Process>,
+/// The troubles, with how often each occurs in a round.
+const ROUND: [(Trouble, usize); 9] = [
+    (Trouble::KillRelay, 5),
+    (Trouble::KillConsumer, 2),
+    (Trouble::CutOff, 2),
+    (Trouble::FailOver, 1),
+    (Trouble::StopNats, 1),
+    (Trouble::StopKafka, 1),
+    (Trouble::FailHandler, 2),
+    (Trouble::Deploy, 1),
+    (Trouble::RollBack, 1),
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Trouble {
+    KillRelay,
+    KillConsumer,
+    CutOff,
+    FailOver,
+    StopNats,
+    StopKafka,
+    FailHandler,
+    Deploy,
+    RollBack,
 }
 
-impl Relays {
+/// Everything that runs.
+pub(crate) struct World<'a> {
+    pub(crate) servers: &'a mut Servers,
+    pub(crate) proxy: &'a Proxy,
+    pub(crate) addresses: Addresses,
+    pub(crate) ledger: Arc<Mutex<Ledger>>,
+    pub(crate) relays: Vec<Process>,
+    pub(crate) consumers: Vec<Process>,
+}
+
+async fn wait(seconds: std::ops::Range<u64>) {
+    sleep(Duration::from_secs(fastrand::u64(seconds))).await;
+}
+
+impl World<'_> {
     async fn start(&mut self, version: u32) {
-        self.running.push(Process::start(&self.url, version, &self.ledger).await);
+        let process = Process::start(&self.addresses, version, &self.ledger).await;
+        if version == CONSUMERS { &mut self.consumers } else { &mut self.relays }.push(process);
+    }
+
+    /// Starts the first version.
+    pub(crate) async fn begin(&mut self) {
+        for version in [[1; INSTANCES], [CONSUMERS; INSTANCES]].concat() {
+            self.start(version).await;
+        }
     }
 
     /// Replaces the relays one by one.
     async fn deploy(&mut self, version: u32) {
-        for _ in 0..RELAYS {
+        for _ in 0..INSTANCES {
             self.start(version).await;
-            sleep(Duration::from_secs(fastrand::u64(1..10))).await;
-            self.running.remove(0).stop().await;
+            wait(1..10).await;
+            self.relays.remove(0).stop().await;
         }
     }
 
-    async fn kill_one(&mut self) {
-        let killed = self.running.swap_remove(fastrand::usize(..self.running.len()));
+    async fn restart(&mut self, killed: Process) {
         let version = killed.version;
         killed.kill().await;
-        sleep(Duration::from_secs(fastrand::u64(0..5))).await;
+        wait(0..5).await;
         self.start(version).await;
     }
 
-    pub(crate) async fn stop(self) {
-        for relay in self.running {
-            relay.stop().await;
+    /// Causes one trouble after the other until `ends`. Afterwards all servers and processes work.
+    pub(crate) async fn cause_trouble(&mut self, ends: Instant) {
+        let (started, mut round, mut counts) = (Instant::now(), Vec::new(), BTreeMap::<_, u32>::new());
+        let (has_server, has_standby) = (self.proxy.has_server, self.servers.pair.is_some());
+        while Instant::now() < ends {
+            let Some(trouble) = round.pop() else {
+                round.extend(ROUND.into_iter().flat_map(|(trouble, times)| vec![trouble; times]));
+                round.retain(|trouble| {
+                    (*trouble != Trouble::CutOff || has_server)
+                        && (*trouble != Trouble::FailOver || has_standby)
+                });
+                fastrand::shuffle(&mut round);
+                continue;
+            };
+            wait(2..15).await;
+            let begin = Instant::now();
+            self.cause(trouble).await;
+            *counts.entry(trouble).or_default() += 1;
+            println!("{:>5} s: {trouble:?} for {} s", (begin - started).as_secs(), begin.elapsed().as_secs());
+        }
+        println!("{counts:?}");
+    }
+
+    async fn cause(&mut self, trouble: Trouble) {
+        let (begin, version, chosen) =
+            (Instant::now(), lock(&self.ledger).version, fastrand::usize(..INSTANCES));
+        match trouble {
+            Trouble::KillRelay | Trouble::KillConsumer => {
+                let kind = if trouble == Trouble::KillRelay { &mut self.relays } else { &mut self.consumers };
+                let killed = kind.swap_remove(chosen);
+                self.restart(killed).await;
+            }
+            Trouble::CutOff => {
+                self.proxy.set_up(false);
+                wait(1..20).await;
+                self.proxy.set_up(true);
+            }
+            Trouble::FailOver => self.servers.pair.as_mut().expect("a standby").fail_over(self.proxy).await,
+            Trouble::StopNats | Trouble::StopKafka => {
+                let is_nats = trouble == Trouble::StopNats;
+                let broker = if is_nats { &mut self.servers.nats } else { &mut self.servers.kafka };
+                block_in_place(|| broker.stop());
+                wait(1..45).await;
+                block_in_place(|| broker.restart());
+                lock(&self.ledger).failed_since(begin, is_nats.then_some(FROM_NATS));
+            }
+            Trouble::FailHandler => {
+                std::fs::write(&self.addresses.failing, fastrand::u32(1..=version).to_string())
+                    .expect("a file");
+                wait(10..90).await;
+                std::fs::remove_file(&self.addresses.failing).expect("a file");
+                lock(&self.ledger).failed_since(begin, None);
+            }
+            Trouble::Deploy => self.deploy(version + 1).await,
+            Trouble::RollBack => {
+                self.deploy(version + 1).await;
+                self.deploy(version).await;
+                let gone = Instant::now();
+                wait(10..90).await;
+                self.start(version + 1).await;
+                lock(&self.ledger).failed_since(gone, Some(version + 1));
+                self.relays.remove(0).stop().await;
+                self.deploy(version + 1).await;
+            }
         }
     }
-}
 
-/// Causes one trouble after the other until `ends`, and returns with two relays of the newest version that work.
-pub(crate) async fn cause(proxy: &Proxy, ledger: &Arc<Mutex<Ledger>>, ends: Instant) -> Relays {
-    let mut relays = Relays { url: proxy.url.clone(), ledger: ledger.clone(), running: Vec::new() };
-    let (started, mut version) = (Instant::now(), 1);
-    let failing = failing(&std::process::id().to_string());
-    for _ in 0..RELAYS {
-        relays.start(version).await;
+    pub(crate) async fn stop(self) {
+        for process in self.relays.into_iter().chain(self.consumers) {
+            process.stop().await;
+        }
     }
-    while Instant::now() < ends {
-        sleep(Duration::from_secs(fastrand::u64(2..15))).await;
-        let trouble = match fastrand::u8(..10) {
-            0..4 => {
-                relays.kill_one().await;
-                "killed a relay".to_owned()
-            }
-            4..6 if proxy.has_server => {
-                let seconds = fastrand::u64(1..20);
-                proxy.set_up(false);
-                sleep(Duration::from_secs(seconds)).await;
-                proxy.set_up(true);
-                format!("cut off the database for {seconds} s")
-            }
-            4..8 => {
-                let (handler, seconds) = (fastrand::u32(1..=version), fastrand::u64(10..90));
-                let begin = Instant::now();
-                std::fs::write(&failing, handler.to_string()).expect("a file");
-                sleep(Duration::from_secs(seconds)).await;
-                std::fs::remove_file(&failing).expect("a file");
-                crate::ledger::lock(ledger).failed_since(begin);
-                format!("handler {handler} failed for {seconds} s")
-            }
-            _ => {
-                version += 1;
-                relays.deploy(version).await;
-                format!("deployed version {version}")
-            }
-        };
-        println!("{:>5.0} s: {trouble}", started.elapsed().as_secs_f64());
-    }
-    relays
 }
