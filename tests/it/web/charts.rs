@@ -12,7 +12,7 @@ use outbox_core::{
 use outbox_tests::{
     database::{Backend, TestDatabase},
     for_each_database,
-    subject::{Sql, Subject},
+    subject::{Sql, Subject, append},
 };
 use sea_orm::ConnectionTrait;
 use serde_json::{Value, json};
@@ -50,7 +50,7 @@ async fn backlog(database: &TestDatabase, rows: usize) -> Signals {
         envelope
     };
     let events: Vec<_> = (0..rows).map(unordered).collect();
-    subject.append(&events).await;
+    append(&database.db, &events).await;
     let then = chrono::Utc::now() - TimeDelta::minutes(50);
     let then = then.format(if database.backend == Backend::MySql { "%F %T" } else { "%FT%T.000000+00:00" });
     database.db.execute_unprepared(&format!("UPDATE outbox SET turn_at = '{then}'")).await.unwrap();

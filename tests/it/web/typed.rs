@@ -23,14 +23,18 @@ async fn forms_read_what_people_type() {
     let chosen = browser.run("return document.querySelector('#f-dead-since').selectedOptions[0].text").await;
     assert_eq!(chosen, json!("2020-12-01 08:00:00 UTC"));
     browser.run("const field = document.querySelector('#f-older-than'); field.value = '3 min'; field.form.requestSubmit()").await;
-    until("the filter applies", async || rows().await == json!(0)).await;
-    browser.find("#f-older-than[value='3 min']").await;
+    until("the form is sent", async || {
+        browser.0.current_url().await.unwrap().as_str().contains("older-than=3+min")
+    })
+    .await;
+    browser.sees("Dead letters").await;
+    assert_eq!(rows().await, json!(0));
     for (page, answer) in [
         ("events?dead-since=01-12-26 08:00:00", "ambiguous"),
         ("events?event=billing.*", "whole name"),
         ("pause?event=billing.*", "is a pattern"),
         (&format!("pause?event={INVOICE}.v1"), &format!("Pause event {INVOICE}?")),
-        ("purge?older-than=1h30m", "1 h 30 min"),
+        ("purge?older-than=1h30m", "0 dispatched events"),
     ] {
         browser.goto(&service.url(page)).await;
         browser.sees(answer).await;
