@@ -8,6 +8,7 @@
 #   scripts/checks.sh deny                    licences and known vulnerabilities of dependencies; needs cargo-deny
 #   scripts/checks.sh semver                  the API of the newest release still exists; needs jq, installs cargo-semver-checks
 #   scripts/checks.sh oldest                  a project with the oldest allowed dependencies can use the crates
+#   scripts/checks.sh outside                 the README's program runs with the packaged crates, and from a git URL
 #   scripts/checks.sh spelling                needs typos
 #   scripts/checks.sh links                   links to other sites; needs lychee. The tests check all other links
 set -euo pipefail
@@ -60,6 +61,10 @@ oldest() {
   scripts/oldest.sh
 }
 
+outside() {
+  scripts/outside.sh
+}
+
 spelling() {
   typos
 }
@@ -71,7 +76,7 @@ links() {
 }
 
 case ${1:-} in
-  features | packages | docsrs | msrv | deny | semver | oldest | spelling | links) "$@" ;;
+  features | packages | docsrs | msrv | deny | semver | oldest | outside | spelling | links) "$@" ;;
   *)
     sed -n 's/^#   //p' "${BASH_SOURCE[0]}" >&2
     exit 2
