@@ -40,7 +40,12 @@ fn is_yaml(path: &Path) -> bool {
 fn parsed(text: &str, is_yaml: bool) -> Result<Value, String> {
     let yaml = || {
         let mut yaml: yaml_serde::Value = yaml_serde::from_str(text).map_err(|error| error.to_string())?;
-        yaml.apply_merge().map_err(|error| error.to_string())?;
+        // Each call follows only one step of a chain of `<<`.
+        let mut before = yaml_serde::Value::Null;
+        while yaml != before {
+            before = yaml.clone();
+            yaml.apply_merge().map_err(|error| error.to_string())?;
+        }
         serde_json::to_value(yaml).map_err(|error| error.to_string())
     };
     serde_json::from_str(text).or_else(|error| {

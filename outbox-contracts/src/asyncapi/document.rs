@@ -33,7 +33,12 @@ struct Channel {
 
 impl Document {
     pub(super) fn new(title: &str, broker: Broker, host: &str) -> Self {
-        let address = without_login(host).unwrap_or("unknown");
+        // AsyncAPI has variables: `{host}:{port}`.
+        let template = host
+            .rsplit("://")
+            .next()
+            .filter(|_| !host.contains('@') && host.contains(":{") && host.ends_with('}'));
+        let address = without_login(host).or(template).unwrap_or("unknown");
         let host = address.split('/').next().unwrap_or_default().to_owned();
         let schemas =
             Map::from_iter([("CloudEvent".to_owned(), message::attributes(broker.header_prefix()))]);

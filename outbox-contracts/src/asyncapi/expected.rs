@@ -35,16 +35,16 @@ pub fn check_received(
 ) -> Result<(), ContractErrors> {
     let documents = documents.into_iter().map(|path| Ok((read(path.as_ref())?, path)));
     let documents: Vec<_> = documents.collect::<Result<_, ContractError>>()?;
-    let (mut published, mut unreadable) = (Vec::new(), Vec::new());
+    let (mut published, mut errors) = (Vec::new(), Vec::new());
     for (document, path) in &documents {
         for message in sent(document) {
             match message {
                 Ok(message) => published.push(message),
-                Err(reason) => unreadable.push(ContractError::malformed(path.as_ref(), reason)),
+                // It may be a new version of an event that is handled.
+                Err(reason) => errors.push(ContractError::malformed(path.as_ref(), reason)),
             }
         }
     }
-    let mut errors = Vec::new();
     let types: BTreeSet<_> = router.routes().iter().map(|route| &*route.name).collect();
     for event_type in types {
         // A former name isn't published any more.
@@ -52,8 +52,6 @@ pub fn check_received(
         let mut messages = published.iter().filter(|message| message.event.name == event_type).peekable();
         if messages.peek().is_none() && is_current {
             errors.push(ContractError::NotReceived { event_type: event_type.to_owned() });
-            // It may be one of these.
-            errors.append(&mut unreadable);
         }
         errors.extend(messages.filter_map(|message| problem(message, router)));
     }

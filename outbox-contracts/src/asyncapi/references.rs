@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 const FILES: &str = "x-outbox-files";
 
 /// Longer chains of references are circles.
-pub(super) const MAX_CHAIN: usize = 16;
+const MAX_CHAIN: usize = 16;
 
 /// Copies the files that a document refers to into it. References to URLs and to missing files stay as they are.
 pub(super) fn include_files(path: &Path, document: &mut Value) -> Result<(), ContractError> {
@@ -17,8 +17,9 @@ pub(super) fn include_files(path: &Path, document: &mut Value) -> Result<(), Con
     redirect(document, 0, &mut paths);
     let mut files = Vec::new();
     while let Some(path) = paths.get(files.len() + 1) {
-        // Avro and Protobuf have other formats. That matters only if an event needs the file.
-        let mut file = file::read(path).ok().flatten().unwrap_or_default();
+        // Avro and Protobuf have other formats. That matters only if an event needs the file, so the error takes its place.
+        let mut file =
+            file::read(path).map_or_else(|error| error.to_string().into(), Option::unwrap_or_default);
         redirect(&mut file, files.len() + 1, &mut paths);
         files.push(file);
     }
@@ -63,6 +64,12 @@ pub(super) fn target<'a>(reference: &str, document: &'a Value) -> Result<&'a Val
             "it refers to {name:?}, which isn't a file here; copy that next to the document, and refer to the copy"
         ));
     };
+    let file = pointer
+        .strip_prefix(&format!("/{FILES}/"))
+        .and_then(|rest| rest.split('/').next()?.parse::<usize>().ok());
+    if let Some(error) = file.and_then(|place| document[FILES][place].as_str()) {
+        return Err(error.to_owned());
+    }
     let found = document.pointer(&percent_decode_str(pointer).decode_utf8_lossy());
     found.filter(|found| !found.is_null()).ok_or_else(|| format!("its reference {reference:?} leads nowhere"))
 }

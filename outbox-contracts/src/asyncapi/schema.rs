@@ -18,8 +18,18 @@ const COMPONENTS: &str = "#/components/schemas/";
 const FORMATS: [&str; 3] =
     ["application/vnd.aai.asyncapi", "application/schema+", "application/vnd.oai.openapi"];
 
-/// Keywords of these dialects that don't limit a value. Definitions count where they are referred to.
-const WITHOUT_EFFECT: [&str; 6] = ["$defs", "definitions", "discriminator", "example", "externalDocs", "xml"];
+/// Keywords that don't matter to a reader, because serde ignores them. Definitions count where they are referred to.
+const WITHOUT_EFFECT: [&str; 9] = [
+    "$defs",
+    "definitions",
+    "example",
+    "exclusiveMaximum",
+    "exclusiveMinimum",
+    "externalDocs",
+    "maxProperties",
+    "minProperties",
+    "xml",
+];
 
 /// Replaces the characters that names of components can't have.
 pub(super) fn component_name(text: &str) -> String {
@@ -102,15 +112,32 @@ pub(super) fn from_asyncapi(schema: &Value, payload: &Value, document: &Value) -
 /// Each reference gets its place in `references` as its name.
 fn restored(schema: &Value, references: &mut Vec<String>) -> Value {
     let Value::Object(object) = schema else { return schema.clone() };
-    let mut object = with_reference(object).unwrap_or_else(|| object.clone());
+    let mut object = object.clone();
+    if object.contains_key("$ref") {
+        object.retain(|keyword, _| ["$ref", "nullable"].contains(&&**keyword));
+    }
+    let mut object = with_reference(&object).unwrap_or(object);
+    // Without alternatives, it stands for subtypes that are defined elsewhere.
+    if object.contains_key("oneOf") || object.contains_key("anyOf") {
+        object.remove("discriminator");
+    }
+    list_required(&mut object);
     object.retain(|keyword, _| !WITHOUT_EFFECT.contains(&&**keyword));
     if object.remove("nullable") == Some(true.into()) {
         return json!({ "anyOf": [restored(&object.into(), references), { "type": "null" }] });
     }
     if let Some(items @ Value::Array(_)) = object.get("items").cloned() {
         object.remove("items");
+        let is_closed = object.get("additionalItems") == Some(&json!(false));
         if let Some(others) = object.remove("additionalItems").filter(|others| *others != json!(false)) {
             object.insert("items".to_owned(), others);
+        }
+        // The comparison takes it for a tuple. Where it isn't one, it meets a keyword that it doesn't support.
+        let is_closed = is_closed
+            || object.get("maxItems").and_then(Value::as_u64)
+                == items.as_array().map(|items| items.len() as u64);
+        if !is_closed || !object.contains_key("minItems") {
+            object.insert("additionalItems".to_owned(), true.into());
         }
         object.insert("prefixItems".to_owned(), items);
     }
@@ -123,6 +150,21 @@ fn restored(schema: &Value, references: &mut Vec<String>) -> Value {
         *reference = format!("#/$defs/{place}");
     }
     Value::Object(copy)
+}
+
+/// A required member without a schema can have any value.
+fn list_required(object: &mut Map<String, Value>) {
+    let any = object
+        .get("additionalProperties")
+        .filter(|others| others.is_object())
+        .cloned()
+        .unwrap_or(true.into());
+    let required = object.get("required").and_then(Value::as_array).cloned().unwrap_or_default();
+    for name in required.iter().filter_map(Value::as_str) {
+        if let Value::Object(members) = object.entry("properties").or_insert_with(|| json!({})) {
+            members.entry(name).or_insert_with(|| any.clone());
+        }
+    }
 }
 
 /// Puts a reference back next to its keywords.

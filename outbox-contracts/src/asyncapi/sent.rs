@@ -2,7 +2,7 @@
 
 use super::{
     message::ENCODED,
-    references::{MAX_CHAIN, resolved},
+    references::resolved,
     schema::{from_asyncapi, without_format},
 };
 use crate::canonical::canonicalize;
@@ -21,6 +21,7 @@ pub(super) struct Sent<'a> {
     /// The topic, exchange or subject. `None` if it is chosen for each message.
     channel: Option<&'a str>,
     protocol: &'a str,
+    content_type: &'a str,
     /// [`STRUCTURED`] or `encoded`. `None` if the payload is the event.
     form: Option<&'static str>,
     payload: Option<&'a Value>,
@@ -31,44 +32,62 @@ pub(super) struct Sent<'a> {
 pub(super) type Schema = Result<Value, String>;
 
 impl<'a> Sent<'a> {
-    fn of(key: &str, message: &'a Value, channel: &'a Value, document: &'a Value) -> Self {
-        // The message's own members win, and then the later traits. Those behind a URL are usually common headers.
-        let traits = message["traits"].as_array().into_iter().flatten().rev();
-        let layers: Vec<_> =
-            [message].into_iter().chain(traits.filter_map(|own| resolved(own, document).ok())).collect();
+    /// A message can stand for several types of events.
+    fn of(
+        key: &str,
+        message: &'a Value,
+        channel: &'a Value,
+        document: &'a Value,
+    ) -> Result<Vec<Self>, String> {
+        // The message's own members win, and then the later traits.
+        let traits =
+            || message["traits"].as_array().into_iter().flatten().rev().map(|own| resolved(own, document));
+        let layers: Vec<_> = [message].into_iter().chain(traits().flatten()).collect();
         let text = |name: &str| layers.iter().find_map(|layer| layer[name].as_str());
         let content_type =
-            text("contentType").or(document["defaultContentType"].as_str()).unwrap_or_default();
+            text("contentType").or(document["defaultContentType"].as_str()).unwrap_or("application/json");
         let is_structured = content_type.to_ascii_lowercase().contains("cloudevents");
         let form =
             if message[ENCODED] == true { Some("encoded") } else { is_structured.then_some(STRUCTURED) };
-        let constant = |schema: &'a Value, name: &str| {
-            let mut values =
-                members(schema, name, document, 0).into_iter().filter_map(|own| resolved(own, document).ok());
-            values.find_map(|own| {
-                own["const"].as_str().or(own["enum"][0].as_str().filter(|_| own["enum"][1].is_null()))
-            })
-        };
-        let in_headers = || {
-            layers
-                .iter()
-                .find_map(|layer| TYPE_HEADERS.iter().find_map(|name| constant(&layer["headers"], name)))
-        };
-        let declared = if is_structured { constant(&message["payload"], "type") } else { in_headers() };
-        let versioned = text("name").filter(|name| name.parse::<EventName>().is_ok());
-        let name = versioned.or(declared).or(text("name")).unwrap_or(key);
-        // Types without a version count as version 1, as for consumers.
-        let event = name.parse().unwrap_or_else(|_| EventName::stored(name.to_owned(), 1));
         let server = entries(&document["servers"]).find_map(|(_, server)| resolved(server, document).ok());
         let protocol = server.and_then(|server| server["protocol"].as_str()).unwrap_or("any protocol");
-        Self {
-            event,
-            channel: channel["address"].as_str(),
-            protocol,
-            form,
-            payload: message.get("payload"),
-            document,
+        let whole = message.get("payload");
+        let alternatives = whole.filter(|_| is_structured).and_then(|payload| {
+            parts(payload, document)
+                .into_iter()
+                .find_map(|part| part["oneOf"].as_array().or(part["anyOf"].as_array()))
+        });
+        let mut sent = Vec::new();
+        for payload in alternatives.map_or_else(|| vec![whole], |all| all.iter().map(Some).collect()) {
+            let in_headers = layers
+                .iter()
+                .flat_map(|layer| TYPE_HEADERS.map(|name| values(&layer["headers"], name, document)));
+            let in_payload = [payload, whole]
+                .into_iter()
+                .flatten()
+                .filter(|_| is_structured)
+                .map(|own| values(own, "type", document));
+            // Consumers go by the type, not by the name. A trait that can't be read may have either.
+            let names = match (in_payload.chain(in_headers).find(|types| !types.is_empty()), text("name")) {
+                (Some(types), _) => types,
+                (None, Some(name)) => vec![name],
+                (None, None) => traits().find_map(Result::err).map_or(Ok(vec![key]), Err)?,
+            };
+            for name in names {
+                // Types without a version count as version 1, as for consumers.
+                let event = name.parse().unwrap_or_else(|_| EventName::stored(name.to_owned(), 1));
+                sent.push(Self {
+                    event,
+                    channel: channel["address"].as_str(),
+                    protocol,
+                    content_type,
+                    form,
+                    payload,
+                    document,
+                });
+            }
         }
+        Ok(sent)
     }
 
     /// The schema of the payload, if it has one.
@@ -78,19 +97,24 @@ impl<'a> Sent<'a> {
 
     /// The schema of the event, if the payload contains it. A structured message has it in `data`.
     pub(super) fn data(&self) -> Option<Schema> {
+        if !self.content_type.to_ascii_lowercase().contains("json") {
+            return Some(Err(format!(
+                "its content type is {:?}, and only JSON can be checked",
+                self.content_type
+            )));
+        }
         if self.form != Some(STRUCTURED) {
             return self.payload().filter(|_| self.form.is_none());
         }
-        let mut parts: Vec<_> =
-            members(self.payload?, "data", self.document, 0).into_iter().cloned().collect();
-        let data = match parts.len() {
+        let mut found: Vec<_> = members(self.payload?, "data", self.document).into_iter().cloned().collect();
+        let data = match found.len() {
             0 => {
                 return self
                     .payload()
                     .map(|payload| payload.and(Err("its CloudEvent has no member `data`".to_owned())));
             }
-            1 => parts.remove(0),
-            _ => serde_json::json!({ "allOf": parts }),
+            1 => found.remove(0),
+            _ => serde_json::json!({ "allOf": found }),
         };
         Some(from_asyncapi(&data, self.payload?, self.document).map(|schema| canonicalize(&schema)))
     }
@@ -108,15 +132,33 @@ impl<'a> Sent<'a> {
     }
 }
 
-/// The schemas that an object has for one of its members: its own, and those of the parts in `allOf`.
-fn members<'a>(schema: &'a Value, name: &str, document: &'a Value, depth: usize) -> Vec<&'a Value> {
-    let Some(schema) = resolved(schema, document).ok().filter(|_| depth < MAX_CHAIN) else {
-        return Vec::new();
-    };
-    let inner = without_format(schema).ok().filter(|inner| !std::ptr::eq(*inner, schema));
-    let parts = schema["allOf"].as_array().into_iter().flatten().chain(inner);
-    let own = schema["properties"].get(name);
-    own.into_iter().chain(parts.flat_map(|part| members(part, name, document, depth + 1))).collect()
+/// A schema, and all schemas in its `allOf` that can be read.
+fn parts<'a>(schema: &'a Value, document: &'a Value) -> Vec<&'a Value> {
+    let (mut found, mut waiting) = (Vec::<&Value>::new(), vec![schema]);
+    while let Some(next) = waiting.pop() {
+        if let Ok(part) = resolved(next, document)
+            && !found.iter().any(|known| std::ptr::eq(*known, part))
+        {
+            waiting.extend(part["allOf"].as_array().into_iter().flatten().chain(without_format(part)));
+            found.push(part);
+        }
+    }
+    found
+}
+
+/// The schemas that an object has for one of its members, whose name can have any case, like that of a header.
+fn members<'a>(schema: &'a Value, name: &str, document: &'a Value) -> Vec<&'a Value> {
+    let all = parts(schema, document).into_iter().flat_map(|part| entries(&part["properties"]));
+    all.filter(|(own, _)| own.eq_ignore_ascii_case(name)).map(|(_, member)| member).collect()
+}
+
+/// The texts that a member can be. Empty if its schema doesn't list them.
+fn values<'a>(schema: &'a Value, name: &str, document: &'a Value) -> Vec<&'a str> {
+    let all = members(schema, name, document).into_iter().flat_map(|member| parts(member, document));
+    let listed = all.filter_map(|own| {
+        own.get("const").map(std::slice::from_ref).or(own["enum"].as_array().map(Vec::as_slice))
+    });
+    listed.min_by_key(|values| values.len()).into_iter().flatten().filter_map(Value::as_str).collect()
 }
 
 fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
@@ -135,11 +177,12 @@ pub(super) fn sent(document: &Value) -> Vec<Result<Sent<'_>, String>> {
             Some(listed) => listed.iter().map(|message| (key(message), message)).collect(),
             None => entries(&channel["messages"]).map(|(key, message)| (&**key, message)).collect(),
         };
-        let read = |(key, message)| Ok(Sent::of(key, resolved(message, document)?, channel, document));
-        Ok::<Vec<_>, String>(messages.into_iter().map(read).collect())
+        let read = |(key, message)| Sent::of(key, resolved(message, document)?, channel, document);
+        messages.into_iter().map(read).collect::<Result<Vec<_>, String>>()
     };
     let operations = entries(&document["operations"]).map(|(_, operation)| of_operation(operation));
-    operations.flat_map(|messages| messages.unwrap_or_else(|reason| vec![Err(reason)])).collect()
+    let flat = |messages: Vec<Vec<_>>| messages.into_iter().flatten().map(Ok).collect();
+    operations.flat_map(|messages| messages.map_or_else(|reason| vec![Err(reason)], flat)).collect()
 }
 
 /// The key of a message in its channel.

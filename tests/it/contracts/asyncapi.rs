@@ -354,7 +354,8 @@ fn a_consumer_checks_what_it_expects() {
     let errors = check_received(&received(), [&other]).unwrap_err();
     assert_eq!(differences(&errors), ["= type-changed weight"]);
     let (_, newer) = published("newer", |known| {
-        known["components"]["messages"][MESSAGE]["name"] = json!("asyncapi-tests.parcel-sent.v3");
+        let headers = &mut known["components"]["messages"][MESSAGE]["headers"];
+        headers["properties"]["ce-type"]["const"] = json!("asyncapi-tests.parcel-sent.v3");
     });
     let error = only_error(check_received(&received(), [&newer]));
     assert!(matches!(error, ContractError::VersionNotRead { .. }), "{error}");

@@ -142,8 +142,8 @@ components:
     )
 }
 
-fn check(test: &str, text: &str) -> Result<(), ContractErrors> {
-    let path = file(test).with_extension("yml");
+fn check(name: &str, text: &str) -> Result<(), ContractErrors> {
+    let path = file(name).with_extension("yml");
     fs::write(&path, text).unwrap();
     let handle = |_: Greeted| async { Ok::<_, HandlerError>(()) };
     check_received(&Router::builder().on("tests.greet", handle).build().unwrap(), [path])
@@ -160,17 +160,16 @@ fn documents_that_are_written_by_hand_are_checked() {
 
 #[tokio::test]
 async fn the_official_parser_accepts_these_documents() {
-    let (browser, library) = (Browser::open().await, downloaded("asyncapi"));
-    let parse = "const [texts, done] = arguments;
-        const Parser = AsyncAPIParser.default || AsyncAPIParser.Parser || AsyncAPIParser;
-        Promise.all(texts.map((text) => new Parser().parse(text).then(({ diagnostics }) =>
-            diagnostics.filter(({ severity }) => severity === 0).map(({ message }) => message + ' in ' + text))))
-            .then((found) => done(found.flat()), (error) => done(String(error)))";
-    let texts: Vec<_> = by_hand().iter().map(|text| text.replace("KIND", "string")).collect();
-    assert_eq!(
-        browser.0.execute_async(&format!("{library}; {parse}"), vec![json!(texts)]).await.unwrap(),
-        json!([])
-    );
+    let browser = Browser::open().await;
+    let create = "window.parser = new (AsyncAPIParser.default || AsyncAPIParser.Parser || AsyncAPIParser)()";
+    browser.run(&format!("{}; {create}", downloaded("asyncapi"))).await;
+    let parse = "const [text, done] = arguments;
+        parser.parse(text).then(({ diagnostics }) =>
+            done(diagnostics.filter(({ severity }) => severity === 0).map(({ message }) => message)), (error) => done(String(error)))";
+    for text in by_hand() {
+        let errors = browser.0.execute_async(parse, vec![json!(text.replace("KIND", "string"))]).await;
+        assert_eq!(errors.unwrap(), json!([]), "{text}");
+    }
     browser.close().await;
 }
 
@@ -225,6 +224,64 @@ fn a_schema_that_cannot_be_read_is_an_error_with_its_cause() {
     let without = "{ action: send, channel: { $ref: '#/channels/greetings' }, messages: [] }";
     let error = only_error(check("unread", &document(without, &format!("one: {{ {NAMED} }}"))));
     assert!(matches!(error, ContractError::NotReceived { .. }), "{error}");
+}
+
+#[test]
+fn no_document_passes_whose_messages_may_be_unreadable() {
+    let (good, bad) = (OBJECT.replace("KIND", "string"), OBJECT.replace("KIND", "integer"));
+    let second = "asyncapi-tests.greeted.v2";
+    let cloud_event = format!("{{ properties: {{ type: {{ const: {second} }}, data: {good} }} }}");
+    fs::write(file("broken").with_extension("yaml"), "a: [").unwrap();
+    for (message, cause) in [
+        ("$ref: 'missing.yaml'".to_owned(), "missing.yaml"),
+        ("$ref: 'asyncapi-broken.yaml'".to_owned(), "asyncapi-broken.yaml"),
+        (format!("traits: [{{ $ref: 'https://example.com/named.yaml' }}], payload: {good}"), "named.yaml"),
+        (format!("{NAMED}, payload: {{ type: object, required: [name] }}"), "another payload"),
+        (format!("{NAMED}, contentType: application/xml, payload: {good}"), "only JSON"),
+        (format!("{NAMED}, headers: {{ properties: {{ Ce-Type: {{ const: {second} }} }} }}"), second),
+        (
+            format!(
+                "headers: {{ properties: {{ ce_type: {{ enum: [asyncapi-tests.greeted.v1, {second}] }} }} }}"
+            ),
+            second,
+        ),
+        (format!("contentType: application/cloudevents+json, payload: {{ oneOf: [{cloud_event}] }}"), second),
+        (format!("{NAMED}, x-a: &a {bad}, x-b: &b {{ <<: *a }}, payload: {{ <<: *b }}"), "type-changed"),
+        (
+            format!(
+                "{NAMED}, x-a: {bad}, payload: {{ $ref: '#/channels/greetings/messages/two/x-a', type: string }}"
+            ),
+            "type-changed",
+        ),
+        (format!("{NAMED}, payload: {{ discriminator: name, allOf: [{good}] }}"), "discriminator"),
+    ] {
+        let text = document(SEND, &format!("one: {{ {NAMED}, payload: {good} }}, two: {{ {message} }}"));
+        let errors = check("may-be-unreadable", &text).expect_err(&message).to_string();
+        assert!(errors.contains(cause), "{message}: {errors}");
+    }
+    let own = "{ $ref: '#/channels/greetings/messages/one/headers' }";
+    let endless = format!(
+        "one: {{ {NAMED}, headers: {{ allOf: [{own}, {own}, {own}, {own}] }}, payload: {{ minProperties: 1, allOf: [{good}] }} }}"
+    );
+    check("may-be-unreadable", &document(SEND, &endless)).unwrap();
+}
+
+#[test]
+fn a_list_that_only_begins_like_a_tuple_is_not_taken_for_one() {
+    for (keyword, value) in [("minItems", None), ("maxItems", Some(json!(9)))] {
+        let (_, path) = published("tuple", |known| {
+            let size = payload(known)["properties"]["size"].as_object_mut().unwrap();
+            size.remove(keyword);
+            size.extend(value.into_iter().flat_map(|value| {
+                [(keyword.to_owned(), value), ("additionalItems".to_owned(), json!(true))]
+            }));
+        });
+        assert_eq!(
+            differences(&check_received(&received(), [path]).unwrap_err()),
+            ["= cannot-prove size"],
+            "{keyword}"
+        );
+    }
 }
 
 #[test]
