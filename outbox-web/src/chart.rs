@@ -11,7 +11,7 @@ use std::{fmt::Write, time::Duration};
 /// The width and height of the drawing, which the browser stretches.
 const SIZE: u64 = 1_000;
 /// A line is broken where nothing was recorded for so long.
-const GAP: TimeDelta = TimeDelta::minutes(5);
+pub(crate) const GAP: TimeDelta = TimeDelta::minutes(5);
 /// The times that a chart can show, in minutes.
 const WINDOWS: [i64; 3] = [10, 30, 60];
 

@@ -5,10 +5,11 @@ use crate::{
     text::{counted, number, plural, span},
 };
 use chrono::TimeDelta;
-use std::time::Duration;
+use std::{cmp::Ordering, mem::discriminant, time::Duration};
 
-/// The rate comes from this time. A longer one would show the end of an outage too late.
+/// The rate comes from the longer time, unless the shorter one has another trend.
 const WINDOW: TimeDelta = TimeDelta::minutes(2);
+const RECENT: TimeDelta = TimeDelta::seconds(25);
 /// Over a shorter time, the rate depends on single batches.
 const SHORTEST: TimeDelta = TimeDelta::seconds(10);
 /// Older counts say nothing about the present. A full count of a large backlog can be that rare.
@@ -26,6 +27,8 @@ pub(crate) enum Outlook {
         each_minute: u64,
         gone_in: Duration,
     },
+    /// It shrinks mostly because its events become dead letters.
+    Dies,
     Stays,
     Grows {
         each_minute: u64,
@@ -56,25 +59,28 @@ impl Outlook {
                 .iter()
                 .filter(|point| point.is_complete && (SHORTEST..=STALE).contains(&(now.at - point.at)))
         };
-        let Some(then) =
-            earlier().find(|point| now.at - point.at <= WINDOW).or_else(|| earlier().next_back())
+        let Some(last) = earlier().rfind(|point| now.at - point.at >= RECENT).or_else(|| earlier().next())
         else {
             return Self::Unknown;
         };
+        let first =
+            earlier().find(|point| now.at - point.at <= WINDOW && point.at <= last.at).unwrap_or(last);
+        let (long, recent) = (Self::between(first, &now), Self::between(last, &now));
+        if discriminant(&long) == discriminant(&recent) { long } else { recent }
+    }
+
+    fn between(then: &Point, now: &Point) -> Self {
         let (seconds, change) =
             ((now.at - then.at).num_seconds().unsigned_abs(), now.backlog.abs_diff(then.backlog));
         let each_minute = (change * 60).div_ceil(seconds);
-        // What is left of a backlog can be stuck, for example behind a dead letter.
-        let is_stuck =
-            now.held == now.backlog && earlier().next_back().is_some_and(|last| last.backlog <= now.backlog);
         match now.backlog.cmp(&then.backlog) {
-            std::cmp::Ordering::Less if is_stuck => Self::Stays,
-            std::cmp::Ordering::Less => Self::Shrinks {
+            Ordering::Less if now.dead.saturating_sub(then.dead) * 2 >= change => Self::Dies,
+            Ordering::Less => Self::Shrinks {
                 each_minute,
                 gone_in: Duration::from_secs((now.backlog * seconds).div_ceil(change)),
             },
-            std::cmp::Ordering::Equal => Self::Stays,
-            std::cmp::Ordering::Greater => Self::Grows { each_minute },
+            Ordering::Equal => Self::Stays,
+            Ordering::Greater => Self::Grows { each_minute },
         }
     }
 
@@ -85,6 +91,7 @@ impl Outlook {
             Self::InTime => "keeps up".to_owned(),
             Self::Unknown => "not known yet".to_owned(),
             Self::Shrinks { gone_in, .. } => format!("gone in about {}", span(gone_in)),
+            Self::Dies => "turns into dead letters".to_owned(),
             Self::Stays => "not shrinking".to_owned(),
             Self::Grows { each_minute } => format!("grows by {} a minute", number(each_minute)),
         }
@@ -93,6 +100,10 @@ impl Outlook {
     pub(crate) fn sentence(self, now: Point) -> String {
         let backlog = format!("The backlog of {}", counted(now.backlog, now.is_complete, "event"));
         match self {
+            Self::Empty if now.dead > 0 => {
+                format!("There is no backlog, but {}.", plural(now.dead, "dead letter"))
+            }
+            Self::Dies => format!("{backlog} shrinks, but mostly because its events become dead letters."),
             Self::Empty => "There is no backlog.".to_owned(),
             Self::InTime => format!("Delivery keeps up, with {} on the way.", plural(now.backlog, "event")),
             Self::Unknown => format!(
@@ -141,16 +152,24 @@ mod tests {
     }
 
     #[test]
-    fn a_rest_that_is_stuck_gets_no_time() {
-        let point = |(seconds, backlog)| Point {
+    fn a_turn_shows_after_half_a_minute() {
+        assert_eq!(outlook(&[(0, 900), (60, 300), (90, 300)]), Outlook::Stays);
+        let shrinks = Outlook::Shrinks { each_minute: 200, gone_in: Duration::from_mins(4) };
+        assert_eq!(outlook(&[(0, 100), (60, 900), (90, 800)]), shrinks);
+    }
+
+    #[test]
+    fn dead_letters_are_no_progress() {
+        let point = |(seconds, backlog, dead)| Point {
             at: DateTime::UNIX_EPOCH + TimeDelta::seconds(seconds),
             backlog,
             held: backlog,
+            dead,
             is_complete: true,
             ..Point::default()
         };
-        assert_eq!(Outlook::of(&[(0, 900), (60, 12), (75, 12)].map(point)), Outlook::Stays);
-        assert!(matches!(Outlook::of(&[(0, 900), (60, 100), (75, 12)].map(point)), Outlook::Shrinks { .. }));
+        assert_eq!(Outlook::of(&[(0, 900, 0), (60, 300, 500)].map(point)), Outlook::Dies);
+        assert!(matches!(Outlook::of(&[(0, 900, 0), (60, 300, 5)].map(point)), Outlook::Shrinks { .. }));
     }
 
     #[test]

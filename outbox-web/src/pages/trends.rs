@@ -1,14 +1,14 @@
 //! Is it getting better?
 
 use crate::{
-    chart::{Chart, Line, Unit},
+    chart::{Chart, GAP, Line, Unit},
     context::{Context, Cx},
     failure::Failure,
     history::Point,
     layout::{Page, Tab},
     outlook::{Outlook, current},
     params::link,
-    parts::Tone,
+    parts::{Tone, ago},
     text::{at_least, number, span},
 };
 use axum::{Extension, http::StatusCode};
@@ -58,10 +58,15 @@ pub(super) fn charts(points: &[Point]) -> Markup {
         let values = points.iter().filter_map(|point| Some((point.at, value(point)?))).collect();
         Line { name, tone, is_dashed, values }
     };
+    let is_near_count = |point: &Point| {
+        points.iter().any(|full| {
+            full.is_complete && full.backlog >= point.backlog && (point.at - full.at).abs() <= GAP
+        })
+    };
     let backlog = vec![
         line("Events", Tone::Plain, false, &|point| point.is_complete.then_some(point.backlog)),
         line("At least, where counting stopped", Tone::Plain, true, &|point| {
-            (!point.is_complete).then_some(point.backlog)
+            (!point.is_complete && !is_near_count(point)).then_some(point.backlog)
         }),
     ];
     let lag = vec![line("Lag", Tone::Waiting, false, &|point| Some(point.lag.as_secs()))];
@@ -82,7 +87,8 @@ pub(super) fn charts(points: &[Point]) -> Markup {
     ];
     html! {
         section.card.trends {
-            div.head { h2 { "Is it getting better?" } p.outlook { (Outlook::of(points).sentence(now)) } }
+            div.head { h2 { "Is it getting better?" } p.outlook { (Outlook::of(points).sentence(now))
+                @if now.at < last.at { " " span.muted { "Counted " (ago(now.at, last.at)) "." } } } }
             div.charts { @for chart in &charts { (chart.show(first.at, last.at)) } }
         }
     }

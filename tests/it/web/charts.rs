@@ -96,7 +96,7 @@ async fn charts_have_scales_and_tell_when_the_backlog_is_gone() {
             assert_eq!(part(1), [json!("Lag 50 min"), json!(["1 h", "30 min", "0 s"]), json!(true)]);
             assert_eq!(part(2), [json!("Failures 0 dead, 0 retrying"), json!(["2", "1", "0"]), json!(true)]);
             if page != HANDLER {
-                browser.find(&format!("a[href='handler?id={HANDLER}']")).await.click().await.unwrap();
+                browser.click(&format!("{HANDLER}: gone in")).await;
                 browser.is_at(&service.url(&format!("handler?id={HANDLER}"))).await;
             }
         }
@@ -118,6 +118,6 @@ async fn a_backlog_beyond_the_snapshot_gets_its_time_too(database: &TestDatabase
     let service = Service::start(console, Some(ann())).await;
     browser.goto(&service.url("")).await;
     browser.sees("The backlog of 10,500 events grows by").await;
-    browser.sees("At least, where counting stopped").await;
+    browser.lacks("At least, where counting stopped").await;
     browser.close().await;
 }
