@@ -62,6 +62,7 @@ jobs:
           - check: docsrs
           - check: msrv
           - check: oldest
+          - check: outside
           - { check: deny, tool: cargo-deny }
           - { check: spelling, tool: typos }
           - { check: links, tool: lychee }

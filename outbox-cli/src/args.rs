@@ -3,7 +3,7 @@
 // A flag is a bool.
 #![allow(clippy::struct_excessive_bools)]
 
-use crate::values::{Moment, TimeSpan, all_versions, backend, error_class, status};
+use crate::values::{Moment, TimeSpan, all_versions, backend, error_class, status, until};
 use clap::{Args, Parser, Subcommand};
 use outbox_core::Status;
 use sea_orm::DbBackend;
@@ -243,8 +243,8 @@ pub(crate) struct PublishAgain {
     /// Events that were published since this time: 2026-12-01, '2026-12-01 08:00' (UTC), or 2h for two hours ago
     #[arg(long, value_name = "TIME")]
     pub(crate) since: Moment,
-    /// Events that were published until this time [default: now]
-    #[arg(long, value_name = "TIME")]
+    /// Events that were published until the end of this second or day [default: now]
+    #[arg(long, value_name = "TIME", value_parser = until)]
     pub(crate) until: Option<Moment>,
     /// Maximum number of events; if there are more, nothing is published
     #[arg(long, value_name = "N", default_value = "10000", value_parser = clap::value_parser!(u32).range(1..=100_000))]
@@ -284,8 +284,8 @@ pub(crate) struct CatchUp {
 pub(crate) struct Retire {
     /// ID of the handler or publication
     pub(crate) handler: String,
-    /// Only for this event, in all versions
-    #[arg(long, value_name = "NAME", value_parser = all_versions())]
+    /// Only for this event, in all versions; write its name without one
+    #[arg(long, value_name = "NAME")]
     pub(crate) event: Option<String>,
     /// Operator name to store [default: your user name on this machine]
     #[arg(long, value_name = "NAME")]

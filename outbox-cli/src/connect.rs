@@ -27,7 +27,7 @@ pub(crate) async fn connect(args: &GlobalArgs) -> Result<Target, Failure> {
     let tables = tables(args)?;
     let Some(url) = args.database_url.as_deref().map(plain).filter(|url| !url.is_empty()) else {
         return Err(Failure::usage(
-            "no database given; set DATABASE_URL or pass --database-url postgres://user@host/database",
+            "no database given; set DATABASE_URL or pass --database-url postgres://host/database",
         ));
     };
     if !SCHEMES.iter().any(|scheme| url.starts_with(scheme)) {

@@ -1,6 +1,6 @@
 //! Input and output of a command.
 
-use crate::failure::Failure;
+use crate::{failure::Failure, redact::without_logins};
 use std::{
     fmt,
     io::{self, BufRead, ErrorKind, IsTerminal, Write},
@@ -50,7 +50,7 @@ impl Console {
     /// Writes a line to standard error.
     pub(crate) fn print_error(&mut self, text: &str) {
         // An error here can't be reported anywhere.
-        drop(writeln!(self.errors, "{text}"));
+        drop(writeln!(self.errors, "{}", without_logins(text)));
     }
 
     /// Flushes the output and reports the first write error. A closed pipe (`outbox list | head`) is not an error.

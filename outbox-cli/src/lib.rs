@@ -74,6 +74,6 @@ fn help_or_usage_error(error: &clap::Error, arguments: &[OsString], console: &mu
     }
     let arguments: Vec<_> =
         arguments.iter().skip(1).map(|argument| argument.to_string_lossy().into_owned()).collect();
-    console.print_error(redact::without_arguments(text, &arguments).trim_end());
+    console.print_error(redact::usage_error(error, &arguments).trim_end());
     Exit::Usage
 }

@@ -1,34 +1,57 @@
 //! Keeps passwords out of messages.
 
+use clap::error::ContextKind;
 use outbox_core::spi::without_login;
 
 /// A URL without login and parameters.
 pub(crate) fn shown(url: &str) -> String {
     let (scheme, rest) = url.split_once(':').unwrap_or((url, ""));
-    let file = || rest.trim_start_matches("//").split('?').next();
+    let has_login = |file: &&str| file.rsplit_once('@').is_some_and(|(before, _)| before.contains(':'));
+    let file = || rest.trim_start_matches("//").split('?').next().filter(|file| !has_login(file));
     let address = if scheme == "sqlite" { file() } else { without_login(url) };
     format!("{scheme}://{}", address.unwrap_or("…"))
 }
 
-/// Removes the arguments that may have a password from an error that quotes them.
-pub(crate) fn without_arguments(mut error: String, arguments: &[String]) -> String {
-    let values = arguments.iter().map(|argument| match argument.split_once('=') {
-        Some((flag, value)) if flag.starts_with("--") => value,
-        _ => argument,
+/// The text of a usage error, unless it quotes what may be a part of a password.
+pub(crate) fn usage_error(error: &clap::Error, arguments: &[String]) -> String {
+    // A shell splits a password at its spaces, and clap splits an argument at `=`.
+    let is_url = |argument: &str| argument.contains("://") && !argument.contains("sqlite:");
+    let has_secret = |argument: &str| argument.contains('@') || password_at(argument).is_some();
+    let first = arguments
+        .iter()
+        .position(|argument| is_url(argument) || has_secret(argument))
+        .unwrap_or(arguments.len());
+    let is_cut = arguments[first..].iter().any(|argument| {
+        is_url(argument)
+            && !has_secret(argument)
+            && without_login(argument.trim_start_matches("--database-url=")).is_none()
     });
-    for value in values {
-        let is_url = value.contains("://") && !value.contains("sqlite:");
-        // The shell may have split it, so that any other argument is a part of the password.
-        if is_url && without_login(value.trim_matches([' ', '"', '\''])).is_none() {
-            return "error: the arguments are invalid; put the URL in quotes, and percent-encode its password\n\n\
-                    For more information, try '--help'."
-                .to_owned();
-        }
-        if is_url || value.contains('@') || password_at(value).is_some() {
-            error = error.replace(value, "…");
-        }
+    let end = if is_cut {
+        arguments.len()
+    } else {
+        arguments.iter().rposition(|argument| has_secret(argument)).map_or(first, |last| last + 1)
+    };
+    let secret = arguments[first..end.max(first)].join(" ");
+    let kinds = [ContextKind::InvalidArg, ContextKind::InvalidValue, ContextKind::InvalidSubcommand];
+    let mut quoted = kinds.into_iter().filter_map(|kind| error.get(kind)).map(ToString::to_string);
+    if quoted.any(|quoted| !quoted.is_empty() && secret.contains(&quoted)) {
+        return format!(
+            "error: {}; it isn't shown, because it may contain a password. Put a URL in quotes, after --database-url\n\n\
+             For more information, try '--help'.",
+            error.kind()
+        );
     }
-    error
+    error.to_string()
+}
+
+/// Hides the logins of URLs that were given in the place of something else.
+pub(crate) fn without_logins(text: &str) -> String {
+    let hide = |word: &str| {
+        let login = word.find("://").and_then(|start| Some((start, start + word[start..].rfind('@')?)));
+        login
+            .map_or_else(|| word.to_owned(), |(start, end)| format!("{}://…{}", &word[..start], &word[end..]))
+    };
+    text.split_inclusive(char::is_whitespace).map(hide).collect()
 }
 
 /// Cuts a text at a parameter with a password. A server repeats one that has become a part of the database's name.

@@ -1,6 +1,6 @@
 //! Parses the values of arguments.
 
-use chrono::{DateTime, Utc};
+use chrono::{DateTime, TimeDelta, Utc};
 use clap::{
     Arg, Command,
     builder::{PossibleValue, PossibleValuesParser, StringValueParser, TypedValueParser},
@@ -86,4 +86,13 @@ impl FromStr for Moment {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         parse_time(text, Utc::now()).map(Self).ok_or_else(|| format!("it {TIME_HINT}"))
     }
+}
+
+/// The end of the written day or second. Tables show times without their fractions.
+pub(crate) fn until(text: &str) -> Result<Moment, String> {
+    let Moment(start) = text.parse()?;
+    let length = if text.contains(':') { TimeDelta::seconds(1) } else { TimeDelta::days(1) };
+    let is_whole =
+        start.timestamp_subsec_nanos() == 0 && parse_span(text).is_none() && !text.contains(['.', ',']);
+    Ok(Moment(if is_whole { start + length - TimeDelta::microseconds(1) } else { start }))
 }

@@ -15,18 +15,17 @@ pub fn without_login(address: &str) -> Option<&str> {
     if tail.contains('@') || !authority[start..].split(',').all(is_host) {
         return None;
     }
-    // Other clients put parameters after these characters.
-    let path = tail.find(['?', '#', ';', '&', ' ']).unwrap_or(tail.len());
-    Some(&rest[start..authority.len() + path])
+    // Other clients put parameters into the path.
+    let path = tail.split(['?', '#']).next().filter(|path| !path.contains('=')).unwrap_or_default();
+    Some(&rest[start..authority.len() + path.len()])
 }
 
-/// Whether it is a name or an IP address, perhaps with a port. Both can be variables of AsyncAPI: `{host}:{port}`.
+/// Whether it is a name or an IP address, perhaps with a port.
 fn is_host(text: &str) -> bool {
-    let name = text.trim().rsplit_once(']').map_or(text.trim(), |(_, after)| after);
+    let text = text.trim();
+    let name = text.strip_prefix('[').and_then(|rest| rest.split_once(']')).map_or(text, |(_, after)| after);
     let (name, port) = name.split_once(':').unwrap_or((name, ""));
-    let is_port =
-        port.is_empty() || port.parse::<u16>().is_ok() || (port.starts_with('{') && port.ends_with('}'));
-    is_port && !name.contains(['=', ';', ' '])
+    (port.is_empty() || port.parse::<u16>().is_ok()) && !name.contains(['=', ';', ' '])
 }
 
 #[cfg(test)]
@@ -37,10 +36,10 @@ mod tests {
     fn only_what_is_clearly_no_login_is_shown() {
         for (address, shown) in [
             ("postgres://ann:p@ss@host:1/db?password=x", "host:1/db"),
-            ("postgres://ann:p<a s\"s@[::1]:5432/db;password=x", "[::1]:5432/db"),
+            ("postgres://ann:p<a s\"s@[::1]:5432/db;password=x", "[::1]:5432"),
             ("postgres:///db?host=/run", "/db"),
             ("token@a:4222,b", "a:4222,b"),
-            ("SASL_SSL://{host}:{port}", "{host}:{port}"),
+            ("SASL_SSL://host:9092", "host:9092"),
         ] {
             assert_eq!(without_login(address), Some(shown));
         }
@@ -51,6 +50,8 @@ mod tests {
             "postgres://host/db?password=p@ss",
             "postgres://ann:secret",
             "postgres://ann:secret/db",
+            "postgres://ann:Top]Secret",
+            "postgres://ann:{Secret}/db",
             "postgres:/ann:secret@host",
             "ann:se://cret@host",
             "host=db password=secret",

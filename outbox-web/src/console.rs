@@ -45,7 +45,7 @@ impl Console {
     #[must_use]
     pub fn database(mut self, address: impl Into<String>) -> Self {
         let mut address: String = address.into();
-        let may_have_login = address.contains(['@', '?', ';']) || without_login(&address).is_none();
+        let may_have_login = address.contains(['@', '?', '=']) || without_login(&address).is_none();
         let scheme = address.split_once(":/").map(|(scheme, _)| scheme).filter(|scheme| *scheme != "sqlite");
         if let Some(scheme) = scheme.filter(|_| may_have_login) {
             address = format!("{scheme}://{}", without_login(&address).unwrap_or("…"));

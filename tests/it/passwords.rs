@@ -28,6 +28,11 @@ pub(crate) fn urls(scheme: &str) -> Vec<String> {
     let rests = [
         "://ann:hunter",
         "://ann:hunter/db",
+        "://ann:hunter]/db",
+        "://ann:{hunter}/db",
+        "://127.0.0.1:1/db,password=hunter",
+        "://ann:12 hunter x@127.0.0.1:1/db",
+        "://ann:hunter==@127.0.0.1:1/db?sslmode=require",
         "://ann:hunter@[127.0.0.1",
         "://ann:hunter@127.0.0.1:port",
         ":/ann:hunter@127.0.0.1:1",
@@ -48,24 +53,36 @@ pub(crate) fn assert_hidden(text: &str) {
 async fn the_command_line_prints_no_password() {
     let mut all = [urls("postgres"), urls("mysql")].concat();
     all.extend(
-        ["postgres://ann:Top#hunter<ret@127.0.0.1:1/db", "host=db password=hunter"].map(str::to_owned),
+        [
+            "postgres://ann:Top#hunter<ret@127.0.0.1:1/db",
+            "host=db password=hunter",
+            "sqlite://ann:hunter@nowhere/db",
+        ]
+        .map(str::to_owned),
     );
     for url in &all {
         // The last one is how a shell splits it without quotes.
         let words: Vec<_> =
             ["status", "--timeout=50ms", "--database-url"].into_iter().chain(url.split(' ')).collect();
         let misspelt = format!("--database-uri={url}");
-        let (status, stray, misspelt, split) = tokio::join!(
+        let joined = format!("--database-url {url}");
+        let (status, stray, misspelt, split, joined) = tokio::join!(
             outbox_at(url, &["status", "--timeout=50ms"]),
             finish(command(&["status", url])),
             finish(command(&[&misspelt])),
-            finish(command(&words))
+            finish(command(&words)),
+            finish(command(&["status", &joined]))
         );
-        for ended in [status, stray, misspelt, split] {
+        for ended in [status, stray, misspelt, split, joined] {
             assert!(matches!(ended.code, Some(2 | 3)), "{url}: {ended:?}");
             assert_hidden(&format!("{ended:?}"));
         }
     }
+    let url = "postgres://ann:hunter@127.0.0.1:1/db";
+    finish(command(&["--database-url", url, "list", "--status", "DAED"])).await.failed(2, "'DAED'");
+    assert_hidden(
+        &outbox_at("sqlite::memory:", &["status", "--schema", url]).await.failed(3, "@127.0.0.1").err,
+    );
     outbox_at(&all[0], &["status"]).await.failed(3, "write / ? # and @ as %2F %3F %23 and %40");
 }
 

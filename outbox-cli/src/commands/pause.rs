@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 fn parse(target: &PauseTarget) -> Pause {
     match (&target.event, &target.handler) {
         (Some(event), _) => Pause::Event(event.clone()),
-        (_, Some(handler)) => Pause::Handler(handler.clone()),
+        (_, Some(handler)) => Pause::Handler(handler.trim().to_owned()),
         _ => Pause::All,
     }
 }
@@ -47,13 +47,14 @@ pub(super) async fn pause(context: &mut Context<'_>, args: &args::Pause) -> Resu
     if pauses.is_empty() {
         let kind = wanted.kind();
         return Err(Failure::refused(format!(
-            "nothing is paused, because no {kind} matches {:?}; `outbox {kind}s` lists them",
+            "nothing is paused, because no known {kind} matches {:?}; `outbox {kind}s` lists them",
             wanted.name()
         )));
     }
     for pause in &pauses {
         context.target.store.pause(pause, &by, args.operator.reason.as_deref()).await?;
     }
+    let versions = if matches!(wanted, Pause::Event(_)) { " in all versions" } else { "" };
     let is_known = is_known(&control, &wanted);
     let advice =
         nearest.map_or_else(|| "check the spelling".to_owned(), |id| format!("did you mean {id:?}?"));
@@ -65,7 +66,7 @@ pub(super) async fn pause(context: &mut Context<'_>, args: &args::Pause) -> Resu
         String::new()
     };
     context.print(
-        || format!("{} paused; relays stop delivery within about a second{warning}", subject(&pauses)),
+        || format!("{} paused{versions}; relays stop delivery within about a second{warning}", subject(&pauses)),
         || json!({ "paused": json::pause_target(&wanted), "matched": targets(&pauses), "by": by, "is_known": is_known }),
     );
     Ok(Exit::Success)

@@ -29,7 +29,7 @@ fn plain(text: &str) -> String {
 pub fn parse_span(text: &str) -> Option<Duration> {
     let text = plain(text);
     // humantime would read `15M` as months, and `1 2h` as 12 hours.
-    let has_months = text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M");
+    let has_months = text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") && !text.contains('H');
     let has_gap = text.as_bytes().windows(3).any(|part| matches!(part, [b'0'..=b'9', b' ', b'0'..=b'9']));
     let text = text.to_lowercase();
     let span = humantime::parse_duration(text.trim_start_matches('+').trim_end_matches(" ago")).ok();
@@ -41,11 +41,14 @@ pub fn parse_span(text: &str) -> Option<Duration> {
 #[doc(hidden)]
 pub fn parse_time(text: &str, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
     let text = plain(text);
-    // A bare number could be a year or a timestamp.
-    if let Some(span) = parse_span(&text).filter(|_| text != "0") {
+    // A bare number could be a timestamp, and `+2h` looks like the future.
+    if let Some(span) = parse_span(&text).filter(|_| text != "0" && !text.starts_with('+')) {
         return now.checked_sub_signed(TimeDelta::from_std(span).ok()?);
     }
-    let text = text.to_uppercase().replace('/', "-").replace(',', ".");
+    let text = text
+        .to_uppercase()
+        .replacen('/', "-", if text.get(4..5) == Some("/") { 2 } else { 0 })
+        .replace(',', ".");
     let text = ["UTC", "GMT"].iter().find_map(|zone| text.strip_suffix(zone)).unwrap_or(&text).trim_end();
     if text == "NOW" {
         return Some(now);
@@ -153,6 +156,7 @@ mod tests {
             (" 7\u{a0}Days ago", 604_800),
             ("2w", 1_209_600),
             ("+5m", 300),
+            ("1H30M", 5_400),
         ];
         for (text, seconds) in spans {
             assert_eq!(parse_span(text), Some(Duration::from_secs(seconds)), "{text}");
@@ -214,6 +218,8 @@ mod tests {
             "2024-10-03 22:00 CST",
             "2024-10-03 10:00 PM",
             "1727992800",
+            "+2h",
+            "2024-10-03 08:00/09:00",
         ] {
             assert_eq!(parse_time(text, now), None, "{text:?}");
         }

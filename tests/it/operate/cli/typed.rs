@@ -17,6 +17,7 @@ for_each_database! {
     words_and_spans_are_read_in_any_spelling,
     a_pattern_pauses_what_it_matches,
     what_a_table_shows_can_be_pasted,
+    retiring_one_version_deletes_nothing,
 }
 
 async fn times_are_read_as_people_write_them(database: &TestDatabase) {
@@ -107,7 +108,7 @@ async fn a_pattern_pauses_what_it_matches(database: &TestDatabase) {
     };
     outbox(database, &["pause", "--event", "orders.*"])
         .await
-        .failed(1, "nothing is paused, because no event matches");
+        .failed(1, "nothing is paused, because no known event matches");
     assert_eq!(current().await, [""; 0]);
     delivered_order(&subject).await;
     let paused = outbox(database, &["pause", "--event", "orders.*"]).await.success().out;
@@ -146,8 +147,30 @@ async fn what_a_table_shows_can_be_pasted(database: &TestDatabase) {
             "{answer}"
         );
     }
+    for until in [value("finished"), &value("finished")[..10]] {
+        let arguments = [
+            "publish-again",
+            "--publication=broker.orders",
+            "--since=1d",
+            "--dry-run",
+            "--json",
+            "--until",
+            until,
+        ];
+        assert_eq!(outbox(database, &arguments).await.success().json()["count"], json!(1), "{until}");
+    }
     for action in ["pause", "resume"] {
         let answer = outbox(database, &[action, "--event", value("event")]).await.success().out;
         assert!(answer.starts_with(&format!("event orders.order-placed is {action}d")), "{answer}");
     }
+}
+
+/// It would delete the deliveries of the other versions too.
+async fn retiring_one_version_deletes_nothing(database: &TestDatabase) {
+    crate::operate::handed_over::handed_over(database).await;
+    let before = database.count("outbox_deliveries").await;
+    let refused =
+        outbox(database, &["retire", "fax.send", "--event", "orders.order-placed.v1", "--yes"]).await;
+    refused.failed(1, "did you mean \"orders.order-placed\"");
+    assert_eq!(database.count("outbox_deliveries").await, before);
 }
