@@ -181,7 +181,7 @@ impl RouterBuilder {
     ///
     /// | error | class |
     /// | --- | --- |
-    /// | the handler's own, directly or as a source | the handler's class ([`CallError`]) |
+    /// | the handler's own, directly or as a source | the handler's class ([`CallError`](super::CallError)) |
     /// | tower's `Elapsed`, directly or as a source | `timeout` |
     /// | any other | `transient` |
     ///
