@@ -193,7 +193,9 @@ async fn a_dead_row_holds_up_its_key_until_its_replay_is_dispatched(database: &T
     let running = Running::start(relay(database, seen.router()));
     until("it is dead", || async { subject.row(&rows[0]).await.status == Status::Dead }).await;
     until("the other key is through", || async { seen.of(2) == [1] }).await;
-    assert_eq!(subject.row(&rows[1]).await.status, Status::Pending);
+    // It was claimed with the dead one, and its release can be written later.
+    until("the next one waits", || async { subject.row(&rows[1]).await.status == Status::Pending }).await;
+    assert_eq!(seen.of(1), [0; 0]);
     // An operator fixes the payload.
     let fix = "UPDATE outbox SET payload = '{\"order_id\":1001,\"total_cents\":1}' WHERE status = 'dead'";
     database.db.execute_unprepared(fix).await.unwrap();
