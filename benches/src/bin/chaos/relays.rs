@@ -76,7 +76,7 @@ pub(crate) async fn run(addresses: &Addresses, version: u32) {
     relay.run(input_ends()).await.expect("a relay");
 }
 
-/// The version of a process that is no relay, but the consumers.
+/// Marks a process that runs the consumers. Versions of relays count from 1.
 pub(crate) const CONSUMERS: u32 = 0;
 
 /// A relay or the consumers, in another process.
