@@ -1,4 +1,4 @@
-use outbox_core::{HandlerError, OutboxStore, Relay, RelayConfig, Router};
+use outbox_core::{HandlerError, OutboxStore, Relay, RelayConfig, Router, observe::Observed};
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
     database::{Backend, TestDatabase},
@@ -58,6 +58,17 @@ fn watched(
     let router = Router::builder().on("tests.accept", accept).build().unwrap();
     let store = Interposed::new(SeaOrmStore::new(database.db.clone()), judge);
     (Relay::new(store, router).with_config(config()), begun, most)
+}
+
+/// Also returns the number of claims that have found rows. Empty ones depend on how long the relay runs, and on the commits
+/// of other tests, which wake it.
+fn counting_claims(relay: Relay<SeaOrmStore>) -> (Relay<SeaOrmStore>, Arc<AtomicUsize>) {
+    let claims = Arc::new(AtomicUsize::new(0));
+    let count = claims.clone();
+    let relay = relay.observe(move |observed| {
+        count.fetch_add(usize::from(matches!(observed, Observed::Claimed { rows: 1.., .. })), SeqCst);
+    });
+    (relay, claims)
 }
 
 async fn dispatched(database: &TestDatabase, rows: i64) {
@@ -121,14 +132,14 @@ async fn a_backlog_takes_a_claim_and_a_mark_for_each_batch(database: &TestDataba
 async fn ordered_claims_grow_while_handlers_are_faster(database: &TestDatabase) {
     let keyed = |n: i32| placed(n).with_ordering_key(&format!("key-{}", n % 100));
     Sql::new(database).append(&(0..500).map(keyed).collect::<Vec<_>>()).await;
-    let mut db = database.connect().await;
-    let statements = Statements::listen(&mut db);
+    let db = database.connect().await;
     let accept = |_: OrderPlaced| async { Ok::<(), HandlerError>(()) };
     let router = Router::builder().on("tests.accept", accept).build().unwrap();
-    let running = Running::start(Relay::new(SeaOrmStore::new(db), router).with_config(config()));
+    let (relay, claims) = counting_claims(Relay::new(SeaOrmStore::new(db), router).with_config(config()));
+    let running = Running::start(relay);
     dispatched(database, 500).await;
     running.stop().await;
-    let claims = statements.take().iter().filter(|sql| sql.contains("SET status = 'claimed'")).count();
+    let claims = claims.load(SeqCst);
     if database.backend == Backend::Sqlite {
         assert!(claims >= 50, "{claims} claims");
     } else {
