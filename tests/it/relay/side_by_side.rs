@@ -115,7 +115,8 @@ async fn a_backlog_takes_a_claim_and_a_mark_for_each_batch(database: &TestDataba
     let accept = |_: OrderPlaced| async { Ok::<(), HandlerError>(()) };
     let router = Router::builder().on("tests.accept", accept).build().unwrap();
     let config = RelayConfig { batch_size: 100, ..RelayConfig::default() };
-    let running = Running::start(Relay::new(SeaOrmStore::new(db), router).with_config(config));
+    let (relay, claims) = counting_claims(Relay::new(SeaOrmStore::new(db), router).with_config(config));
+    let running = Running::start(relay);
     dispatched(database, 500).await;
     running.stop().await;
     let sent = statements.take();
@@ -123,10 +124,10 @@ async fn a_backlog_takes_a_claim_and_a_mark_for_each_batch(database: &TestDataba
         |status: &str| sent.iter().filter(|sql| sql.contains(&format!("SET status = '{status}'"))).count();
     // At least three: two claims of one batch and one of three. A claim can begin when half a batch is left, so there can
     // be twice as many.
-    let (claims, marks) = (updates("claimed"), updates("dispatched"));
+    let (claims, marks) = (claims.load(SeqCst), updates("dispatched"));
     assert!((3..=10 + 10).contains(&claims), "{claims} claims");
     // Marks of two batches are written together, with one statement for each claim.
-    assert!((3..=claims + 10).contains(&marks), "{marks} marks of {claims} claims");
+    assert!((3..=updates("claimed") + 10).contains(&marks), "{marks} marks of {claims} claims");
 }
 
 async fn ordered_claims_grow_while_handlers_are_faster(database: &TestDatabase) {
