@@ -96,11 +96,11 @@ async fn a_relay_with_slow_handlers_claims_no_more_than_a_batch(database: &TestD
     let (relay, begun, most) = watched(database, &open);
     let running = Running::start(relay);
     for done in 0..10_usize {
-        until("a batch runs", || async { begun.load(SeqCst) >= BATCH as usize + 6 * done }).await;
+        until("a batch runs", || async { begun.load(SeqCst) >= BATCH as usize + 5 * done }).await;
         assert_eq!(database.count("outbox WHERE status = 'claimed'").await, i64::from(BATCH));
-        // Some handlers end, and others still run.
-        open.add_permits(6);
-        dispatched(database, 6 * (i64::try_from(done).unwrap() + 1)).await;
+        // Exactly half a batch ends, which is the room that a claim needs. With more, it could begin before all have ended.
+        open.add_permits(5);
+        dispatched(database, 5 * (i64::try_from(done).unwrap() + 1)).await;
     }
     assert_eq!(most.load(SeqCst), 1);
     open.add_permits(100);
