@@ -77,7 +77,7 @@ fn mixed(orders: std::ops::Range<i32>) -> Vec<Envelope> {
         .collect()
 }
 
-/// Polls fast, and soon recovers rows.
+/// Polls fast, and soon recovers rows. A slow machine can lose such a lease, so it suits no single pass or count of attempts.
 fn short_lease() -> RelayConfig {
     RelayConfig { lease: Duration::from_secs(2), ..fast() }
 }
@@ -85,7 +85,7 @@ fn short_lease() -> RelayConfig {
 fn accepting(db: &DatabaseConnection) -> Relay<SeaOrmStore> {
     let accept = |_: OrderPlaced| async { Ok::<(), HandlerError>(()) };
     let router = Router::builder().on("tests.accept", accept).build().unwrap();
-    Relay::new(SeaOrmStore::new(db.clone()), router).with_config(short_lease())
+    Relay::new(SeaOrmStore::new(db.clone()), router).with_config(fast())
 }
 
 /// A relay whose handler adds a ticket for each event, with `Tx`. Their ids show the order.
@@ -96,7 +96,7 @@ fn booking(db: &DatabaseConnection, handlers: &DatabaseConnection) -> Relay<SeaO
         Ok::<(), HandlerError>(())
     };
     let router = Router::builder().state(HandlerPool::new(handlers.clone())).on("tests.book", book);
-    Relay::new(SeaOrmStore::new(db.clone()), router.build().unwrap()).with_config(short_lease())
+    Relay::new(SeaOrmStore::new(db.clone()), router.build().unwrap()).with_config(fast())
 }
 
 async fn claim_ordered(

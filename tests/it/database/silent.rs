@@ -36,7 +36,7 @@ async fn a_relay_replaces_connections_that_fall_silent(database: &TestDatabase) 
     let wire = Wire::before(&database.url).await;
     // The relay's connections are idle. The only one of the handlers never comes back.
     let (db, handlers) = (patient_pool(&wire.url, 30).await, patient_pool(&wire.url, 1).await);
-    let relay = booking(&db, &handlers);
+    let relay = booking(&db, &handlers).with_config(short_lease());
     let (health, running) = (relay.health(), Running::start(relay));
     append(&database.db, &mixed(0..2)).await;
     until_unfinished(&database.db, 0).await;
@@ -139,7 +139,7 @@ async fn the_server_ends_the_transactions_of_vanished_relays(database: &TestData
         execute(db, "DROP FUNCTION outbox_claim").await;
     }
     vanish(database, "WHERE lane", Duration::from_secs(3)).await;
-    let running = Running::start(booking(db, db));
+    let running = Running::start(booking(db, db).with_config(short_lease()));
     until_unfinished(db, 0).await;
     assert_eq!(booked(db).await.len(), 2);
     running.stop().await;
