@@ -107,8 +107,9 @@ async fn the_session_of_a_vanished_handler_holds_up_only_its_key(database: &Test
     append(db, &[keyed(100, "held"), keyed(101, "held")]).await;
     vanish(database, HANDLER, Duration::from_hours(1)).await;
     let now = if database.backend == Backend::MySql { "UTC_TIMESTAMP(6)" } else { "now()" };
-    let expired = format!("outbox WHERE lease_expires_at < {now}");
-    until("the leases have expired", async || database.count(&expired).await == 2).await;
+    // The second row has no lease if the first one took so long that it was released.
+    let leased = format!("outbox WHERE lease_expires_at >= {now}");
+    until("the leases have expired", async || database.count(&leased).await == 0).await;
     let running = Running::start(booking(db, db));
     append(db, &mixed(0..20)).await;
     until_unfinished(db, 2).await;
