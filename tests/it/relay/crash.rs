@@ -35,6 +35,7 @@ async fn a_relay_that_was_stopped_past_its_lease_changes_nothing_when_it_resumes
     let stale = Process::start(&["pass", &database.url]);
     until("the first relay's handler runs", || async { database.count("handled").await == 1 }).await;
     stale.signal("STOP").await;
+    database.db.execute_unprepared("UPDATE outbox SET lease_expires_at = available_at").await.unwrap();
 
     let accept = |_: OrderPlaced| async { Ok::<(), HandlerError>(()) };
     let router = Router::builder().on("tests.handle", accept).build().unwrap();
@@ -66,7 +67,7 @@ async fn a_handler_that_kills_its_process_dies_alone(database: &TestDatabase) {
     subject.append(&envelopes).await;
     // Like a supervisor, restart the process whenever it dies.
     let mut deaths = 0;
-    while !Process::start(&["drain", &database.url]).output().await.status.success() {
+    while !Process::start(&["sole-drain", &database.url]).output().await.status.success() {
         deaths += 1;
         assert!(deaths < 10, "the relay never finishes");
     }
@@ -85,12 +86,12 @@ async fn a_relay_that_is_killed_loses_nothing(database: &TestDatabase) {
     let mut envelopes: Vec<_> = (1..=10).map(|n| order(n, 1)).collect();
     envelopes.push(order(11, -2));
     subject.append(&envelopes).await;
-    let killed = Process::start(&["drain", &database.url]);
+    let killed = Process::start(&["sole-drain", &database.url]);
     until("the handlers have run", || async { database.count("handled").await == 11 }).await;
     killed.signal("KILL").await;
     assert!(!killed.output().await.status.success());
     database.db.execute_unprepared("INSERT INTO gate (open) VALUES (1)").await.unwrap();
-    let output = Process::start(&["drain", &database.url]).output().await;
+    let output = Process::start(&["sole-drain", &database.url]).output().await;
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     assert_eq!(database.count("outbox WHERE status = 'dispatched'").await, 11);
 }
@@ -119,14 +120,14 @@ async fn a_relay_that_is_killed_at_any_step_of_a_pass_loses_nothing(database: &T
             let envelopes: Vec<_> = (0..150).map(|n| order(orders + n, 1)).collect();
             orders += 150;
             subject.append(&envelopes).await;
-            let killed = Process::start(&[step, &database.url]).output().await;
+            let killed = Process::start(&[&format!("sole-{step}"), &database.url]).output().await;
             log = killed.status.success().then(|| String::from_utf8_lossy(&killed.stderr).into_owned());
             if log.is_none() {
                 break;
             }
         }
         assert_eq!(log, None, "{step} was never reached");
-        let output = Process::start(&["drain", &database.url]).output().await;
+        let output = Process::start(&["sole-drain", &database.url]).output().await;
         assert!(output.status.success(), "{step}: {}", String::from_utf8_lossy(&output.stderr));
         assert_eq!(database.count("outbox WHERE status = 'dispatched'").await, i64::from(orders), "{step}");
         let handled = database.count("(SELECT DISTINCT order_id FROM handled) AS seen").await;

@@ -131,7 +131,7 @@ async fn an_effect_of_a_handler_that_kills_its_process_is_undone(database: &Test
     let counted = Counted::new(database).await;
     counted.place(1, -1).await;
     for _ in 0..3 {
-        assert!(!counted.start("count-drain").output().await.status.success());
+        assert!(!counted.start("count-sole-drain").output().await.status.success());
     }
     assert_eq!(database.count("effects").await, 0);
     assert_eq!(database.count("outbox WHERE claims = 3 AND finished_at IS NULL").await, 1);
@@ -147,7 +147,7 @@ async fn a_relay_that_was_stopped_past_its_lease_undoes_its_effect_when_it_resum
         .await;
     stale.signal("STOP").await;
     database.db.execute_unprepared("INSERT INTO gate (open) VALUES (1)").await.unwrap();
-    let output = counted.start("count-drain").output().await;
+    let output = counted.start("count-sole-drain").output().await;
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let finished = counted.subject.row(&envelope).await;
     stale.signal("CONT").await;

@@ -3,12 +3,13 @@
 //! Usage: `relay_process MODE URL`, where MODE is one of:
 //!
 //! * `migrate`: create the tables;
-//! * `pass`: run one pass of the relay;
+//! * `pass`: run one pass of the relay, with leases that last until a `sole-` process or the test ends them;
 //! * `drain`: run the relay until all rows are finished;
 //! * `STEP:N`: drain, but abort the process at the Nth occurrence of a step. A step is a store call, or `statement`: a
 //!   statement of a handler's transaction.
 //!
-//! With the prefix `count-`, two handlers count in transactions. With `patient-`, crashes never make a row dead.
+//! With the prefix `count-`, two handlers count in transactions. With `patient-`, crashes never make a row dead. With
+//! `sole-`, all other relays are dead or stopped: the process ends their leases, so that its own needn't be short.
 
 use outbox_core::{HandlerError, MessageContext, Relay, RelayConfig, RetryPolicy, Router, State};
 use outbox_seaorm::{HandlerPool, SeaOrmStore, Tx, migrate};
@@ -28,6 +29,10 @@ use std::{
 };
 
 const LEASE: Duration = Duration::from_secs(1);
+/// A longer one would lengthen the time until a row can run alone.
+const SOLE_LEASE: Duration = Duration::from_secs(10);
+/// It isn't renewed during a test, so a process that is stopped holds no lock for that.
+const PASS_LEASE: Duration = Duration::from_hours(1);
 
 /// The step at which the process aborts.
 struct Crash {
@@ -57,12 +62,21 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let db = connect(url, 5).await;
     let (mode, counts) = mode.strip_prefix("count-").map_or((mode.as_str(), false), |mode| (mode, true));
     let (mode, patient) = mode.strip_prefix("patient-").map_or((mode, false), |mode| (mode, true));
+    let (mode, is_sole) = mode.strip_prefix("sole-").map_or((mode, false), |mode| (mode, true));
     if mode == "migrate" {
         return Ok(migrate(&db).await?);
     }
     let crash = if mode.contains(':') { Some(Arc::new(Crash::parse(mode)?)) } else { None };
     let router = if counts { counting(url, crash.clone()).await? } else { router(&db)? };
-    let config = if counts || patient { never_dying() } else { config() };
+    let mut config = if counts || patient { never_dying() } else { config() };
+    if is_sole {
+        db.execute_unprepared("UPDATE outbox SET lease_expires_at = available_at WHERE status = 'claimed'")
+            .await?;
+        config.lease = SOLE_LEASE;
+    }
+    if mode == "pass" {
+        config.lease = PASS_LEASE;
+    }
     let judge = move |asked: Asked<'_>| {
         if let Some(crash) = &crash {
             crash.on_step(asked.name());
