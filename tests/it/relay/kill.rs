@@ -110,8 +110,9 @@ async fn an_effect_happens_once_when_several_relays_are_killed(database: &TestDa
     let counted = Counted::new(database).await;
     for round in 0..6 {
         counted.place(60, 1).await;
-        let relays = [(); 3].map(|()| counted.start("count-drain"));
+        // Counted first, so that the effects of this round are all still to come.
         let before = database.count("effects").await;
+        let relays = [(); 3].map(|()| counted.start("count-drain"));
         until("they work", || async { database.count("effects").await > before + round * 8 }).await;
         let [first, second, third] = relays;
         first.signal("KILL").await;
