@@ -1,15 +1,16 @@
-use outbox_core::{HandlerError, Relay, RelayConfig, Router, Status};
+use outbox_core::{HandlerError, Relay, RelayConfig, Router, RowId};
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
     conformance::{BESIDE, at, claim, recover},
-    database::TestDatabase,
+    database::{Backend, TestDatabase, connect},
     events::{OrderPlaced, placed, placed_many},
     for_each_database,
-    running::Running,
+    interposed::{Asked, Interposed},
+    running::{Running, fast},
     subject::{Sql, Subject},
     wait::until,
 };
-use sea_orm::{ConnectionTrait, TransactionTrait};
+use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, TransactionTrait};
 use std::{
     sync::{
         Arc,
@@ -17,10 +18,11 @@ use std::{
     },
     time::Duration,
 };
+use tokio::sync::Semaphore;
 
 for_each_database! {
     a_locked_row_does_not_prevent_the_recovery_of_others on [postgres, mysql], // There is only one writer.
-    a_mark_that_ran_into_a_timeout_is_written_later on [postgres], // On MySQL, the timeout is a setting of the whole server.
+    a_mark_that_ran_into_a_timeout_is_written_later on [postgres], // The setting is one of PostgreSQL.
     a_locked_row_does_not_cost_others_their_leases on [postgres, mysql], // There is only one writer.
     a_locked_row_does_not_stop_the_relay on [postgres, mysql], // There is only one writer.
 }
@@ -40,84 +42,86 @@ async fn a_locked_row_does_not_prevent_the_recovery_of_others(database: &TestDat
     assert_eq!(recovered, ids[1..]);
 }
 
-async fn a_mark_that_ran_into_a_timeout_is_written_later(database: &TestDatabase) {
-    let subject = Sql::new(database);
-    subject.append(&placed_many(1)).await;
-    let name = database.url.rsplit_once('/').unwrap().1;
-    let sql = format!("ALTER DATABASE {name} SET statement_timeout = '200ms'");
-    database.db.execute_unprepared(&sql).await.unwrap();
-    let calls = Arc::new(AtomicUsize::new(0));
-    let handler = {
-        let (calls, db) = (calls.clone(), database.db.clone());
-        move |_: OrderPlaced| {
-            let (calls, db) = (calls.clone(), db.clone());
-            async move {
-                if calls.fetch_add(1, SeqCst) == 0 {
-                    let other = db.begin().await.unwrap();
-                    other.execute_unprepared("SELECT id FROM outbox FOR UPDATE").await.unwrap();
-                    tokio::spawn(async move {
-                        tokio::time::sleep(Duration::from_secs(1)).await;
-                        other.rollback().await.unwrap();
-                    });
+/// A lease that no test outlasts.
+const HOUR: Duration = Duration::from_hours(1);
+
+/// A relay whose handlers run until the test opens the gate.
+struct Gated {
+    running: Running,
+    /// One permit lets all handlers end.
+    gate: Arc<Semaphore>,
+    /// The number of calls for each order.
+    calls: Arc<[AtomicUsize; 3]>,
+    /// How often the relay has begun to write marks.
+    marks: Arc<AtomicUsize>,
+}
+
+impl Gated {
+    fn start(db: DatabaseConnection, lease: Duration) -> Self {
+        let (gate, marks) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicUsize::new(0)));
+        let calls: Arc<[AtomicUsize; 3]> = Arc::default();
+        let handler = {
+            let (gate, calls) = (gate.clone(), calls.clone());
+            move |event: OrderPlaced| {
+                calls[usize::try_from(event.order_id).unwrap()].fetch_add(1, SeqCst);
+                let gate = gate.clone();
+                async move {
+                    drop(gate.acquire().await?);
+                    Ok::<(), HandlerError>(())
                 }
-                Ok::<(), HandlerError>(())
             }
-        }
-    };
-    let router = Router::builder().on("tests.lock", handler).build().unwrap();
-    let db = database.connect().await;
-    let running = Running::start(Relay::new(SeaOrmStore::new(db.clone()), router));
+        };
+        let router = Router::builder().on("tests.slow", handler).build().unwrap();
+        let count = marks.clone();
+        let store = Interposed::new(SeaOrmStore::new(db), move |asked| {
+            count.fetch_add(usize::from(matches!(asked, Asked::Mark(_))), SeqCst);
+            None
+        });
+        let config = RelayConfig { lease, handler_timeout: HOUR, shutdown_timeout: Duration::ZERO, ..fast() };
+        Self { running: Running::start(Relay::new(store, router).with_config(config)), gate, calls, marks }
+    }
+}
+
+async fn lock(database: &TestDatabase, id: RowId) -> DatabaseTransaction {
+    let hanging = database.db.begin().await.unwrap();
+    let sql = format!("SELECT id FROM outbox WHERE id = {id} FOR UPDATE");
+    hanging.execute_unprepared(&sql).await.unwrap();
+    hanging
+}
+
+async fn a_mark_that_ran_into_a_timeout_is_written_later(database: &TestDatabase) {
+    let ids = Sql::new(database).append(&placed_many(1)).await;
+    let db = connect(&database.url, 1).await;
+    let Gated { running, gate, calls, marks } = Gated::start(db.clone(), HOUR);
+    until("it runs", || async { calls[1].load(SeqCst) == 1 }).await;
+    // Only for the relay's session, and only now: its start needn't be that fast.
+    db.execute_unprepared("SET statement_timeout = '200ms'").await.unwrap();
+    let hanging = lock(database, ids[0]).await;
+    gate.add_permits(1);
+    until("the mark has failed and is tried again", || async { marks.load(SeqCst) >= 2 }).await;
+    hanging.rollback().await.unwrap();
     until("it is dispatched", || async { database.count("outbox WHERE status = 'dispatched'").await == 1 })
         .await;
     running.stop().await;
     db.close().await.unwrap();
-    assert_eq!(
-        calls.load(SeqCst),
-        1,
-        "the handler had succeeded, and the mark could be written a second later"
-    );
-    let row = database.count("outbox WHERE status = 'dispatched' AND attempts = 1").await;
-    assert_eq!((row, Status::Dispatched), (1, Status::Dispatched));
-}
-
-/// Returns a relay with slow handlers, and the number of calls for each order.
-async fn slow_relay(database: &TestDatabase, takes: Duration) -> (Running, Arc<[AtomicUsize; 3]>) {
-    let calls: Arc<[AtomicUsize; 3]> = Arc::default();
-    let handler = {
-        let calls = calls.clone();
-        move |event: OrderPlaced| {
-            calls[usize::try_from(event.order_id).unwrap()].fetch_add(1, SeqCst);
-            async move {
-                tokio::time::sleep(takes).await;
-                Ok::<(), HandlerError>(())
-            }
-        }
-    };
-    let router = Router::builder().on("tests.slow", handler).build().unwrap();
-    let poll = Duration::from_millis(10);
-    let config = RelayConfig {
-        lease: Duration::from_secs(3),
-        poll_min: poll,
-        poll_max: poll,
-        shutdown_timeout: Duration::ZERO,
-        ..RelayConfig::default()
-    };
-    let relay = Relay::new(SeaOrmStore::new(database.connect().await), router).with_config(config);
-    (Running::start(relay), calls)
+    assert_eq!(calls[1].load(SeqCst), 1, "the handler had succeeded, and the mark could be written later");
+    assert_eq!(database.count("outbox WHERE status = 'dispatched' AND attempts = 1").await, 1);
 }
 
 async fn a_locked_row_does_not_cost_others_their_leases(database: &TestDatabase) {
-    let subject = Sql::new(database);
-    let ids = subject.append(&placed_many(2)).await;
-    let (running, calls) = slow_relay(database, Duration::from_secs(7)).await;
-    until("both run", || async { calls[1].load(SeqCst) + calls[2].load(SeqCst) == 2 }).await;
-    let hanging = database.db.begin().await.unwrap();
-    let sql = format!("SELECT id FROM outbox WHERE id = {} FOR UPDATE", ids[0].0);
-    hanging.execute_unprepared(&sql).await.unwrap();
-    tokio::time::sleep(Duration::from_secs(8)).await;
-    hanging.rollback().await.unwrap();
-    let dispatched = format!("outbox WHERE status = 'dispatched' AND id = {}", ids[1].0);
+    let ids = Sql::new(database).append(&placed_many(2)).await;
+    // The test has to outlast one lease, and each renewal has five seconds.
+    let Gated { running, gate, calls, .. } = Gated::start(database.connect().await, Duration::from_secs(9));
+    until("both run", || async { calls[1].load(SeqCst) > 0 && calls[2].load(SeqCst) > 0 }).await;
+    let hanging = lock(database, ids[0]).await;
+    // Without a renewal, the other lease would have ended at the same time.
+    let now = if database.backend == Backend::MySql { "UTC_TIMESTAMP(6)" } else { "now()" };
+    let expired = format!("outbox WHERE id = {} AND lease_expires_at < {now}", ids[0]);
+    until("the lease of the locked row has ended", || async { database.count(&expired).await == 1 }).await;
+    gate.add_permits(1);
+    let dispatched = format!("outbox WHERE status = 'dispatched' AND id = {}", ids[1]);
     until("the other is dispatched", || async { database.count(&dispatched).await == 1 }).await;
+    hanging.rollback().await.unwrap();
     running.stop().await;
     assert_eq!(calls[2].load(SeqCst), 1, "this row wasn't locked");
 }
@@ -125,12 +129,11 @@ async fn a_locked_row_does_not_cost_others_their_leases(database: &TestDatabase)
 async fn a_locked_row_does_not_stop_the_relay(database: &TestDatabase) {
     let subject = Sql::new(database);
     let ids = subject.append(&placed_many(1)).await;
-    let (running, calls) = slow_relay(database, Duration::from_millis(500)).await;
+    let Gated { running, gate, calls, marks } = Gated::start(database.connect().await, HOUR);
     until("it runs", || async { calls[1].load(SeqCst) == 1 }).await;
-    let hanging = database.db.begin().await.unwrap();
-    let sql = format!("SELECT id FROM outbox WHERE id = {} FOR UPDATE", ids[0].0);
-    hanging.execute_unprepared(&sql).await.unwrap();
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    let hanging = lock(database, ids[0]).await;
+    gate.add_permits(1);
+    until("the relay writes the mark", || async { marks.load(SeqCst) > 0 }).await;
     subject.append(&[placed(2)]).await;
     until("another row is handled", || async { calls[2].load(SeqCst) == 1 }).await;
     hanging.rollback().await.unwrap();
