@@ -36,7 +36,9 @@ async fn backlog(database: &TestDatabase) -> Effects<'_> {
 
 /// Handles the backlog one event after the other.
 async fn pass<A, H: Handler<A>>(effects: &Effects<'_>, handler: H) -> PassReport {
-    effects.relay(handler).with_config(RelayConfig { concurrency: 1, ..impatient() }).pass().await.unwrap()
+    // Rows that haven't started after half of their lease would be released.
+    let config = RelayConfig { concurrency: 1, lease: Duration::from_hours(1), ..impatient() };
+    effects.relay(handler).with_config(config).pass().await.unwrap()
 }
 
 async fn a_lost_lease_is_rolled_back(database: &TestDatabase) {
