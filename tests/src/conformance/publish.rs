@@ -13,7 +13,7 @@ use outbox_core::{
     testing::{MemoryStore, TestRelay},
 };
 use std::collections::{BTreeMap, BTreeSet};
-use tokio::time::Instant;
+use tokio::time::timeout;
 
 fn numbered(number: u32, order: u32) -> Envelope {
     Envelope::new(&OrderNumbered { number }).unwrap().with_aggregate("order", &order.to_string())
@@ -37,12 +37,14 @@ async fn publish_all<P: Publisher + Clone>(
 ) -> Vec<Result<(), PublishError>> {
     let publish = |message| {
         let publisher = publisher.clone();
-        tokio::spawn(async move { publisher.publish(message).await })
+        // The relay cuts off a publisher that doesn't answer by then. The publisher is polled before the limit, so a delay of
+        // this task can't make it late.
+        tokio::spawn(async move { timeout(PUBLISH_TIMEOUT, publisher.publish(message)).await })
     };
     let running: Vec<_> = messages.into_iter().map(publish).collect();
     let mut results = Vec::new();
     for publishing in running {
-        results.push(publishing.await.unwrap());
+        results.push(publishing.await.unwrap().expect("the publisher answers in time"));
     }
     results
 }
@@ -184,12 +186,9 @@ pub async fn without_confirmations_a_publisher_gives_up_in_time<B: Broker>(broke
     publisher.publish(message(destination, "0")).await.unwrap();
     proxy.lose_answers();
     let messages: Vec<_> = (1..=20).map(|number| message(destination, number.to_string())).collect();
-    let started = Instant::now();
     for result in publish_all(&publisher, messages.clone()).await {
         assert!(matches!(result, Err(PublishError::Unavailable(_))), "{result:?}");
     }
-    // The relay cuts off a publisher that doesn't answer by then.
-    assert!(started.elapsed() <= PUBLISH_TIMEOUT, "{:?}", started.elapsed());
     proxy.fix();
     for message in &messages {
         until("the message is published again", || async {
