@@ -11,7 +11,7 @@ use outbox_core::{
     MessageId,
     spi::{LastSave, OutcomeReader, TransactionOutcome},
 };
-use sea_orm::{ConnectionTrait, TransactionSession, TransactionTrait};
+use sea_orm::{ConnectionTrait, TransactionError, TransactionTrait};
 use std::time::Duration;
 
 /// Relays and purges record up to when they delete delivered rows.
@@ -70,14 +70,13 @@ async fn may_be_deleted(
 ) -> Result<bool, SaveError> {
     let backend = tx.get_database_backend();
     let params = Params::default().with("raised", Dialect::of(backend)?.earlier(None, age + MARGIN));
-    // A denied statement would end the transaction on PostgreSQL.
-    let savepoint = tx.begin().await?;
-    match savepoint.query_one_raw(statement(backend, &tables.for_backend(backend), DELETED, &params)).await {
-        Ok(row) => Ok(savepoint.commit().await.map(|()| row.is_some())?),
-        Err(error) if fault(&error) == Fault::Denied => Ok(savepoint.rollback().await.map(|()| false)?),
-        Err(error) => {
-            // The first error matters more than that of a failing rollback.
-            drop(savepoint.rollback().await);
+    let deleted = statement(backend, &tables.for_backend(backend), DELETED, &params);
+    // A denied statement would end the transaction on PostgreSQL, so it runs in a savepoint. That of `begin` isn't `Send`
+    // in SeaORM 2.0.0.
+    match tx.transaction(|savepoint| savepoint.query_one_raw(deleted)).await {
+        Ok(row) => Ok(row.is_some()),
+        Err(TransactionError::Transaction(error)) if fault(&error) == Fault::Denied => Ok(false),
+        Err(TransactionError::Transaction(error) | TransactionError::Connection(error)) => {
             Err(SaveError::of_outbox(error))
         }
     }
