@@ -1,21 +1,56 @@
 #!/usr/bin/env bash
-# Checks that need more than `.ci/run`: other tools, another toolchain, or the network. .github/workflows runs all of them.
+# The checks before a release, which take too long for `.ci/run` or need the network. Each installs its tools.
 #
+#   scripts/checks.sh full [CHECK…]           all of these, or the named ones, with a table of their times and results
+#   scripts/checks.sh seeds                   20,000 further seeds of the simulation
+#   scripts/checks.sh semver                  cargo-semver-checks finds no break since the newest release; needs jq
 #   scripts/checks.sh features [DIRECTORY…]   every feature of the published crates compiles alone
-#   scripts/checks.sh packages [ARGUMENT…]    the published crates can be packaged; arguments go to `cargo package`
-#   scripts/checks.sh docsrs                  the API documentation as docs.rs builds it, with the nightly toolchain
-#   scripts/checks.sh msrv                    everything compiles with the minimum Rust version
-#   scripts/checks.sh deny                    licences and known vulnerabilities of dependencies; needs cargo-deny
-#   scripts/checks.sh semver                  the API of the newest release still exists; needs jq, installs cargo-semver-checks
+#   scripts/checks.sh licences                the licences and sources of dependencies
+#   scripts/checks.sh advisories              their known vulnerabilities
+#   scripts/checks.sh msrv                    the published crates compile with the minimum Rust version
 #   scripts/checks.sh oldest                  a project with the oldest allowed dependencies can use the crates
-#   scripts/checks.sh outside                 the README's program runs with the packaged crates, and from a git URL
-#   scripts/checks.sh spelling                needs typos
-#   scripts/checks.sh links                   links to other sites; needs lychee. The tests check all other links
+#   scripts/checks.sh newest                  the published crates compile with the newest allowed dependencies
+#   scripts/checks.sh outside                 the README's program runs from packages, a path and a git URL, on each database
+#   scripts/checks.sh packages [ARGUMENT…]    each published crate builds from its package; arguments go to `cargo package`
+#   scripts/checks.sh docsrs                  the API documentation as docs.rs builds it, with the nightly toolchain
+#   scripts/checks.sh spelling                of all texts
+#   scripts/checks.sh links                   links to other sites. The tests check all other links
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+. scripts/programs.sh
+
+checks=(seeds semver features licences advisories msrv oldest newest outside packages docsrs spelling links)
+
+# For builds with other features or versions than the tests. Nothing in them runs, or runs for long, so C libraries aren't
+# optimised. That flag would make cargo build the dependencies of the tests again, if both had the same directory.
+build_apart() {
+  export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}/checks CFLAGS='-O0 -g0' CARGO_INCREMENTAL=0
+}
+
+# Sets `published` to the arguments that make cargo select the published crates.
+select_published() {
+  local manifest
+  published=(--workspace)
+  for manifest in $(git ls-files '*Cargo.toml' ':!benches/peers' | xargs grep -l '^publish = false'); do
+    published+=(--exclude "$(sed -n 's/^name = "\(.*\)"/\1/p' "$manifest" | head -n 1)")
+  done
+}
+
+full() {
+  local check
+  [ $# != 0 ] || set -- "${checks[@]}"
+  begin_steps
+  for check in "$@"; do step "$check" scripts/checks.sh "$check"; done
+  end_steps
+}
+
+seeds() {
+  scripts/simulate.sh 20000 1000
+}
 
 features() {
   local directory feature
+  build_apart
   [ $# != 0 ] || set -- outbox-*/ brokers/*/
   for directory in "$@"; do
     # Its one feature only chooses a driver, and each check would build Loco again.
@@ -29,15 +64,14 @@ features() {
 }
 
 packages() {
-  local private=() manifest
-  for manifest in $(git ls-files '*Cargo.toml' | xargs grep -l '^publish = false'); do
-    private+=(--exclude "$(sed -n 's/^name = "\(.*\)"/\1/p' "$manifest" | head -n 1)")
-  done
-  cargo package --workspace --locked "${private[@]}" "$@"
+  build_apart
+  select_published
+  cargo package --locked "${published[@]}" "$@"
 }
 
 docsrs() {
-  rustup toolchain install nightly --profile minimal
+  build_apart
+  cargo +nightly --version 2>/dev/null || rustup toolchain install nightly --profile minimal
   RUSTDOCFLAGS='--cfg docsrs -D warnings' \
     cargo +nightly doc --locked --no-deps --all-features -p outbox-seaorm -p outbox-seaorm-core
 }
@@ -45,12 +79,27 @@ docsrs() {
 msrv() {
   local version
   version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
-  rustup toolchain install "$version" --profile minimal
-  cargo "+$version" check --workspace --locked
+  build_apart
+  select_published
+  if rustup toolchain install "$version" --profile minimal --no-self-update; then
+    cargo "+$version" check --locked --all-features "${published[@]}"
+  else
+    [ -x "$tools/rust-$version/bin/cargo" ] || from_conda rust "$version"
+    export PATH=$tools/rust-$version/bin:$PATH
+    rustc --version
+    # conda-forge can lack the patch release that the SDK of AWS asks for.
+    cargo check --locked --all-features --ignore-rust-version "${published[@]}"
+  fi
 }
 
-deny() {
-  cargo deny check
+licences() {
+  need cargo-deny
+  cargo deny check bans licenses sources
+}
+
+advisories() {
+  need cargo-deny
+  cargo deny check advisories
 }
 
 semver() {
@@ -58,27 +107,42 @@ semver() {
 }
 
 oldest() {
+  build_apart
   scripts/oldest.sh
 }
 
+# In a copy, because it changes the lock file.
+newest() {
+  build_apart
+  select_published
+  rm -rf "$CARGO_TARGET_DIR/newest"
+  mkdir -p "$CARGO_TARGET_DIR/newest"
+  git ls-files -z | tar --null --files-from - -cf - | tar -xf - -C "$CARGO_TARGET_DIR/newest"
+  cd "$CARGO_TARGET_DIR/newest"
+  CARGO_RESOLVER_INCOMPATIBLE_RUST_VERSIONS=allow cargo update
+  cargo check --all-features "${published[@]}"
+}
+
 outside() {
-  scripts/outside.sh
+  build_apart
+  scripts/install.sh
 }
 
 spelling() {
+  need typos
   typos
 }
 
 links() {
+  need lychee
   # docs.rs has only released crates.
   git ls-files -z '*.md' | xargs -0 lychee --no-progress --scheme https --scheme http --exclude-loopback \
     --exclude '^https://docs\.rs/outbox-'
 }
 
-case ${1:-} in
-  features | packages | docsrs | msrv | deny | semver | oldest | outside | spelling | links) "$@" ;;
-  *)
-    sed -n 's/^#   //p' "${BASH_SOURCE[0]}" >&2
-    exit 2
-    ;;
-esac
+if [[ $# != 0 && " full ${checks[*]} " = *" $1 "* ]]; then
+  "$@"
+else
+  sed -n 's/^#   //p' scripts/checks.sh >&2
+  exit 2
+fi

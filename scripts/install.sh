@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Tests the installation as a user meets it. It packages all crates like `cargo publish`, follows "Install" in README.md in a
+# Tests the installation as a user meets it. It packages the crates like `cargo publish`, follows "Install" in README.md in a
 # new project, and runs README's program there on each database, over TLS where there is a server.
 #
-# Needs openssl, PostgreSQL and MariaDB. Arguments go to `cargo package`, for example --allow-dirty.
+# Needs openssl, PostgreSQL and MariaDB, which scripts/test.sh installs. Arguments go to `cargo package`, for example --allow-dirty.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 command -v cargo >/dev/null || export PATH="${HOME:-}/.cargo/bin:$PATH"
-export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}
+export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target} CARGO_PROFILE_DEV_DEBUG=false
 
 . scripts/servers/tools.sh
 servers=() # as "PID NAME PORT"
@@ -34,16 +34,17 @@ block() { # LANGUAGE: the first code block of README.md in it
   awk -v begin="^\`\`\`$1" '$0 ~ begin { found = 1; next } found && /^```/ { exit } found' README.md
 }
 
-try() { # FEATURE URL [path]: installs from the packages, or from a clone next to the project
+try() { # FEATURE URL [path|git]: installs from the packages, from a clone next to the project, or from the last commit
   local project=$temporary/shop source="s/path = \"[^\"]*\"/version = \"$version\"/"
   [ "${3:-}" != path ] || source=
+  [ "${3:-}" != git ] || source="s|path = \"[^\"]*\"|git = \"file://$PWD\", rev = \"$(git rev-parse HEAD)\"|"
   printf '\n=== %s %s\n' "$1" "${3:-}"
   rm -rf "$project"
   cargo init --quiet --vcs none "$project"
   sed -i.old '/^\[dependencies\]/d' "$project/Cargo.toml"
   block toml | sed -e "s/\"sqlite\"/\"$1\"/" -e "$source" >>"$project/Cargo.toml"
   block rust | sed "s|sqlite::memory:|$2|" >"$project/src/main.rs"
-  if [ -n "$source" ]; then
+  if [ -z "${3:-}" ]; then
     mkdir "$project/.cargo"
     cp "$temporary/packages.toml" "$project/.cargo/config.toml"
   fi
@@ -53,7 +54,7 @@ try() { # FEATURE URL [path]: installs from the packages, or from a clone next t
 }
 
 version=$(sed -n '/^\[workspace.package\]/,/^$/s/^version = "\(.*\)"/\1/p' Cargo.toml)
-scripts/checks.sh packages "$@"
+cargo package --quiet --locked --no-verify --package=outbox-{derive,seaorm-core,seaorm} "$@"
 
 # Stands in for crates.io.
 echo '[patch.crates-io]' >"$temporary/packages.toml"
@@ -64,6 +65,7 @@ done
 
 ln -s "$PWD" "$temporary/outbox"
 try sqlite sqlite::memory: path
+try sqlite sqlite::memory: git
 try sqlite sqlite::memory:
 start postgres
 try postgres "$url?sslmode=require"

@@ -10,62 +10,84 @@ command -v cargo >/dev/null || export PATH="${HOME:-}/.cargo/bin:$PATH"
 mkdir -p "${CARGO_TARGET_DIR:-target}"
 CARGO_TARGET_DIR=$(cd "${CARGO_TARGET_DIR:-target}" && pwd)
 export CARGO_TARGET_DIR
+services=$CARGO_TARGET_DIR/services
 
-manifest() { # RELEASE CORE_PACKAGE
+manifest() { # RELEASE
+  local source=$services/$1/source core features=
+  core=$(sed -n '1,3s/^name = "\(.*\)"/\1/p' "$source/outbox-core/Cargo.toml")
+  [ ! -d "$source/outbox-seaorm/src/migration/sql/effects" ] || features='"deliveries"'
   cat <<EOF
 [package]
 name = "service-$1"
 edition = "2024"
 
-[workspace]
+[features]
+default = [$features]
+deliveries = []
+
+[[example]]
+name = "service-$1"
+path = "main.rs"
 
 [dependencies]
-outbox-core = { package = "$2", path = "../source/outbox-core", features = ["seal", "testing"] }
-outbox-seaorm = { path = "../source/outbox-seaorm", features = ["mysql", "postgres", "sqlite"] }
-schemars = "1"
-sea-orm = { version = "2", default-features = false, features = ["runtime-tokio-rustls"] }
-sea-orm-migration = { version = "2", default-features = false }
-serde = "1"
-tokio = { version = "1", features = ["full", "test-util"] }
-
+outbox-core = { package = "$core", path = "../../../$1/source/outbox-core", features = ["seal", "testing"] }
+outbox-seaorm = { path = "../../../$1/source/outbox-seaorm", features = ["mysql", "postgres", "sqlite"] }
+schemars.workspace = true
+sea-orm.workspace = true
+sea-orm-migration.workspace = true
+serde.workspace = true
+tokio.workspace = true
 EOF
-  # With the same profiles and versions, many dependencies are built only once.
-  sed -n '/^\[profile/,$p' Cargo.toml
 }
 
-build_one() { # RELEASE
-  local home=$CARGO_TARGET_DIR/services/$1 core
-  if [ ! -e "$home/source/Cargo.toml" ]; then
-    if ! git cat-file -e "$1^{commit}"; then
-      echo "release $1 isn't in this clone; the tests need the history, so run 'git fetch --unshallow'" >&2
-      exit 1
-    fi
+# Cargo shares a built dependency only if all its features are the same. So the services are members of a mirror of this
+# workspace, and they are examples, which get the features of the tests.
+mirror() {
+  local entry
+  rm -rf "$services/workspace"
+  mkdir -p "$services/workspace"
+  for entry in */; do
+    [ "$entry" = target/ ] || ln -s "$PWD/${entry%/}" "$services/workspace"
+  done
+  # The crates of a release run too briefly for optimising them to pay.
+  sed -e 's|^members = \[|&"services/*", |' -e '/^outbox-.*opt-level/d' Cargo.toml >"$services/workspace/Cargo.toml"
+  cp Cargo.lock "$services/workspace"
+}
+
+add_service() { # RELEASE
+  local home=$services/$1 member=$services/workspace/services/$1
+  if [ ! -e "$home/unpacked" ]; then
     rm -rf "$home"
-    mkdir -p "$home/unpacking" "$home/project/src"
-    git archive "$1" | tar -x -C "$home/unpacking"
-    cp Cargo.lock "$home/project"
-    mv "$home/unpacking" "$home/source"
+    scripts/releases/source.sh "$1" "$home/source"
+    touch "$home/unpacked"
   fi
-  core=$(sed -n '1,3s/^name = "\(.*\)"/\1/p' "$home/source/outbox-core/Cargo.toml")
-  manifest "$1" "$core" >"$home/project/Cargo.toml"
-  cp -p tests/releases/service/*.rs "$home/project/src"
-  [ ! -e "tests/releases/$1/api.rs" ] || cp -p "tests/releases/$1/api.rs" "$home/project/src"
-  cargo build --manifest-path "$home/project/Cargo.toml"
-  # Relays tell programs apart by the name of the file.
-  ln -f "$CARGO_TARGET_DIR/debug/service-$1" "$home/service"
+  mkdir -p "$member"
+  manifest "$1" >"$member/Cargo.toml"
+  cp -p tests/releases/service/*.rs "$member"
+  [ ! -e "tests/releases/$1/api.rs" ] || cp -p "tests/releases/$1/api.rs" "$member"
 }
 
 build() {
-  local release
-  while read -r release; do build_one "$release" </dev/null; done <tests/releases/list
+  local release releases
+  releases=$(cat tests/releases/list)
+  mirror
+  for release in $releases; do add_service "$release"; done
+  cargo build --profile test --manifest-path "$services/workspace/Cargo.toml" --workspace --example 'service-*'
+  # Relays tell programs apart by the name of the file.
+  for release in $releases; do ln -f "$CARGO_TARGET_DIR/debug/examples/service-$release" "$services/$release/service"; done
 }
 
 add() { # COMMIT
   local release
   release=$(git rev-parse --short=7 --verify "$1^{commit}")
+  if [ -e "tests/releases/$release/data" ]; then
+    echo "$release is frozen already; nothing was changed. To begin again, delete tests/releases/$release" >&2
+    exit 1
+  fi
+  # They exist if an earlier call has failed after this step.
+  [ -e "tests/releases/$release/programs" ] || scripts/releases/programs.sh "$release"
   grep -qx "$release" tests/releases/list || echo "$release" >>tests/releases/list
-  scripts/releases/programs.sh "$release"
-  OUTBOX_RELEASE_DATA=$release scripts/test.sh --test it -- upgrade::takeover::the_committed_data
+  OUTBOX_RELEASE_DATA=$release scripts/test.sh upgrade the_committed_data
   echo "Added $release. Commit tests/releases."
 }
 

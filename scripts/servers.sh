@@ -2,7 +2,7 @@
 # Finds or starts the databases and message brokers that the tests need.
 #
 #   scripts/servers.sh run -- command args…          run a command with all servers
-#   scripts/servers.sh run build… -- command args…   the same; the first command runs while the servers start
+#   scripts/servers.sh run build… -- command args…   the same; the first command runs while they are installed and start
 #   scripts/servers.sh urls                          print what `run` would use, start nothing
 #
 # `run` sets a variable with the URL of each server, stops the servers that it started when the command ends, and exits
@@ -21,6 +21,7 @@
 #
 # Environment:
 #
+#   OUTBOX_TEST_SERVERS          the servers to use, such as "postgres mysql"; all if it isn't set
 #   OUTBOX_TEST_POSTGRES_URL     postgres://user:password@host:port/database
 #   OUTBOX_TEST_PGBOUNCER_URL    the same server, through a pooler in transaction mode
 #   OUTBOX_TEST_MYSQL_URL        mysql://user:password@host:port/database
@@ -41,19 +42,26 @@
 set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-servers=(postgres pgbouncer mysql nats rabbitmq kafka elasticmq moto chromium)
+known=(postgres pgbouncer mysql nats rabbitmq kafka elasticmq moto chromium)
+read -ra servers <<<"${OUTBOX_TEST_SERVERS:-${known[*]}}"
 
 temporary=    # the directory of the private servers
 password=     # of the servers started here
 groups=()     # process groups of the private servers, as name=id
 engine=       # docker or podman
-running=      # the command was started, as a "process" or as a "group" of its own
+running=      # what `kill` needs to reach the running command: its id, or that of its group with a minus
 
 say() { printf 'servers: %s\n' "$*" >&2; }
 
 . "$here/servers/tools.sh"
-for name in "${servers[@]}"; do
+for name in "${known[@]}"; do
   . "$here/servers/$name.sh"
+done
+for name in "${servers[@]}"; do
+  if [[ " ${known[*]} " != *" $name "* ]]; then
+    say "OUTBOX_TEST_SERVERS names the unknown server $name; choose from: ${known[*]}"
+    exit 2
+  fi
 done
 
 variable() { # NAME
@@ -123,6 +131,16 @@ find_servers() {
 
 # ----------------------------------------------------------------------------- starting
 
+# For the TLS of Kafka's client, for the clients in tests/foreign, and for servers/npm.sh.
+install_tools() {
+  local packages=()
+  [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null || return 0
+  { pkg-config --exists openssl && command -v openssl; } >/dev/null 2>&1 || packages+=(libssl-dev openssl pkg-config)
+  python3 -c 'import ensurepip' 2>/dev/null || packages+=(python3-venv)
+  command -v curl >/dev/null || packages+=(ca-certificates curl)
+  if [ ${#packages[@]} != 0 ]; then install_packages "${packages[@]}"; fi
+}
+
 # Starts all servers that don't run yet, side by side.
 start_servers() {
   local name way packages=()
@@ -131,12 +149,6 @@ start_servers() {
     # shellcheck disable=SC2207 # package names have no spaces
     if [ "${!way}" = packages ]; then packages+=($("${name}_packages")); fi
   done
-  if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
-    # For the TLS of Kafka's client, for the clients in tests/foreign, and for servers/npm.sh.
-    { pkg-config --exists openssl && command -v openssl; } >/dev/null 2>&1 || packages+=(libssl-dev openssl pkg-config)
-    python3 -c 'import ensurepip' 2>/dev/null || packages+=(python3-venv)
-    command -v curl >/dev/null || packages+=(ca-certificates curl)
-  fi
   if [ ${#packages[@]} != 0 ]; then install_packages "${packages[@]}"; fi
   make_temporary
   for name in "${servers[@]}"; do
@@ -226,6 +238,8 @@ cleanup() {
   set +e
   trap '' INT TERM HUP
   local entry name tries
+  # A build can still run when an installation fails.
+  if [ -n "$running" ]; then kill -- "$running" 2>/dev/null; fi
   for entry in ${groups[@]+"${groups[@]}"}; do
     name=${entry%%=*}
     case $name in
@@ -247,25 +261,28 @@ cleanup() {
 
 # interrupted NAME NUMBER: passes the signal on, waits for the command, and exits.
 interrupted() {
-  set +u # The signal may come before there is a $!.
-  case $running in
-    process) kill -"$1" -- "$!" ;;
-    group) kill -"$1" -- "-$!" ;;
-  esac 2>/dev/null || :
+  if [ -n "$running" ]; then kill -"$1" -- "$running" 2>/dev/null || :; fi
   # `wait` can hang inside a trap that interrupted another wait.
-  while [ -n "$running" ] && kill -0 "$!" 2>/dev/null; do sleep 0.05; done
+  while [ -n "$running" ] && kill -0 "${running#-}" 2>/dev/null; do sleep 0.05; done
+  running=
   exit $((128 + $2))
 }
 
-# execute COMMAND…: in the background, because bash handles no signal while a foreground command runs.
+# begin COMMAND…: in the background, because bash handles no signal while a foreground command runs.
 # At a terminal the command stays in its process group and gets Ctrl-C from it. Elsewhere it gets its own group, through
 # which a signal reaches its children too.
-execute() {
-  local code=0
-  if [ -t 0 ]; then running=process; else running=group; set -m; fi
+begin() {
+  local group=
+  if [ ! -t 0 ]; then group=- && set -m; fi
   (trap - INT TERM HUP && exec "$@") <&0 &
+  running=$group$!
   set +m
-  wait "$!" || code=$?
+}
+
+# Waits for the command, and exits if it has failed.
+finish() {
+  local code=0
+  [ -z "$running" ] || wait "${running#-}" || code=$?
   running=
   [ "$code" = 0 ] || exit "$code"
 }
@@ -310,10 +327,13 @@ case ${1:-} in
     [ $# -ge 2 ] || usage
     shift
     find_servers
+    install_tools
+    if [ ${#build[@]} != 0 ]; then begin "${build[@]}"; fi
     start_servers
-    if [ ${#build[@]} != 0 ]; then execute "${build[@]}"; fi
+    finish
     await_servers
-    execute "$@"
+    begin "$@"
+    finish
     ;;
   *) usage ;;
 esac

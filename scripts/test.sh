@@ -1,22 +1,74 @@
 #!/usr/bin/env bash
-# Runs all tests with all databases and message brokers. scripts/servers.sh describes where those come from.
-# Arguments go to cargo: `scripts/test.sh -p outbox-seaorm`, `scripts/test.sh -- claim`.
+# Runs the tests. It builds what they need, and installs and starts their servers; scripts/servers.sh describes how.
+#
+#   scripts/test.sh             all tests
+#   scripts/test.sh quick       for daily work: unit tests, 300 seeds, and the fast tests on SQLite and PostgreSQL
+#   scripts/test.sh databases   saves, relays, stores and commands on all databases, with kills and failovers
+#   scripts/test.sh brokers     Kafka, NATS, RabbitMQ, AWS, Debezium and webhooks
+#   scripts/test.sh browser     the console
+#   scripts/test.sh upgrade     the data of each release, and its relay beside the current one
+#
+# Further arguments go to `cargo nextest run`: `scripts/test.sh quick claim` runs the tests with "claim" in their names.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+. scripts/programs.sh
 
-# A shell that was open before rustup was installed does not have cargo on its PATH.
-command -v cargo >/dev/null || export PATH="${HOME:-}/.cargo/bin:$PATH"
+# What `servers.sh run` calls while the servers start, and then with them.
+stage=${OUTBOX_TEST_STAGE:-} arguments=("$@")
+unset OUTBOX_TEST_STAGE
 
-# Without --workspace, which would make cargo ignore -p. All packages except those with Loco or apalis are the default here.
-test=(cargo test --locked)
-build=("${test[@]}" --no-run)
-for argument in "$@"; do
-  [ "$argument" != -- ] || break
-  build+=("$argument")
-done
+area=all
+if [[ ${1:--} != -* ]]; then area=$1 && shift; fi
 
-[ $# = 0 ] || exec scripts/servers.sh run "${build[@]}" -- "${test[@]}" "$@"
+# All areas give the dependencies the features of the whole workspace, so that each is built once.
+packages=(--workspace --exclude outbox-benches) targets=() profile=default
+case $area in
+  all) servers='' targets=(--tests) ;;
+  quick)
+    servers=postgres profile=quick targets=(--lib --test it --test log)
+    # The last two have no library, so nothing of them is built. They only add the features.
+    packages=(--package=outbox-{seaorm-core,seaorm,derive,contracts,web,cli,simulation,tests,broker-tests,release-tests})
+    ;;
+  databases) servers='postgres pgbouncer mysql' targets=(--test it --test log) ;;
+  brokers) servers='postgres mysql nats rabbitmq kafka elasticmq moto' targets=(--test brokers) ;;
+  browser) servers='postgres mysql chromium' targets=(--test browser) ;;
+  upgrade) servers='postgres mysql' targets=(--test upgrade) ;;
+  *)
+    printf 'test: there is no area "%s"; to choose tests by name, put an area or -- before it\n' "$area" >&2
+    sed -n 's/^#   //p' scripts/test.sh >&2
+    exit 2
+    ;;
+esac
+selection=(--locked "${packages[@]}" ${targets[@]+"${targets[@]}"})
 
-# Otherwise the first test of upgrades builds them, and slows down the tests beside it.
-scripts/release.sh build
-exec scripts/servers.sh run "${build[@]}" -- bash -c "${test[*]} && ${test[*]} -p outbox-loco -p loco-app -p job-queue"
+build() {
+  timed Build cargo nextest run --no-run "${selection[@]}"
+  if [[ $area =~ all|brokers ]]; then cargo build --profile test --locked "${packages[@]}" --example two_services; fi
+  if [[ $area =~ all|upgrade ]]; then timed 'Build of the releases' scripts/release.sh build; fi
+}
+
+run() {
+  local code=0
+  timed 'Test run' cargo nextest run --profile "$profile" "${selection[@]}" "$@" || code=$?
+  # nextest doesn't run them.
+  if [ "$area/$#" = all/0 ]; then
+    timed 'Examples in the docs' cargo test --doc --no-fail-fast --quiet --locked "${packages[@]}" || code=$?
+  fi
+  return "$code"
+}
+
+# Thousands of databases are created and dropped, which is much cheaper in memory. Java loads libraries from there.
+memory_suits() {
+  [ -w /dev/shm ] && [ "$(df -Pk /dev/shm | awk 'NR == 2 { print $4 }')" -gt 4000000 ] && ! grep -q ' /dev/shm .*noexec' /proc/mounts
+}
+
+case $stage in
+  build) build ;;
+  run) run "$@" ;;
+  *)
+    need cargo-nextest
+    if [ -z "${TMPDIR:-}" ] && memory_suits; then export TMPDIR=/dev/shm; fi
+    OUTBOX_TEST_SERVERS=$servers exec scripts/servers.sh run env OUTBOX_TEST_STAGE=build scripts/test.sh "$area" \
+      -- env OUTBOX_TEST_STAGE=run scripts/test.sh ${arguments[@]+"${arguments[@]}"}
+    ;;
+esac

@@ -18,6 +18,7 @@ jobs:
       - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the tests build earlier releases
+      - uses: taiki-e/install-action@nextest
       - uses: Swatinem/rust-cache@v2
       - run: bash .ci/run
 
@@ -38,18 +39,13 @@ jobs:
       - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the tests build earlier releases
+      - uses: taiki-e/install-action@nextest
       - uses: Swatinem/rust-cache@v2
       - run: |
           store=${{ matrix.store }}
           export "OUTBOX_TEST_${store^^}_IMAGE=${{ matrix.image }}"
-          ./scripts/test.sh -p outbox-tests --test it -- "::$store"
-
-  installation:
-    runs-on: ubuntu-latest # has PostgreSQL, and Docker for MariaDB
-    steps:
-      - uses: actions/checkout@v7
-      - uses: Swatinem/rust-cache@v2
-      - run: ./scripts/install.sh
+          ./scripts/test.sh databases "::$store"
+          ./scripts/test.sh upgrade "::$store"
 
   checks:
     name: ${{ matrix.check }}
@@ -58,16 +54,23 @@ jobs:
       fail-fast: false
       matrix:
         include:
+          - check: seeds
+          - { check: semver, tool: cargo-semver-checks@0.51.0 }
           - check: features
-          - check: docsrs
+          - { check: licences, tool: cargo-deny }
+          - { check: advisories, tool: cargo-deny }
           - check: msrv
           - check: oldest
-          - check: outside
-          - { check: deny, tool: cargo-deny }
+          - check: newest
+          - check: outside # the machine has PostgreSQL, and Docker for MariaDB
+          - check: packages
+          - check: docsrs
           - { check: spelling, tool: typos }
           - { check: links, tool: lychee }
     steps:
       - uses: actions/checkout@v7
+        with:
+          fetch-depth: 0 # semver reads the newest release
       - uses: taiki-e/install-action@v2
         if: matrix.tool
         with:

@@ -16,8 +16,8 @@ const PATIENCE: Duration = Duration::from_millis(250);
 /// A relay doesn't start if the pool has another database or other tables than its store.
 ///
 /// Each [`Tx`](crate::Tx) holds a connection from [`Tx::begin`](crate::Tx::begin) until its handler
-/// returns. Two connections stay free for the relay and for other queries, so allow two more than the relay's `concurrency`.
-/// With fewer, handlers wait for one, within their time limit.
+/// returns. Two connections stay free for the relay and for other queries, so allow two more than the relay's `concurrency`,
+/// or than twice that if independent or batch handlers take a `Tx`. With fewer, handlers wait for one, within their time limit.
 ///
 /// While handlers are busy, a connection goes from one call to the next without returning to the pool. That isn't done if the
 /// pool has a `before_acquire` or `after_release` hook that sends a statement.

@@ -66,10 +66,11 @@
 //! | [`UnitOfWork`], [`save_all`] | save several aggregates in one transaction |
 //! | [`OutboxTransaction`] | a transaction for several saves and other queries |
 //! | [`append`], [`Outbox`] | store events without an aggregate |
-//! | [`hooks`] | raise events from SeaORM's entity hooks |
+//! | [`Raise`], [`on_save`], [`hooks`] | raise events with a plain model, or from SeaORM's entity hooks |
 //! | [`migrations`], [`migrate`], [`TableNames`] | create the tables |
 //! | [`handler`], [`Router`], [`Relay`], [`SeaOrmStore`] | deliver events to handlers |
 //! | [`Tx`], [`HandlerPool`] | a transaction for a handler, whose changes happen exactly once |
+//! | [`publish`], [`consume`] | send events to a message broker, and receive them from one |
 //! | [`Inbox`] | ignores repeated messages |
 //! | `notify` | wakes relays of other processes (PostgreSQL) |
 //! | [`entity`] | queries stored events with SeaORM |

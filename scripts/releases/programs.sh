@@ -2,6 +2,7 @@
 # Freezes what users of a release rely on, in tests/releases/COMMIT: scripts/releases/programs.sh COMMIT
 #
 #   programs/          its examples, and an import of each public name; tests/releases/programs.rs compiles and runs them
+#   api.txt            its public signatures and features; api.sh checks them
 #   surface.txt        its flags, JSON keys, metrics and routes
 #   events.lock.json   the lock file that it writes for the sample events
 #
@@ -21,7 +22,8 @@ trap 'rm -rf "$source"' EXIT
 scripts/releases/source.sh "$commit" "$source"
 mkdir -p "$source/tests/examples" "$source/frozen/programs"
 cp -R tests/it/compat/probe "$source/tests/examples/freeze"
-scripts/releases/api.sh "$source" "$source/api"
+scripts/releases/api.sh json "$source" "$source/api"
+scripts/releases/api.sh list "$source" "$source/api" >"$source/frozen/api.txt"
 {
   printf '//! Imports every public name of this release.\n\n#![allow(deprecated, unused_imports)]\n\n'
   jq --raw-output --from-file scripts/releases/paths.jq "$source"/api/*.json

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Kafka Connect with one connector of Debezium. Only own.sh starts it, for tests/it/publish/debezium.rs, which sets:
+# Kafka Connect with one connector of Debezium. Only own.sh starts it, for tests/brokers/debezium.rs, which sets:
 #
 #   CONNECTOR               the properties of the connector
 #   OUTBOX_TEST_KAFKA_URL   the Kafka that it publishes to

@@ -2,7 +2,7 @@
 
 # See postgres.sh.
 mysql_settings=(
-  --max-connections=300 --innodb-flush-log-at-trx-commit=0 --skip-log-bin
+  --max-connections=600 --innodb-flush-log-at-trx-commit=0 --skip-log-bin
   --character-set-server=utf8mb4
 )
 # Not UTC, because the server shows some times in the time zone of its machine.

@@ -4,7 +4,7 @@
 # the same. Tests that crash a process crash a client, never the server. Parallel tests need many connections. Debezium
 # needs the logical level, and a test of the doctor a prepared transaction.
 postgres_settings=(
-  -c max_connections=300 -c fsync=off -c synchronous_commit=off -c full_page_writes=off -c wal_level=logical
+  -c max_connections=600 -c fsync=off -c synchronous_commit=off -c full_page_writes=off -c wal_level=logical
   -c max_prepared_transactions=1
 )
 
@@ -71,9 +71,10 @@ prepare_postgres() {
   fi
   printf '%s\n' "$password" >"$directory/password"
   chmod 644 "$directory/password"
-  # Not SCRAM, which takes a tenth of a second for each connection of a debug build.
+  # Not SCRAM, which takes a tenth of a second for each connection of a debug build. With "password", the server would
+  # still compute SCRAM's hash.
   (cd / && "${as[@]}" "$(postgres_bin)/initdb" --pgdata="$directory/data" --username=postgres \
-    --auth=password --pwfile="$directory/password" --encoding=UTF8 --locale=C --no-sync)
+    --auth=md5 --pwfile="$directory/password" --encoding=UTF8 --locale=C --no-sync)
 }
 
 serve_postgres() {

@@ -42,7 +42,7 @@ ready() {
 make_temporary() {
   local parent=${TMPDIR:-/tmp}
   # Not a directory that only root can enter. mariadb-install-db can't handle spaces.
-  if [ "$(id -u)" = 0 ] || [[ $parent = *[[:space:]]* ]]; then parent=/tmp; fi
+  if { [ "$(id -u)" = 0 ] && [ "$parent" != /dev/shm ]; } || [[ $parent = *[[:space:]]* ]]; then parent=/tmp; fi
   temporary=$(mktemp -d "$parent/outbox-test.XXXXXX")
   chmod 711 "$temporary"
   # A password keeps the other users of the machine out.

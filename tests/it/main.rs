@@ -1,4 +1,4 @@
-//! The integration tests: one binary, one folder for each part of the product.
+//! The integration tests that need only databases, with one folder for each part of the product.
 
 mod compat;
 mod consume;
@@ -16,5 +16,3 @@ mod save;
 mod simulation;
 mod store;
 mod testing;
-mod upgrade;
-mod web;

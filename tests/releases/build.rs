@@ -14,21 +14,23 @@ struct Program {
     name: String,
     module: String,
     /// Names and texts.
-    files: Vec<(String, String)>,
+    files: BTreeSet<(String, String)>,
 }
 
 fn main() {
     println!("cargo::rerun-if-changed=list");
     let out = PathBuf::from(env::var_os("OUT_DIR").unwrap());
     let list = fs::read_to_string("list").unwrap();
-    let mut modules = String::new();
-    for release in list.lines() {
+    let (mut modules, mut seen) = (String::new(), BTreeSet::new());
+    for release in list.lines().rev() {
         println!("cargo::rerun-if-changed={release}/programs");
         let paths = entries(&Path::new(release).join("programs"));
         let lints = if list.lines().last() == Some(release) { "" } else { "#[allow(deprecated)]" };
         for name in paths.iter().map(|path| stem(path)).collect::<BTreeSet<_>>() {
-            for module in Program::read(release, name, &paths).write(&out) {
-                modules += &format!("{lints} {module}\n");
+            let program = Program::read(release, name, &paths);
+            // Most programs are the same in the next release.
+            if seen.insert(program.files.clone()) {
+                modules.extend(program.write(&out).iter().map(|module| format!("{lints} {module}\n")));
             }
         }
     }
@@ -83,11 +85,19 @@ impl Program {
         let handlers = self.texts_after("#[handler(id = \"");
         let mut all = vec![
             ("crate::".to_owned(), format!("crate::{module}{lib}::")),
-            (format!("use {name}::"), format!("use crate::{module}{lib}::")),
             (".discover()".to_owned(), format!(".discover_only({:?})", Vec::from_iter(&handlers))),
-            // Only the contract check has a `run` without arguments.
-            (".run()".to_owned(), format!(".with_events(crate::events_of({module:?})).run()")),
         ];
+        if !lib.is_empty() {
+            all.push((format!("{name}::"), format!("crate::{module}{lib}::")));
+        }
+        // Such a pattern also matches the events of other programs, whose handlers the router would then need.
+        if handlers.is_empty() && self.texts_after(".events(\"").iter().any(|names| names.ends_with('*')) {
+            all.push(("Router::builder()".to_owned(), "Router::builder().discover_only([])".to_owned()));
+        }
+        // The contract check.
+        all.extend(["(true)", "(false)"].map(|update| {
+            (format!("{update}.run()"), format!("{update}.with_events(crate::events_of({module:?})).run()"))
+        }));
         all.extend(
             files.iter().map(|(file, _)| (format!("{file:?}"), format!("{:?}", directory.join(file)))),
         );

@@ -1,11 +1,16 @@
 //! Test databases.
 
-use outbox_seaorm::migrate;
+use outbox_seaorm::{TableNames, migrate, migration::migration_sql};
 use sea_orm::{
     ConnectOptions, ConnectionTrait, Database, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr,
     TransactionOptions, TransactionTrait,
 };
-use std::{env, path::PathBuf, time::Duration};
+use std::{
+    env,
+    fs::{self, File},
+    path::PathBuf,
+    time::Duration,
+};
 
 /// The sessions of MySQL or MariaDB. MySQL's `information_schema` fails while a statement has a binary value.
 pub const SESSIONS: &str =
@@ -63,32 +68,39 @@ pub struct TestDatabase {
 impl TestDatabase {
     /// Creates an empty database, named after the test.
     pub async fn empty(backend: Backend, test: &str) -> Self {
-        let name = unique_name(test);
-        let url = match backend {
-            Backend::Sqlite => {
-                let path = sqlite_path(&name);
-                remove_sqlite(&path);
-                format!("sqlite://{}?mode=rwc", path.display())
+        Self::create(backend, unique_name(test), None).await
+    }
+
+    /// Creates a database with the outbox tables and the tables of the sample entities.
+    pub async fn ready(backend: Backend, test: &str) -> Self {
+        if backend == Backend::MySql {
+            // It can't copy a database.
+            return Self::empty(backend, test).await.with_tables().await;
+        }
+        Self::create(backend, unique_name(test), Some(&template(backend).await)).await
+    }
+
+    async fn create(backend: Backend, name: String, template: Option<&str>) -> Self {
+        let url = if backend == Backend::Sqlite {
+            let path = sqlite_path(&name);
+            remove_sqlite(&path);
+            if let Some(template) = template {
+                fs::copy(sqlite_path(template), &path).unwrap();
             }
-            Backend::Postgres | Backend::MySql => {
-                let server = connect(&backend.server_url(), 1).await;
-                for sql in [drop_database(backend, &name), create_database(backend, &name)] {
-                    server.execute_unprepared(&sql).await.unwrap();
-                }
-                server.close().await.unwrap();
-                with_database(&backend.server_url(), &name)
-            }
+            format!("sqlite://{}?mode=rwc", path.display())
+        } else {
+            on_server(backend, &[drop_database(backend, &name), create_database(backend, &name, template)])
+                .await;
+            with_database(&backend.server_url(), &name)
         };
         let db = connect(&url, 10).await;
         Self { backend, url, db, name }
     }
 
-    /// Creates a database with the outbox tables and the tables of the sample entities.
-    pub async fn ready(backend: Backend, test: &str) -> Self {
-        let database = Self::empty(backend, test).await;
-        migrate(&database.db).await.unwrap();
-        crate::entities::create_tables(&database.db).await.unwrap();
-        database
+    async fn with_tables(self) -> Self {
+        migrate(&self.db).await.unwrap();
+        crate::entities::create_tables(&self.db).await.unwrap();
+        self
     }
 
     /// Opens another pool, like another process.
@@ -107,7 +119,8 @@ impl TestDatabase {
             let waiting = "pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
             return self.count(waiting).await;
         }
-        // InnoDB caches this table, and refreshes it only if nobody on the server has read it for 0.1 s.
+        // InnoDB caches this table, and refreshes it only if nobody on the server has read it for 0.1 s. So tests take turns.
+        let _turn = take_turn("obx-innodb-trx-lock").await;
         tokio::time::sleep(Duration::from_millis(270)).await;
         let waiting = format!(
             "information_schema.innodb_trx AS t JOIN {SESSIONS} AS p ON p.id = t.trx_mysql_thread_id
@@ -129,11 +142,62 @@ impl TestDatabase {
         if backend == Backend::Sqlite {
             remove_sqlite(&sqlite_path(&name));
         } else {
-            let server = connect(&backend.server_url(), 1).await;
-            server.execute_unprepared(&drop_database(backend, &name)).await.unwrap();
-            server.close().await.unwrap();
+            on_server(backend, &[drop_database(backend, &name)]).await;
         }
     }
+}
+
+/// The name of a database with all tables. Copying it takes a fraction of the time of the migrations.
+///
+/// The first test makes it. Its name follows from the definitions of the tables, so later runs can use it too.
+async fn template(backend: Backend) -> String {
+    let kind = if backend == Backend::Sqlite { DbBackend::Sqlite } else { DbBackend::Postgres };
+    let name = unique_name(&format!(
+        "{}{} template",
+        migration_sql(kind, TableNames::new()),
+        include_str!("entities.rs")
+    ));
+    let exists = async || {
+        if backend == Backend::Sqlite {
+            return sqlite_path(&name).exists();
+        }
+        let server = connect(&backend.server_url(), 1).await;
+        let found = count(&server, &format!("pg_database WHERE datname = '{name}'")).await.unwrap();
+        server.close().await.unwrap();
+        found == 1
+    };
+    if exists().await {
+        return name;
+    }
+    let _turn = take_turn(&format!("{name}-lock")).await;
+    if !exists().await {
+        // It gets its name when it is complete.
+        let draft = TestDatabase::create(backend, format!("{name}_draft"), None).await.with_tables().await;
+        if backend == Backend::Sqlite {
+            draft.db.execute_unprepared("PRAGMA wal_checkpoint(TRUNCATE)").await.unwrap();
+        }
+        draft.db.close().await.unwrap();
+        if backend == Backend::Sqlite {
+            fs::rename(sqlite_path(&draft.name), sqlite_path(&name)).unwrap();
+        } else {
+            on_server(backend, &[format!("ALTER DATABASE {} RENAME TO {name}", draft.name)]).await;
+        }
+    }
+    name
+}
+
+/// Waits until no other test, in any process, holds the file that this function returns for this name.
+async fn take_turn(name: &str) -> File {
+    let file = File::create(env::temp_dir().join(name)).unwrap();
+    tokio::task::spawn_blocking(|| file.lock().map(|()| file)).await.unwrap().unwrap()
+}
+
+async fn on_server(backend: Backend, statements: &[String]) {
+    let server = connect(&backend.server_url(), 1).await;
+    for sql in statements {
+        server.execute_unprepared(sql).await.unwrap();
+    }
+    server.close().await.unwrap();
 }
 
 /// Counts the rows of `SELECT … FROM {from}`.
@@ -190,11 +254,11 @@ fn drop_database(backend: Backend, name: &str) -> String {
     }
 }
 
-fn create_database(backend: Backend, name: &str) -> String {
+fn create_database(backend: Backend, name: &str, template: Option<&str>) -> String {
     match backend {
         // Many servers still have this default, so test that the outbox doesn't depend on it.
         Backend::MySql => format!("CREATE DATABASE {name} CHARACTER SET latin1"),
-        _ => format!("CREATE DATABASE {name}"),
+        _ => format!("CREATE DATABASE {name} TEMPLATE {}", template.unwrap_or("DEFAULT")),
     }
 }
 
@@ -206,7 +270,7 @@ fn remove_sqlite(path: &std::path::Path) {
     for suffix in ["", "-wal", "-shm"] {
         let file = PathBuf::from(format!("{}{suffix}", path.display()));
         if file.exists() {
-            std::fs::remove_file(&file).unwrap();
+            fs::remove_file(&file).unwrap();
         }
     }
 }

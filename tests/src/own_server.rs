@@ -3,6 +3,7 @@
 use std::{
     env, fs,
     io::{BufRead, BufReader},
+    mem,
     net::TcpListener,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
@@ -12,9 +13,19 @@ use std::{
 /// How many bytes of a server's log are printed when a test fails.
 const LOG_SHOWN: usize = 4_000;
 
-/// A port that is free at the moment.
+/// A port that belongs to this process until it ends, also while no server listens on it.
+///
+/// # Panics
+///
+/// If all are taken.
 pub fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+    let is_reserved = |port: u16| {
+        let lock = fs::File::create(env::temp_dir().join(format!("outbox-test-port-{port}")));
+        let lock = lock.ok().filter(|lock| lock.try_lock().is_ok());
+        lock.filter(|_| TcpListener::bind(("127.0.0.1", port)).is_ok()).map(mem::forget).is_some()
+    };
+    // Below the ports of `scripts/servers.sh`, and those that the system gives to clients.
+    (14_100..20_000).find(|port| is_reserved(*port)).expect("a free port")
 }
 
 /// A server that belongs to one test.
@@ -39,6 +50,8 @@ impl OwnServer {
     pub fn start_with(name: &'static str, variables: Vec<(&'static str, String)>) -> Self {
         let port = free_port();
         let directory = env::temp_dir().join(format!("outbox-own-{name}-{port}"));
+        // A test that was killed has left its data.
+        drop(fs::remove_dir_all(&directory));
         let mut server = Self { url: String::new(), name, port, directory, variables, process: None };
         server.restart();
         server

@@ -4,7 +4,11 @@ use std::{
     path::{Path, PathBuf},
     process::{Output, Stdio},
 };
-use tokio::process::{Child, Command};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt},
+    process::{Child, Command},
+    task::JoinHandle,
+};
 
 /// Path of a program in `src/bin`, which `cargo test` builds.
 ///
@@ -18,7 +22,11 @@ pub fn program(name: &str) -> PathBuf {
 
 /// A `relay_process`, killed when dropped.
 #[derive(Debug)]
-pub struct Process(Child);
+pub struct Process {
+    child: Child,
+    stdout: JoinHandle<Vec<u8>>,
+    stderr: JoinHandle<Vec<u8>>,
+}
 
 impl Process {
     /// Starts the process.
@@ -35,7 +43,9 @@ impl Process {
             .stderr(Stdio::piped())
             .kill_on_drop(true)
             .spawn();
-        Self(child.unwrap_or_else(|error| panic!("{}: {error}", program.display())))
+        let mut child = child.unwrap_or_else(|error| panic!("{}: {error}", program.display()));
+        let (stdout, stderr) = (collect(child.stdout.take().unwrap()), collect(child.stderr.take().unwrap()));
+        Self { child, stdout, stderr }
     }
 
     /// Sends a signal, such as `STOP`.
@@ -44,7 +54,7 @@ impl Process {
     ///
     /// If the process has exited.
     pub async fn signal(&self, signal: &str) {
-        let pid = self.0.id().expect("the process runs");
+        let pid = self.child.id().expect("the process runs");
         let sent = Command::new("kill").args([format!("-{signal}"), pid.to_string()]).status().await.unwrap();
         assert!(sent.success());
     }
@@ -54,10 +64,18 @@ impl Process {
     /// # Panics
     ///
     /// If it doesn't exit in time.
-    pub async fn output(self) -> Output {
-        tokio::time::timeout(crate::wait::TIMEOUT, self.0.wait_with_output())
-            .await
-            .expect("the process exits")
-            .unwrap()
+    pub async fn output(mut self) -> Output {
+        let status = tokio::time::timeout(crate::wait::TIMEOUT, self.child.wait()).await;
+        let status = status.expect("the process exits").unwrap();
+        Output { status, stdout: self.stdout.await.unwrap(), stderr: self.stderr.await.unwrap() }
     }
+}
+
+/// Reads from the start, because a process stands still while its pipe is full.
+fn collect(mut pipe: impl AsyncRead + Unpin + Send + 'static) -> JoinHandle<Vec<u8>> {
+    tokio::spawn(async move {
+        let mut bytes = Vec::new();
+        pipe.read_to_end(&mut bytes).await.unwrap();
+        bytes
+    })
 }

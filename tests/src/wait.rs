@@ -15,7 +15,8 @@ pub async fn until<F: Future<Output = bool>>(what: &str, mut holds: impl FnMut()
     let started = Instant::now();
     while !holds().await {
         assert!(started.elapsed() < TIMEOUT, "timed out waiting until {what}");
-        sleep(Duration::from_millis(10)).await;
+        // A test that waits for seconds leaves the cores to others.
+        sleep((started.elapsed() / 20).clamp(Duration::from_millis(10), Duration::from_millis(100))).await;
     }
 }
 

@@ -47,7 +47,7 @@ impl<S: OutboxStore> Relay<S> {
 }
 
 impl RelayHandle {
-    /// The relay's health, for a probe.
+    /// The relay's health, for alerts and status pages.
     pub fn health(&self) -> RelayHealth {
         self.health.clone()
     }

@@ -2,7 +2,6 @@
 
 mod consumer;
 mod format;
-mod kill;
 mod limits;
 mod local;
 mod shared_tables;

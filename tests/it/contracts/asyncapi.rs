@@ -1,137 +1,14 @@
+mod by_hand;
+mod samples;
 /// Documents as other tools and people write them.
 pub(super) mod spellings;
 
 use super::differences;
-use crate::web::browser::{Browser, downloaded};
 use outbox_contracts::{AsyncApi, Broker, ContractError, ContractErrors, check_received};
-use outbox_core::{
-    HandlerError, OutboxEvent, Router,
-    publish::{Outgoing, Publication, PublishError},
-    testing::MemoryBroker,
-};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use outbox_core::{HandlerError, Router, publish::Publication, testing::MemoryBroker};
+use samples::{FilterSaved, Weighed, document, publication, received, router, unchanged};
 use serde_json::{Value, json};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fs,
-    path::PathBuf,
-};
-
-mod old {
-    use super::{Deserialize, JsonSchema, OutboxEvent, Serialize};
-
-    #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
-    #[outbox(name = "asyncapi-tests.parcel-sent", version = 1, ordering = none)]
-    pub(super) struct ParcelSent {
-        /// In kilograms.
-        pub(super) weight: u32,
-    }
-}
-
-/// A parcel has left the warehouse.
-#[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
-#[outbox(name = "asyncapi-tests.parcel-sent", version = 2, ordering = none, upcast_from = old::ParcelSent)]
-struct ParcelSent {
-    /// In grams.
-    weight: u32,
-    size: (u32, u32, u32),
-    carrier: Carrier,
-    contents: Part,
-    note: Option<String>,
-    labels: BTreeMap<String, String>,
-}
-
-impl From<old::ParcelSent> for ParcelSent {
-    fn from(old: old::ParcelSent) -> Self {
-        let contents = Part { name: String::new(), parts: Vec::new() };
-        let (size, carrier, labels) = ((0, 0, 0), Carrier::Own, BTreeMap::new());
-        Self { weight: old.weight * 1_000, size, carrier, contents, note: None, labels }
-    }
-}
-
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-enum Carrier {
-    /// Our own vans.
-    Own,
-    Other {
-        name: String,
-    },
-}
-
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
-struct Part {
-    name: String,
-    parts: Vec<Part>,
-}
-
-/// Its first version has no type any more.
-#[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
-#[outbox(name = "asyncapi-tests.weighed", version = 2, ordering = none, upcast_json(1 = in_grams))]
-struct Weighed {
-    weight: u32,
-}
-
-fn in_grams(weight: Value) -> Result<Value, &'static str> {
-    if !weight.is_u64() {
-        return Err("the weight isn't a number");
-    }
-    Ok(Value::Object([("weight".to_owned(), weight)].into_iter().collect()))
-}
-
-/// A recursive event, with an enum whose variants refer to it.
-#[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
-#[outbox(name = "asyncapi-tests.filter-saved", version = 1, ordering = none)]
-struct FilterSaved {
-    filters: Vec<FilterSaved>,
-    condition: Condition,
-}
-
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(tag = "op")]
-enum Condition {
-    And(Group),
-    Or(Group),
-    Always,
-}
-
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
-struct Group {
-    conditions: Vec<Condition>,
-}
-
-fn publication(id: &str) -> Publication<MemoryBroker> {
-    Publication::new(id, MemoryBroker::default()).events("asyncapi-tests.parcel-*")
-}
-
-fn router(publications: impl IntoIterator<Item = Publication<MemoryBroker>>) -> Router {
-    publications.into_iter().fold(Router::builder(), outbox_core::RouterBuilder::publish).build().unwrap()
-}
-
-async fn unchanged(message: Outgoing) -> Result<Outgoing, PublishError> {
-    Ok(message)
-}
-
-/// Publications and handlers of every kind.
-fn document(broker: Broker) -> AsyncApi {
-    let published = router([
-        publication("tests.binary").to("parcels"),
-        publication("tests.structured").to("parcels-structured").structured(),
-        publication("tests.each").to_each(|cx| cx.event_type().to_owned()),
-        publication("tests.own"),
-        publication("tests.encoded").to("parcels/encoded").encode(unchanged),
-        publication("tests.filters").event::<FilterSaved>().to("filters"),
-    ]);
-    AsyncApi::new("Tests", broker, "broker.example.com:4222")
-        .publishes(&published)
-        .receives("returns", &received())
-}
-
-fn received() -> Router {
-    let handle = |_: ParcelSent| async { Ok::<_, HandlerError>(()) };
-    Router::builder().on("tests.handle", handle).build().unwrap()
-}
+use std::{collections::BTreeSet, fs, path::PathBuf};
 
 /// A file of its own, which doesn't exist.
 fn file(test: &str) -> PathBuf {
@@ -161,29 +38,6 @@ fn only_error(result: Result<(), ContractErrors>) -> ContractError {
     let errors = result.unwrap_err();
     let [error] = errors.errors() else { panic!("{errors}") };
     error.clone()
-}
-
-/// The parser also returns hints, such as that there is a newer version of AsyncAPI.
-#[tokio::test]
-async fn the_official_parser_accepts_the_document() {
-    let browser = Browser::open().await;
-    let parser = downloaded("asyncapi");
-    let parse = "const [text, done] = arguments;
-        const Parser = AsyncAPIParser.default || AsyncAPIParser.Parser || AsyncAPIParser;
-        new Parser().parse(text).then(({ document, diagnostics }) => done({
-            messages: document ? document.allMessages().length : 0,
-            found: diagnostics.map(({ severity, message, path }) => [severity, message, path.join('/')]),
-        }), error => done(String(error)))";
-    for broker in [Broker::Kafka, Broker::Nats, Broker::RabbitMq] {
-        let document = document(broker).to_json().to_string();
-        let script = format!("{parser}; {parse}");
-        let parsed = browser.0.execute_async(&script, vec![json!(document)]).await.unwrap();
-        let found = parsed["found"].as_array().unwrap_or_else(|| panic!("{parsed}"));
-        let problems: Vec<_> = found.iter().filter(|found| found[0].as_u64() < Some(2)).collect();
-        assert!(problems.is_empty(), "{problems:#?}");
-        assert!(parsed["messages"].as_u64() > Some(4), "{parsed}");
-    }
-    browser.0.close().await.unwrap();
 }
 
 #[test]

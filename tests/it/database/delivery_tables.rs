@@ -1,5 +1,4 @@
 use super::{accepting, execute, findings, refusal};
-use crate::operate::handed_over::{deliveries, handed_over};
 use chrono::DateTime;
 use outbox_core::{EventName, OutboxOperator, OutboxStore, operate::CatchUp, spi::ClaimRequest};
 use outbox_seaorm::SeaOrmStore;
@@ -8,6 +7,7 @@ use outbox_tests::{
     database::{Backend, TestDatabase},
     events::placed_many,
     for_each_database, for_each_server,
+    handed_over::{deliveries, handed_over},
     logins::Logins,
     subject::{Sql, Subject},
     wait::until,

@@ -14,6 +14,7 @@ use outbox_tests::{
     wire::{Moment, Wire},
 };
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, Statement};
+use std::time::Duration;
 use tokio::time::timeout;
 
 for_each_database! {
@@ -70,7 +71,7 @@ async fn until_idle(db: &DatabaseConnection) {
         }
     };
     while idle() == 0 {
-        tokio::task::yield_now().await;
+        tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
 

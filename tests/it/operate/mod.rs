@@ -12,8 +12,5 @@ mod observe;
 /// OpenTelemetry metrics and traces, and the alerts in the docs.
 mod otel;
 
-/// An outbox with deliveries.
-pub(crate) mod handed_over;
-
 /// The archive before a purge.
 mod archive;

@@ -1,6 +1,5 @@
 #![allow(clippy::float_cmp)] // The values are small counts.
 
-use super::handed_over::{announce, handed_over};
 use axum::{body::Body, extract::Request};
 use opentelemetry::{KeyValue, metrics::MeterProvider};
 use opentelemetry_sdk::metrics::{InMemoryMetricExporter, SdkMeterProvider, data};
@@ -14,6 +13,7 @@ use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
     database::{Backend, TestDatabase},
     events::{OrderPlaced, placed},
+    handed_over::{announce, handed_over},
     running::{Running, fast},
     subject::{Sql, Subject},
     wait::until,

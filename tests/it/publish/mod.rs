@@ -1,16 +1,4 @@
-//! Publishing to message brokers.
+//! Publications, with a broker in memory. `tests/brokers` has the real ones.
 
-mod aws;
-mod brokers;
 mod checks;
-mod conformance;
-mod debezium;
-mod kafka;
-mod logins;
-mod nats;
-mod nats_streams;
 mod publication;
-mod rabbitmq;
-mod restart;
-mod runs;
-mod webhooks;

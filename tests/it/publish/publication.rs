@@ -301,7 +301,8 @@ impl Queues {
     }
 
     fn relay(&self, store: &MemoryStore) -> Relay<MemoryStore> {
-        let publication = Publication::new("tests.publish", self.clone()).events("*");
+        let publication =
+            Publication::new("tests.publish", self.clone()).event::<OrderPlaced>().event::<NoteTaken>();
         let router = Router::builder().discover_only([]).publish(publication).build().unwrap();
         Relay::new(store.clone(), router)
     }

@@ -3,11 +3,13 @@
 //! Its handlers write each successful call to the table `calls`. An event is known by its label, `KEY/NUMBER`.
 
 mod api;
+#[cfg(feature = "deliveries")]
+mod deliveries;
 mod history;
 
 use outbox_core::{
-    HandlerError, MessageContext, MessageId, OutboxEvent, OutboxStore, Relay, RelayConfig, Router, RowId,
-    State, handler,
+    HandlerError, MessageContext, MessageId, OutboxEvent, OutboxStore, Relay, RelayConfig, Router,
+    RouterBuilder, RowId, State, handler,
     sensitive::{KeyRing, Sealed, SealingKey, install},
 };
 use outbox_seaorm::{SeaOrmStore, TableNames, Tx, migrations_for};
@@ -99,6 +101,14 @@ impl Service {
     }
 
     fn relay(&self, mode: Mail) -> Result<Relay<SeaOrmStore>, Failure> {
+        self.relay_with(mode, |router| router)
+    }
+
+    fn relay_with(
+        &self,
+        mode: Mail,
+        more: fn(RouterBuilder) -> RouterBuilder,
+    ) -> Result<Relay<SeaOrmStore>, Failure> {
         let router = Router::builder()
             .state(Self { mail: mode, ..self.clone() })
             .state(api::HandlerPool::with_tables(self.db.clone(), self.tables))
@@ -117,7 +127,7 @@ impl Service {
         if mode == Mail::Crash {
             config.lease = Duration::from_secs(2);
         }
-        Ok(Relay::new(self.store(), router.build()?).with_config(config))
+        Ok(Relay::new(self.store(), more(router).build()?).with_config(config))
     }
 
     async fn execute(&self, sql: &str) -> Result<(), Failure> {
@@ -165,6 +175,10 @@ impl Service {
         Ok(self.store().find(id).await?.ok_or("the event is gone")?.id)
     }
 
+    async fn serve(&self, relay: Relay<SeaOrmStore>) -> Result<(), Failure> {
+        Ok(relay.run(async { self.save_input().await.expect("saves succeed") }).await?)
+    }
+
     /// Saves each label of the standard input and then prints it, until the input ends.
     #[allow(clippy::print_stdout, reason = "the test reads it")]
     async fn save_input(&self) -> Result<(), Failure> {
@@ -200,12 +214,11 @@ async fn main() -> Result<(), Failure> {
         "migrator" => service.up(&service.db, None).await?,
         "history" => history::write(&service).await?,
         "crash" => service.relay(Mail::Crash)?.run(std::future::pending()).await?,
-        "serve" => {
-            service
-                .relay(Mail::Send)?
-                .run(async { service.save_input().await.expect("saves succeed") })
-                .await?;
-        }
+        "serve" => service.serve(service.relay(Mail::Send)?).await?,
+        #[cfg(feature = "deliveries")]
+        "history-of-deliveries" => deliveries::write(&service).await?,
+        #[cfg(feature = "deliveries")]
+        "serve-deliveries" => service.serve(deliveries::relay(&service, Mail::Send)?).await?,
         _ => return Err(format!("unknown command {command}").into()),
     }
     Ok(())

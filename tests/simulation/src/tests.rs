@@ -1,10 +1,26 @@
 //! The seeds of the ordinary test run.
 
 use crate::{Detail, Scenario, run, shrink};
+use std::ops::Range;
 
-#[test]
-fn fixed_seeds_keep_the_promises() {
-    for seed in 0..1_000 {
+/// Makes a test of each hundred seeds, so that they use all cores, and a quick run can leave some out.
+macro_rules! seeds_keep_the_promises {
+    ($($name:ident $first:literal)*) => { $(
+        #[test]
+        fn $name() {
+            assert_promises($first..$first + 100);
+        }
+    )* };
+}
+
+seeds_keep_the_promises! {
+    first_seeds_0 0 first_seeds_100 100 first_seeds_200 200
+    more_seeds_300 300 more_seeds_400 400 more_seeds_500 500 more_seeds_600 600
+    more_seeds_700 700 more_seeds_800 800 more_seeds_900 900
+}
+
+fn assert_promises(seeds: Range<u64>) {
+    for seed in seeds {
         if let Some(scenario) = shrink(seed) {
             panic!("seed {seed} fails. Shrunk:\n{scenario}\n{}", run(&scenario, Detail::Full));
         }

@@ -113,6 +113,7 @@ async fn generic<C: TransactionTrait>(db: &C, order: &mut Order) -> Result<(), S
 
 fn is_send<T: Send>(_: T) {}
 
+#[test]
 fn main() {
     let order = Order::place();
     assert_eq!((order.pending_events(), order.cache.len()), (1, 1));

@@ -39,6 +39,7 @@ impl From<Packed> for OrderPacked {
     }
 }
 
+#[test]
 fn main() {
     let _ = (Placed {}, OrderPlacedV1 {}, OrderPlaced {}, Packed {}, OrderPacked {});
     let error = Router::builder().build().unwrap_err();

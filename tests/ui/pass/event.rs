@@ -45,7 +45,9 @@ struct Unit;
 #[outbox(name = "orders.order-changed", version = 1, crate = crate::facade::outbox)]
 #[serde(tag = "what", rename_all = "kebab-case")]
 enum Enum {
-    Address { street: String },
+    Address {
+        street: String,
+    },
     Nothing,
     #[serde(other)]
     Other,
@@ -80,6 +82,7 @@ macro_rules! declare {
 }
 declare!(FromAMacro, "orders.order-moved", 3, place);
 
+#[test]
 fn main() {
     #[derive(Serialize, Deserialize, JsonSchema, OutboxEvent)]
     #[outbox(name = "orders.order-lost", version = 1)]
@@ -95,7 +98,8 @@ fn main() {
     assert_eq!((event.order_id, event.total), (1, 2));
     let declared: Vec<_> = outbox_core::registered_events().iter().map(|event| event.event_name()).collect();
     assert!(declared.contains(&InAFunction::NAME) && declared.contains(&Enum::NAME));
-    let line = outbox_core::registered_events().iter().find(|event| event.event_name() == Unit::NAME).unwrap().line;
+    let line =
+        outbox_core::registered_events().iter().find(|event| event.event_name() == Unit::NAME).unwrap().line;
     assert_eq!(line, 42);
     let _ = (Enum::Nothing, Enum::Other, Enum::Address { street: String::new() }, OrderPlacedV1 {}, Alike {});
 }

@@ -4,7 +4,10 @@
 #![deny(warnings, missing_docs, unused_qualifications, unreachable_pub, rust_2018_idioms, let_underscore)]
 #![forbid(unsafe_code)]
 
-use facade::outbox::{OutboxEvent, sensitive::{Redacted, Sealed}};
+use facade::outbox::{
+    OutboxEvent,
+    sensitive::{Redacted, Sealed},
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -44,7 +47,11 @@ impl TryFrom<old::OrderPlaced> for OrderPlaced {
     type Error = String;
 
     fn try_from(old: old::OrderPlaced) -> Result<Self, String> {
-        if old.id == 0 { Err("no id".to_owned()) } else { Ok(Self { id: old.id, email: None, phones: Vec::new() }) }
+        if old.id == 0 {
+            Err("no id".to_owned())
+        } else {
+            Ok(Self { id: old.id, email: None, phones: Vec::new() })
+        }
     }
 }
 
@@ -61,6 +68,7 @@ enum OrderPaid {
     InCash { cents: i64 },
 }
 
+#[test]
 fn main() {
     assert_eq!(OrderPlaced::ALIASES, ["orders.placed", "orders.order-taken"]);
     assert!(OrderPlaced::IS_DRAFT && !OrderPaid::IS_DRAFT);
@@ -68,7 +76,10 @@ fn main() {
     let event = OrderPlaced::decode(1, r#"{"id":7}"#).unwrap();
     assert!(event.id == 7 && event.email.is_none() && event.phones.is_empty());
     let error = OrderPlaced::decode(2, r#"{"id":0}"#).map(drop).unwrap_err();
-    assert_eq!(error.to_string(), "version 2 of the payload cannot be converted to orders.order-placed.v3: no id; fix the conversion and replay the message");
+    assert_eq!(
+        error.to_string(),
+        "version 2 of the payload cannot be converted to orders.order-placed.v3: no id; fix the conversion and replay the message"
+    );
     assert!(matches!(OrderPaid::decode(1, r#"{"InCash":{"cents":7}}"#), Ok(OrderPaid::InCash { cents: 7 })));
     assert!(OrderPaid::decode(2, "null").is_err());
     let _unused = OrderPaid::ByCard(Sealed::new(7));

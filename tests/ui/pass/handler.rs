@@ -116,6 +116,7 @@ mod names {
     }
 }
 
+#[test]
 fn main() {
     let everything = outbox_core::Router::builder().state(Mailer).discover().expect([
         "mail.confirm-order",

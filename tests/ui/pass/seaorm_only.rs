@@ -44,7 +44,11 @@ struct Order {
 }
 
 #[handler(id = "mail.confirm-order")]
-async fn confirm(event: OrderPlaced, State(sender): State<String>, cx: &MessageContext) -> Result<(), HandlerError> {
+async fn confirm(
+    event: OrderPlaced,
+    State(sender): State<String>,
+    cx: &MessageContext,
+) -> Result<(), HandlerError> {
     drop((event.placed_at, sender, cx.message_id()));
     Ok(())
 }
@@ -56,6 +60,7 @@ async fn place(db: &DatabaseConnection) -> Result<(), SaveError> {
     Ok(())
 }
 
+#[test]
 fn main() {
     drop(place(&DatabaseConnection::default()));
     let router = Router::builder().state("shop@example.com".to_owned()).discover().build().unwrap();

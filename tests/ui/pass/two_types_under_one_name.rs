@@ -28,6 +28,7 @@ mod billing {
     o::inventory::submit! { o::EventDescriptor::new::<Theirs>(module_path!(), "billing.rs", 7) }
 }
 
+#[test]
 fn main() {
     let _ = (Ours {}, billing::Theirs {});
     let error = Router::builder().build().unwrap_err();

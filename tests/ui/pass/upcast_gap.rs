@@ -38,6 +38,7 @@ impl From<OrderPlacedV1> for OrderPlaced {
     }
 }
 
+#[test]
 fn main() {
     let _ = (OrderPlacedV2 {}, OrderPackedV1 {}, OrderPacked {});
     let error = Router::builder().build().unwrap_err();

@@ -1,10 +1,11 @@
 //! The database, the processes and the mail server of one test.
 
+use outbox_tests::own_server::free_port;
 use sea_orm::{ConnectionTrait, Database, Statement};
 use std::{
     fs,
     io::{self, Read, Write},
-    net::{TcpListener, TcpStream},
+    net::TcpStream,
     path::{Path, PathBuf},
     process::{Child, Command},
     time::{Duration, Instant},
@@ -46,13 +47,6 @@ pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
         assert!(started.elapsed() < Duration::from_mins(3), "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-}
-
-/// Below the ports that the system gives to clients, which could take it while its server is down.
-fn free_port() -> u16 {
-    static NEXT: std::sync::atomic::AtomicU16 = std::sync::atomic::AtomicU16::new(14_100);
-    let ports = std::iter::repeat_with(|| NEXT.fetch_add(1, std::sync::atomic::Ordering::Relaxed));
-    ports.take(1_000).find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).expect("a free port")
 }
 
 fn server_url() -> String {

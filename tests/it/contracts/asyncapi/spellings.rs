@@ -1,10 +1,12 @@
-use super::{MESSAGE, file, only_error, payload, published, received};
-use crate::{
-    contracts::differences,
-    web::browser::{Browser, downloaded},
+use super::{
+    MESSAGE,
+    by_hand::{NAMED, OBJECT, SEND, by_hand, document},
+    file, only_error, payload, published, received,
 };
+use crate::contracts::differences;
 use outbox_contracts::{AsyncApi, Broker, ContractError, ContractErrors, check_received};
 use outbox_core::{HandlerError, OutboxEvent, Router};
+use outbox_tests::passwords;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -68,80 +70,6 @@ struct Greeted {
     name: String,
 }
 
-const SEND: &str = "{ action: send, channel: { $ref: '#/channels/greetings' } }";
-const NAMED: &str = "name: asyncapi-tests.greeted.v1";
-const OBJECT: &str = "{ type: object, required: [name], properties: { name: { type: KIND } } }";
-
-/// Documents written by hand, in which the type of the field is `KIND`: the operation, and the messages of its channel.
-fn by_hand() -> Vec<String> {
-    let message = |members: &str| format!("one: {{ {members} }}");
-    let plain = message(&format!("{NAMED}, payload: {OBJECT}"));
-    let with_payload = |payload: &str| message(&format!("{NAMED}, payload: {payload}"));
-    let kind = "{ const: asyncapi-tests.greeted.v1 }";
-    let cases = [
-        (SEND, plain.clone()),
-        ("{ $ref: '#/components/operations/greet' }", plain.clone()),
-        (
-            "{ action: receive, channel: { $ref: '#/channels/greetings' }, reply: { channel: { $ref: '#/channels/greetings' } } }",
-            plain,
-        ),
-        (SEND, format!("asyncapi-tests.greeted.v1: {{ payload: {OBJECT} }}")),
-        (
-            SEND,
-            message(&format!(
-                "traits: [{{ name: other.v1 }}, {{ $ref: '#/components/messageTraits/named' }}], payload: {OBJECT}"
-            )),
-        ),
-        (
-            SEND,
-            message(&format!(
-                "name: Greeted, headers: {{ type: object, properties: {{ ce_type: {kind} }} }}, payload: {OBJECT}"
-            )),
-        ),
-        (SEND, message(&format!("<<: {{ {NAMED} }}, payload: {OBJECT}"))),
-        (SEND, with_payload("{ $ref: '#/components/schemas/framed' }")),
-        (SEND, with_payload("{ $ref: '#/components/schemas/framed/schema' }")),
-        (SEND, with_payload("{ $ref: '#/components/schemas/outer/properties/a~1b%20c' }")),
-        (
-            SEND,
-            with_payload(&format!(
-                "{{ schemaFormat: 'application/vnd.aai.asyncapi+yaml;version=3.0.0', schema: {OBJECT} }}"
-            )),
-        ),
-        (
-            SEND,
-            with_payload(&format!("{{ externalDocs: {{ url: 'https://example.com' }}, allOf: [{OBJECT}] }}")),
-        ),
-        (
-            SEND,
-            message(&format!(
-                "contentType: application/cloudevents+json, payload: {{ allOf: [{{ properties: {{ type: {kind} }} }}, \
-             {{ properties: {{ data: {{ $ref: '#/components/schemas/framed/schema' }} }} }}] }}"
-            )),
-        ),
-    ];
-    cases.iter().map(|(operation, messages)| document(operation, messages)).collect()
-}
-
-fn document(operation: &str, messages: &str) -> String {
-    format!(
-        "# Written by hand.
-asyncapi: 3.0.0
-info: {{ title: Greeter, version: '1' }}
-channels:
-  greetings: {{ address: greetings, messages: {{ {messages} }} }}
-operations:
-  greet: {operation}
-components:
-  operations: {{ greet: {SEND} }}
-  messageTraits: {{ named: {{ {NAMED} }} }}
-  schemas:
-    framed: {{ schemaFormat: 'application/schema+yaml;version=draft-07', schema: {OBJECT} }}
-    outer: {{ type: object, properties: {{ a/b c: {OBJECT} }} }}
-"
-    )
-}
-
 fn check(name: &str, text: &str) -> Result<(), ContractErrors> {
     let path = file(name).with_extension("yml");
     fs::write(&path, text).unwrap();
@@ -156,21 +84,6 @@ fn documents_that_are_written_by_hand_are_checked() {
         let errors = check("by-hand", &text.replace("KIND", "integer")).expect_err(&text);
         assert_eq!(differences(&errors), ["= type-changed name"], "{errors}\n{text}");
     }
-}
-
-#[tokio::test]
-async fn the_official_parser_accepts_these_documents() {
-    let browser = Browser::open().await;
-    let create = "window.parser = new (AsyncAPIParser.default || AsyncAPIParser.Parser || AsyncAPIParser)()";
-    browser.run(&format!("{}; {create}", downloaded("asyncapi"))).await;
-    let parse = "const [text, done] = arguments;
-        parser.parse(text).then(({ diagnostics }) =>
-            done(diagnostics.filter(({ severity }) => severity === 0).map(({ message }) => message)), (error) => done(String(error)))";
-    for text in by_hand() {
-        let errors = browser.0.execute_async(parse, vec![json!(text.replace("KIND", "string"))]).await;
-        assert_eq!(errors.unwrap(), json!([]), "{text}");
-    }
-    browser.close().await;
 }
 
 #[test]
@@ -286,7 +199,7 @@ fn a_list_that_only_begins_like_a_tuple_is_not_taken_for_one() {
 
 #[test]
 fn no_part_of_a_password_is_written_into_a_document() {
-    for url in crate::passwords::urls("amqp") {
-        crate::passwords::assert_hidden(&AsyncApi::new("Shop", Broker::RabbitMq, &url).to_json().to_string());
+    for url in passwords::urls("amqp") {
+        passwords::assert_hidden(&AsyncApi::new("Shop", Broker::RabbitMq, &url).to_json().to_string());
     }
 }

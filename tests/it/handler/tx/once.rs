@@ -194,7 +194,9 @@ async fn custom_table_names_are_used(database: &TestDatabase) {
 
 async fn a_relay_does_not_start_with_a_handler_pool_on_another_database(database: &TestDatabase) {
     let (effects, _) = Effects::of_one(database).await;
-    let other = TestDatabase::ready(database.backend, "another_database").await;
+    // Not a copy of the template, which the relay can't tell from this one.
+    let other = TestDatabase::empty(database.backend, "another_database").await;
+    outbox_seaorm::migrate(&other.db).await.unwrap();
     let router = || Router::builder().state(HandlerPool::new(other.db.clone()));
     let error = effects.relay_of(router().on("tests.effect", count)).pass().await.unwrap_err().to_string();
     assert!(error.contains("uses another database or schema"), "{error}");

@@ -1,6 +1,10 @@
 use super::execute;
-use crate::operate::handed_over::{deliveries, handed_over, pass_until, relay, shop};
-use outbox_tests::{command::outbox, database::TestDatabase, for_each_database};
+use outbox_tests::{
+    command::outbox,
+    database::TestDatabase,
+    for_each_database,
+    handed_over::{deliveries, handed_over, pass_until, relay, shop},
+};
 use serde_json::Value;
 
 for_each_database! {

@@ -1,7 +1,11 @@
-use crate::operate::handed_over::{handed_over, pass_until, relay, shop};
 use outbox_core::{OutboxStore, spi::Pause};
 use outbox_seaorm::SeaOrmStore;
-use outbox_tests::{command::outbox, database::TestDatabase, for_each_database};
+use outbox_tests::{
+    command::outbox,
+    database::TestDatabase,
+    for_each_database,
+    handed_over::{handed_over, pass_until, relay, shop},
+};
 use serde_json::{Value, json};
 
 for_each_database! {

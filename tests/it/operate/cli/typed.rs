@@ -167,7 +167,7 @@ async fn what_a_table_shows_can_be_pasted(database: &TestDatabase) {
 
 /// It would delete the deliveries of the other versions too.
 async fn retiring_one_version_deletes_nothing(database: &TestDatabase) {
-    crate::operate::handed_over::handed_over(database).await;
+    outbox_tests::handed_over::handed_over(database).await;
     let before = database.count("outbox_deliveries").await;
     let refused =
         outbox(database, &["retire", "fax.send", "--event", "orders.order-placed.v1", "--yes"]).await;

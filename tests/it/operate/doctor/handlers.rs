@@ -1,12 +1,16 @@
 use super::{codes, execute, look, of_code};
-use crate::operate::handed_over::{announce, deliveries, handed_over, relay, shop};
 use chrono::{TimeDelta, Utc};
 use outbox_core::{OutboxOperator, RowId, spi::Pause};
 use outbox_seaorm::{
     SeaOrmStore,
     doctor::{Diagnosis, DoctorOptions, Severity},
 };
-use outbox_tests::{command::outbox, database::TestDatabase, for_each_database};
+use outbox_tests::{
+    command::outbox,
+    database::TestDatabase,
+    for_each_database,
+    handed_over::{announce, deliveries, handed_over, relay, shop},
+};
 use std::time::Duration;
 
 for_each_database! {

@@ -1,10 +1,8 @@
 //! A breadth-first search through all reachable states.
 
 use super::{State, World, steps, steps::Step};
-use std::{
-    collections::{HashMap, hash_map::Entry},
-    fmt,
-};
+use rustc_hash::FxHashMap;
+use std::{collections::hash_map::Entry, fmt};
 
 #[derive(Debug)]
 pub(super) struct Explored {
@@ -37,7 +35,7 @@ struct Seen {
 /// Visits all states, or stops at the first error.
 pub(super) fn explore(world: &World) -> Result<Explored, Broken> {
     let initial = State::initial(world);
-    let mut numbers = HashMap::from([(initial.clone(), 0)]);
+    let mut numbers = FxHashMap::from_iter([(initial.clone(), 0)]);
     let mut states = vec![initial];
     let mut seen = vec![Seen { from: 0, step: None, depth: 0 }];
     let mut edges: Vec<(u32, u32)> = Vec::new();

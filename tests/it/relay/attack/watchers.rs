@@ -1,5 +1,5 @@
 use outbox_core::{
-    ErrorClass, HandlerError, Monitor, Relay, Router, Status,
+    ErrorClass, HandlerError, Monitor, Relay, RelayConfig, Router, Status,
     testing::{FaultPoint, MemoryStore, Stored, TestRelay},
 };
 use outbox_seaorm::{HandlerPool, Outbox, SeaOrmStore, Tx, migrate};
@@ -93,7 +93,9 @@ async fn extreme_values_of_retry_after_do_not_stop_the_relay() {
             Err::<(), _>(error.retry_after(wait))
         };
         let router = Router::builder().on("tests.wait", handle).build().unwrap();
-        let running = Running::start(Relay::new(store.clone(), router));
+        // As many polls in each case, so that the day doesn't take minutes.
+        let config = RelayConfig { poll_max: Duration::from_secs(hours), ..RelayConfig::default() };
+        let running = Running::start(Relay::new(store.clone(), router).with_config(config));
         tokio::time::sleep(Duration::from_hours(hours)).await;
         let rows = store.rows();
         assert_eq!(rows[0].status, Status::Pending, "{wait:?}: {:?}", rows[0]);

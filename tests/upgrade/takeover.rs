@@ -41,13 +41,7 @@ async fn exactly_the_owed_handlers_run_after_a_release_was_stopped(database: &Te
 /// Unlike a service that is built today, this data doesn't change with our dependencies.
 async fn the_committed_data_of_each_release_keeps_its_meaning(database: &TestDatabase) {
     for release in releases() {
-        if std::env::var("OUTBOX_RELEASE_DATA").is_ok_and(|new| new.contains(release)) {
-            let site = Site::new(database, &format!("new{release}_")).await;
-            site.run(release, "migrate").await.success();
-            site.run(release, "history").await.success();
-            fs::create_dir_all(Path::new(&site.data_file(release)).parent().unwrap()).unwrap();
-            fs::write(site.data_file(release), site.dump().await).unwrap();
-        }
+        Site::freeze(release, database, "history", "data").await;
         let site = Site::of(release, database, &format!("r{release}_")).await;
         site.migrate().await;
         site.assert_takeover().await;

@@ -3,12 +3,11 @@ use super::{
     browser::{Browser, downloaded},
     console, database, shop,
 };
-use crate::operate::handed_over::handed_over;
 use chrono::{DateTime, TimeDelta};
 use fantoccini::Locator;
 use outbox_core::{OutboxOperator, RowId, operate::Signals};
 use outbox_seaorm::SeaOrmStore;
-use outbox_tests::database::TestDatabase;
+use outbox_tests::{database::TestDatabase, handed_over::handed_over};
 use serde_json::json;
 use std::{fs, path::Path};
 

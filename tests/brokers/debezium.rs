@@ -43,7 +43,7 @@ struct PriceChanged {
 
 /// The only code block of the page in this language.
 fn block(language: &str) -> String {
-    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/debezium.md")).unwrap();
+    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/debezium.md")).unwrap();
     let (_, rest) = page.split_once(&format!("```{language}\n")).expect("the page has such a block");
     rest.split_once("```").expect("the block ends").0.to_owned()
 }

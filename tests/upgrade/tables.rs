@@ -2,14 +2,37 @@
 
 use super::service::{ROOT, Site};
 use outbox_tests::database::{Backend, TestDatabase};
+use std::{fs, path::PathBuf};
 
-const TABLES: [&str; 6] =
-    ["outbox", "outbox_attempts", "inbox", "outbox_inbox", "outbox_keys", "outbox_control"];
+const TABLES: [&str; 10] = [
+    "outbox",
+    "outbox_attempts",
+    "inbox",
+    "outbox_inbox",
+    "outbox_keys",
+    "outbox_control",
+    "outbox_deliveries",
+    "outbox_delivery_attempts",
+    "outbox_effects",
+    "outbox_numbers",
+];
 
 impl<'a> Site<'a> {
-    pub(super) fn data_file(self, release: &str) -> String {
+    fn data_file(self, release: &str, folder: &str) -> PathBuf {
         let backend = format!("{:?}", self.database.backend).to_lowercase();
-        format!("{ROOT}/tests/releases/{release}/data/{backend}.sql")
+        format!("{ROOT}/tests/releases/{release}/{folder}/{backend}.sql").into()
+    }
+
+    /// While `scripts/release.sh` adds this release, lets its service run a command, and writes the tables to a folder.
+    pub(super) async fn freeze(release: &str, database: &'a TestDatabase, command: &str, folder: &str) {
+        if std::env::var("OUTBOX_RELEASE_DATA").is_ok_and(|new| new == release) {
+            let site = Self::new(database, &format!("new{release}_")).await;
+            site.run(release, "migrate").await.success();
+            site.run(release, command).await.success();
+            let file = site.data_file(release, folder);
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, site.dump().await).unwrap();
+        }
     }
 
     /// The tables of a release, with its committed data.
@@ -21,8 +44,13 @@ impl<'a> Site<'a> {
     }
 
     pub(super) async fn load(self, release: &str) {
+        self.load_from(release, "data").await;
+    }
+
+    pub(super) async fn load_from(self, release: &str, folder: &str) {
         self.execute(&format!("DELETE FROM {}", self.table("outbox_control"))).await;
-        for statement in std::fs::read_to_string(self.data_file(release)).unwrap().split_terminator(";\n") {
+        for statement in fs::read_to_string(self.data_file(release, folder)).unwrap().split_terminator(";\n")
+        {
             let (table, rest) = statement.strip_prefix("INSERT INTO ").unwrap().split_once(' ').unwrap();
             let table = self.table(table);
             self.execute(&format!("INSERT INTO {table} {rest}")).await;
@@ -73,7 +101,7 @@ impl<'a> Site<'a> {
     pub(super) async fn rows(self, table: &str, columns: &[String]) -> Vec<String> {
         let literal = |column: &String| match (self.database.backend, column.as_str()) {
             (Backend::Postgres, _) => format!("quote_nullable({column})"),
-            (Backend::MySql, "message_id" | "causation_id" | "lease_token") => {
+            (Backend::MySql, "message_id" | "causation_id" | "lease_token" | "token") => {
                 format!("COALESCE(CONCAT('0x', HEX({column})), 'NULL')")
             }
             _ => format!("quote({column})"),

@@ -1,16 +1,16 @@
 //! An outbox with deliveries, for the tests of the operator's tools.
 
-use outbox_core::{
-    HandlerError, OutboxStore, Relay, RelayConfig, Router, RouterBuilder,
-    spi::{Announcement, HandlerSets},
-};
-use outbox_seaorm::SeaOrmStore;
-use outbox_tests::{
+use crate::{
     database::TestDatabase,
     events::{OrderPlaced, placed, route},
     subject::{Sql, Subject},
     wait::until,
 };
+use outbox_core::{
+    HandlerError, OutboxStore, Relay, RelayConfig, Router, RouterBuilder,
+    spi::{Announcement, HandlerSets},
+};
+use outbox_seaorm::SeaOrmStore;
 use sea_orm::ConnectionTrait;
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ async fn succeed(_: OrderPlaced) -> Result<(), HandlerError> {
 }
 
 /// The current build. Its `mail.send` was `mail.old`, and rejects the orders 1 and 2 until it is fixed.
-pub(crate) fn shop(is_fixed: bool) -> RouterBuilder {
+pub fn shop(is_fixed: bool) -> RouterBuilder {
     let mail = move |order: OrderPlaced| async move {
         if is_fixed || order.order_id > 2 { Ok(()) } else { Err(HandlerError::terminal("no such address")) }
     };
@@ -27,14 +27,15 @@ pub(crate) fn shop(is_fixed: bool) -> RouterBuilder {
     router.independent("mail.send").formerly("mail.send", "mail.old")
 }
 
-pub(crate) fn relay(database: &TestDatabase, program: &str, router: RouterBuilder) -> Relay<SeaOrmStore> {
+/// A relay of a program, named `web-3`.
+pub fn relay(database: &TestDatabase, program: &str, router: RouterBuilder) -> Relay<SeaOrmStore> {
     let config =
         RelayConfig { program: program.to_owned(), name: "web-3".to_owned(), ..RelayConfig::default() };
     Relay::new(SeaOrmStore::new(database.db.clone()), router.build().unwrap()).with_config(config)
 }
 
 /// Makes passes until so many rows match.
-pub(crate) async fn pass_until(database: &TestDatabase, relay: &Relay<SeaOrmStore>, rows: &str, n: i64) {
+pub async fn pass_until(database: &TestDatabase, relay: &Relay<SeaOrmStore>, rows: &str, n: i64) {
     until(rows, || async {
         relay.pass().await.unwrap();
         database.count(rows).await == n
@@ -43,7 +44,7 @@ pub(crate) async fn pass_until(database: &TestDatabase, relay: &Relay<SeaOrmStor
 }
 
 /// Announces a relay of the program `shop` that stays live.
-pub(crate) async fn announce(database: &TestDatabase, relay: &str, ids: &[&str]) {
+pub async fn announce(database: &TestDatabase, relay: &str, ids: &[&str]) {
     let handlers: HandlerSets =
         [(route::<OrderPlaced>(), ids.iter().map(|id| (*id).to_owned()).collect())].into();
     let announcement = Announcement {
@@ -61,7 +62,7 @@ pub(crate) async fn announce(database: &TestDatabase, relay: &str, ids: &[&str])
 
 /// Three dispatched orders of the customers 1, 2 and 3, in the rows 1, 2 and 3. `ledger.book` has had them all. `mail.send` has
 /// two dead deliveries. `fax.send` of the program `office` no longer runs, and has three that wait.
-pub(crate) async fn handed_over(database: &TestDatabase) {
+pub async fn handed_over(database: &TestDatabase) {
     let fax = Router::builder().on("fax.send", succeed).independent("fax.send");
     relay(database, "office", fax).pass().await.unwrap();
     let shop = relay(database, "shop", shop(false));
@@ -74,7 +75,7 @@ pub(crate) async fn handed_over(database: &TestDatabase) {
 }
 
 /// The ids of the deliveries of a handler, as operators write them.
-pub(crate) async fn deliveries(database: &TestDatabase, handler: &str) -> Vec<String> {
+pub async fn deliveries(database: &TestDatabase, handler: &str) -> Vec<String> {
     let sql = format!("SELECT id FROM outbox_deliveries WHERE event_type LIKE '@{handler}:%' ORDER BY id");
     let statement = sea_orm::Statement::from_string(database.db.get_database_backend(), sql);
     let rows = database.db.query_all_raw(statement).await.unwrap();

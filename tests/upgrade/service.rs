@@ -8,7 +8,7 @@ use outbox_tests::{
     wait::TIMEOUT,
 };
 use sea_orm::{ConnectionTrait, Statement};
-use std::{path::PathBuf, process::Stdio, sync::Once};
+use std::{path::PathBuf, process::Stdio};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     process::{Child, Command},
@@ -20,25 +20,14 @@ pub(super) const CURRENT: &str = "current";
 pub(super) const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 pub(super) fn releases() -> std::str::Lines<'static> {
-    include_str!("../../releases/list").lines()
+    include_str!("../releases/list").lines()
 }
 
 /// The directory with the `source` and the `service` of a release.
 pub(super) fn home(release: &str) -> PathBuf {
-    static BUILT: Once = Once::new();
-    let target = program("..");
-    BUILT.call_once(|| {
-        let mut build = std::process::Command::new(format!("{ROOT}/scripts/release.sh"));
-        // Build scripts run again when they see the variables that cargo sets for a test.
-        for (name, _) in std::env::vars()
-            .filter(|(name, _)| name.starts_with("CARGO_PKG") || name.starts_with("CARGO_MANIFEST"))
-        {
-            build.env_remove(name);
-        }
-        let output = build.arg("build").env("CARGO_TARGET_DIR", &target).output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    });
-    target.join("services").join(release)
+    let home = program("../services").join(release);
+    assert!(home.join("service").exists(), "release {release} isn't built; run ./scripts/test.sh upgrade");
+    home
 }
 
 /// One set of tables in a test's database.
@@ -108,7 +97,11 @@ impl<'a> Site<'a> {
     }
 
     pub(super) fn serve(self, build: &str) -> Serving {
-        Serving(self.command(build, "serve").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap())
+        self.start(build, "serve")
+    }
+
+    pub(super) fn start(self, build: &str, action: &str) -> Serving {
+        Serving(self.command(build, action).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap())
     }
 }
 

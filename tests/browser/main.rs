@@ -1,11 +1,13 @@
-//! The operator's console, in a real browser.
+//! The tests that need a real browser: the operator's console, and the parser of AsyncAPI.
 
 /// Who may see and do what.
 mod access;
 /// Replays, skips, pauses and purges.
 mod actions;
+/// The official parser accepts our documents.
+mod asyncapi;
 /// A browser that a test controls.
-pub(crate) mod browser;
+mod browser;
 /// Charts, and the time until a backlog is gone.
 mod charts;
 /// The command `outbox web`.
@@ -24,6 +26,11 @@ mod replay_many;
 mod typed;
 /// Updates of open pages, and a database that is away.
 mod updates;
+
+#[path = "../it/contracts/asyncapi/by_hand.rs"]
+mod by_hand;
+#[path = "../it/contracts/asyncapi/samples.rs"]
+mod samples;
 
 use axum::{
     Router,

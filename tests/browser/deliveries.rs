@@ -1,10 +1,10 @@
 use super::{Service, ann, browser::Browser, console, database};
-use crate::operate::handed_over::{deliveries, handed_over, pass_until, relay, shop};
 use outbox_core::{OutboxOperator, RowId};
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
     database::TestDatabase,
     events::placed,
+    handed_over::{deliveries, handed_over, pass_until, relay, shop},
     subject::{Sql, Subject},
 };
 

@@ -1,0 +1,16 @@
+//! Publishing to real message brokers and webhooks, and receiving from the brokers.
+
+mod aws;
+mod brokers;
+mod conformance;
+mod debezium;
+mod kafka;
+mod kill;
+mod logins;
+mod nats;
+mod nats_streams;
+mod passwords;
+mod rabbitmq;
+mod restart;
+mod runs;
+mod webhooks;

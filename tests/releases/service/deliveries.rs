@@ -1,0 +1,52 @@
+//! Leaves rows in the tables of formats 3 and 4. `tests/upgrade/deliveries.rs` says what they mean.
+//!
+//! Here `shop.mail` is independent, and `shop.pay` is called at most once.
+
+use crate::{Failure, Mail, Service, Step};
+use outbox_core::{AtMostOnce, HandlerError, Relay, ResultExt, RowId, State};
+use outbox_seaorm::SeaOrmStore;
+use sea_orm::{ConnectionTrait, Statement};
+
+async fn pay(step: Step, once: AtMostOnce, State(service): State<Service>) -> Result<(), HandlerError> {
+    service.record(&service.db, "pay", &step.label).await?;
+    if step.label == "uncertain/1" && service.mail == Mail::Reject {
+        Err("no answer").uncertain()?;
+    }
+    once.receipt(&step.label);
+    Ok(())
+}
+
+pub(crate) fn relay(service: &Service, mail: Mail) -> Result<Relay<SeaOrmStore>, Failure> {
+    service.relay_with(mail, |router| {
+        router.on("shop.pay", pay).independent("shop.mail").independent("shop.pay")
+    })
+}
+
+pub(crate) async fn write(service: &Service) -> Result<(), Failure> {
+    handle(service, "done/1", Mail::Send).await?;
+    handle(service, "skipped/1", Mail::Reject).await?;
+    service.skip(dead_mail(service, "skipped/1").await?).await?;
+    for label in ["dead/1", "dead/2", "uncertain/1", "uncertain/2", "replaying/1"] {
+        handle(service, label, Mail::Reject).await?;
+    }
+    handle(service, "failing/1", Mail::Fail).await?;
+    service.replay(dead_mail(service, "replaying/1").await?).await?;
+    service.save("waiting/1").await.map(drop)
+}
+
+async fn handle(service: &Service, label: &str, mail: Mail) -> Result<(), Failure> {
+    service.save(label).await?;
+    while relay(service, mail)?.pass().await?.claimed > 0 {}
+    Ok(())
+}
+
+/// The dead delivery of an event to `shop.mail`.
+async fn dead_mail(service: &Service, label: &str) -> Result<RowId, Failure> {
+    let table = service.table.replace("outbox", "outbox_deliveries");
+    let sql = format!(
+        "SELECT id FROM {table} WHERE status = 'dead' AND event_type LIKE '@shop.mail:%' AND concat(payload) LIKE '%\"{label}\"%'"
+    );
+    let row =
+        service.db.query_one_raw(Statement::from_string(service.db.get_database_backend(), sql)).await?;
+    Ok(RowId(-row.ok_or("there is no such dead letter")?.try_get_by_index::<i64>(0)?))
+}

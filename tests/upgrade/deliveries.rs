@@ -1,0 +1,108 @@
+//! Deliveries and recorded effects, for every release from table format 4 on. `tests/releases/service/deliveries.rs` writes them.
+
+use super::service::{CURRENT, Site, releases};
+use outbox_core::{OutboxOperator, RowId, operate::CatchUp};
+use outbox_tests::{database::TestDatabase, for_each_empty_database, wait::until};
+
+for_each_empty_database! {
+    the_committed_data_of_deliveries_keeps_its_meaning,
+    a_release_hands_over_beside_the_current_build,
+}
+
+const FOLDER: &str = "data/deliveries";
+
+fn releases_with_deliveries() -> impl Iterator<Item = &'static str> {
+    releases().skip(2)
+}
+
+impl Site<'_> {
+    /// The ids of the deliveries that match, as operators write them.
+    async fn deliveries(self, condition: &str) -> Vec<RowId> {
+        let sql = format!("SELECT concat(id) FROM {} WHERE {condition}", self.table("outbox_deliveries"));
+        self.texts(&sql).await.iter().map(|id| RowId(-id.parse::<i64>().unwrap())).collect()
+    }
+
+    /// Waits until all events are handed over, and only so many deliveries wait.
+    async fn until_deliveries_wait(self, count: usize) {
+        self.until_live(0).await;
+        until("the deliveries end", async || self.deliveries("finished_at IS NULL").await.len() <= count)
+            .await;
+    }
+
+    /// The labels that a handler was called with, in the order of each key.
+    async fn calls_of(self, handler: &str) -> Vec<String> {
+        let mut labels =
+            self.texts(&format!("SELECT label FROM calls WHERE handler = '{handler}' ORDER BY id")).await;
+        labels.sort_by_key(|label| label.split('/').next().map(str::to_owned));
+        labels
+    }
+}
+
+async fn the_committed_data_of_deliveries_keeps_its_meaning(database: &TestDatabase) {
+    for release in releases_with_deliveries() {
+        Site::freeze(release, database, "history-of-deliveries", FOLDER).await;
+        let site = Site::new(database, &format!("r{release}_")).await;
+        site.run(release, "migrate").await.success();
+        site.load_from(release, FOLDER).await;
+        site.migrate().await;
+        let store = site.store();
+        // Its delay may or may not be over.
+        let [failing] = site.deliveries("status = 'pending' AND attempts = 1").await[..] else {
+            panic!("{release}")
+        };
+        store.retry_now(failing).await.unwrap();
+
+        // `dead/2` waits for its mail, and `uncertain/2` for its mail and its payment.
+        let service = site.start(CURRENT, "serve-deliveries");
+        site.until_deliveries_wait(3).await;
+        assert_eq!(site.calls_of("book").await, ["waiting/1"]);
+        assert_eq!(site.calls_of("mail").await, ["failing/1", "replaying/1", "waiting/1"]);
+        assert_eq!(site.calls_of("pay").await, ["waiting/1"]);
+        site.execute("DELETE FROM calls").await;
+
+        let open = "status = 'dead' AND resolved_at IS NULL AND error_class =";
+        let [uncertain] = site.deliveries(&format!("{open} 'uncertain'")).await[..] else {
+            panic!("{release}")
+        };
+        store.skip(uncertain, "bob", None).await.unwrap();
+        for id in site.deliveries(&format!("{open} 'terminal'")).await {
+            store.replay(id, "ann", None).await.unwrap();
+        }
+        site.until_deliveries_wait(0).await;
+        // The recorded effects keep a catch-up from paying again.
+        let all = CatchUp::new("shop.pay", chrono::DateTime::UNIX_EPOCH);
+        store.catch_up(&all, "ann", None).await.unwrap();
+        site.until_deliveries_wait(0).await;
+        service.stop().await;
+        assert_eq!(site.calls_of("book").await, [""; 0]);
+        assert_eq!(site.calls_of("mail").await, ["dead/1", "dead/2", "uncertain/1", "uncertain/2"]);
+        assert_eq!(site.calls_of("pay").await, ["uncertain/2"]);
+    }
+}
+
+async fn a_release_hands_over_beside_the_current_build(database: &TestDatabase) {
+    for release in releases_with_deliveries() {
+        let site = Site::new(database, &format!("r{release}_")).await;
+        site.run(release, "migrate").await.success();
+        let mut old = site.start(release, "serve-deliveries");
+        site.migrate().await;
+        let mut new = site.start(CURRENT, "serve-deliveries");
+        // Both save events of the same keys, until each relay has handled some deliveries.
+        let (keys, mut saved) = (["a", "b", "c"], 0);
+        let relays = "(SELECT DISTINCT relay FROM calls WHERE handler = 'mail') AS relays";
+        while saved < 10 || database.count(relays).await < 2 {
+            assert!(saved < 2_000, "one relay handles nothing");
+            for key in keys {
+                if saved % 2 == 0 { &mut old } else { &mut new }.save(&format!("{key}/{saved}")).await;
+            }
+            saved += 1;
+        }
+        site.until_deliveries_wait(0).await;
+        tokio::join!(old.stop(), new.stop());
+        let labels: Vec<_> =
+            keys.iter().flat_map(|key| (0..saved).map(move |n| format!("{key}/{n}"))).collect();
+        for handler in ["book", "mail", "pay"] {
+            assert_eq!(site.calls_of(handler).await, labels, "{release}: {handler}");
+        }
+    }
+}
