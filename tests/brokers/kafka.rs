@@ -139,6 +139,11 @@ fn source(topic: &str) -> outbox_kafka::Subscription {
     KafkaBroker::source(&KafkaBroker::url(), topic)
 }
 
+/// Sets the offsets of a group, as an operator does.
+fn tool(group: &str) -> BaseConsumer {
+    ClientConfig::new().set("bootstrap.servers", KafkaBroker::url()).set("group.id", group).create().unwrap()
+}
+
 fn offset(topic: &str, offset: i64) -> TopicPartitionList {
     let mut list = TopicPartitionList::new();
     list.add_partition_offset(topic, 0, Offset::Offset(offset)).unwrap();
@@ -177,9 +182,7 @@ async fn records_with_any_compression_and_key_are_handled() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reset_of_offsets_is_reported_if_it_repeats_events() {
     let (_, topic) = topic("publish::kafka::reset", 1, &[]).await;
-    let mut config = ClientConfig::new();
-    let tool: BaseConsumer =
-        config.set("bootstrap.servers", KafkaBroker::url()).set("group.id", &topic).create().unwrap();
+    let tool = tool(&topic);
     let service = Service::default();
     for numbers in [0..600, 600..601] {
         send::<KafkaBroker>(&topic, &events(numbers.clone())).await;
@@ -205,6 +208,9 @@ async fn records_that_a_topic_deletes_unread_are_reported_once() {
     service.run_until(source(&topic), 2).await;
     send_and_delete(3..8, 6).await;
     service.run_until(source(&topic), 7).await;
+    // A consumer can stop after it has stored messages, and before the group has their offsets.
+    let tool = tool(&topic);
+    until("the offset is set back", async || tool.commit(&offset(&topic, 3), CommitMode::Sync).is_ok()).await;
     send_and_delete(8..10, 10).await;
     let consumer = service.start(source(&topic));
     until("a gap at the end is reported", async || service.jumps().len() > 1).await;
@@ -222,9 +228,7 @@ async fn counting_the_messages_of_a_quiet_topic_does_not_wait_for_fetches() {
     let mut source =
         Kafka::with_settings(&KafkaBroker::url(), &settings).unwrap().subscribe(&topic, [&topic]);
     // All partitions have an offset, so the first fetch includes the one with the message.
-    let mut config = ClientConfig::new();
-    let tool: BaseConsumer =
-        config.set("bootstrap.servers", KafkaBroker::url()).set("group.id", &topic).create().unwrap();
+    let tool = tool(&topic);
     let mut all = TopicPartitionList::new();
     all.add_partition_range(&topic, 0, 47);
     all.set_all_offsets(Offset::Offset(0)).unwrap();

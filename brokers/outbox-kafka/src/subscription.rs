@@ -50,9 +50,11 @@ struct Progress {
 
 impl Progress {
     /// The next offset of a partition. `None` if the group is new to it.
+    ///
+    /// The database is ahead of the group if a consumer has stopped between storing messages and committing their offsets.
     fn expected(&self, partition: &Partition, committed: &Offsets) -> Option<u64> {
         let stored = || self.stored.get(&partition_name(&partition.0, partition.1));
-        self.next.get(partition).max(committed.get(partition)).or_else(stored).copied()
+        self.next.get(partition).or_else(stored).max(committed.get(partition)).copied()
     }
 
     fn move_to(&mut self, partition: Partition, next: u64) {
