@@ -49,8 +49,7 @@ mirror() {
   for entry in */; do
     [ "$entry" = target/ ] || ln -s "$PWD/${entry%/}" "$services/workspace"
   done
-  # The crates of a release run too briefly for optimising them to pay.
-  sed -e 's|^members = \[|&"services/*", |' -e '/^outbox-.*opt-level/d' Cargo.toml >"$services/workspace/Cargo.toml"
+  sed 's|^members = \[|&"services/*", |' Cargo.toml >"$services/workspace/Cargo.toml"
   cp Cargo.lock "$services/workspace"
 }
 
@@ -72,7 +71,7 @@ build() {
   releases=$(cat tests/releases/list)
   mirror
   for release in $releases; do add_service "$release"; done
-  cargo build --profile test --manifest-path "$services/workspace/Cargo.toml" --workspace --example 'service-*'
+  cargo build --manifest-path "$services/workspace/Cargo.toml" --workspace --example 'service-*'
   # Relays tell programs apart by the name of the file.
   for release in $releases; do ln -f "$CARGO_TARGET_DIR/debug/examples/service-$release" "$services/$release/service"; done
 }

@@ -21,7 +21,7 @@ SCRIPT
   chmod +x "$2/rustdoc"
   # With an example, dependencies have the features of `cargo clippy --all-targets`, and aren't checked again.
   # Cargo doesn't track JSON files, so a new flag makes it run rustdoc each time.
-  RUSTDOC=$2/rustdoc RUSTDOCFLAGS="--cfg run_$$_$RANDOM" cargo doc --quiet --profile test --workspace --no-deps --lib --example quickstart
+  RUSTDOC=$2/rustdoc RUSTDOCFLAGS="--cfg run_$$_$RANDOM" cargo doc --quiet --workspace --no-deps --lib --example quickstart
   for directory in outbox-*/ brokers/*/; do
     name=$(basename "$directory" | tr - _).json
     mv "$CARGO_TARGET_DIR/doc/$name" "$2/$name"
