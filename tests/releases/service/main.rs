@@ -107,7 +107,7 @@ impl Service {
     fn relay_with(
         &self,
         mode: Mail,
-        more: fn(RouterBuilder) -> RouterBuilder,
+        extend: fn(RouterBuilder) -> RouterBuilder,
     ) -> Result<Relay<SeaOrmStore>, Failure> {
         let router = Router::builder()
             .state(Self { mail: mode, ..self.clone() })
@@ -127,7 +127,7 @@ impl Service {
         if mode == Mail::Crash {
             config.lease = Duration::from_secs(2);
         }
-        Ok(Relay::new(self.store(), more(router).build()?).with_config(config))
+        Ok(Relay::new(self.store(), extend(router).build()?).with_config(config))
     }
 
     async fn execute(&self, sql: &str) -> Result<(), Failure> {

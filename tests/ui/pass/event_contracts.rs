@@ -71,7 +71,7 @@ enum OrderPaid {
 #[test]
 fn main() {
     assert_eq!(OrderPlaced::ALIASES, ["orders.placed", "orders.order-taken"]);
-    assert!(OrderPlaced::IS_DRAFT && !OrderPaid::IS_DRAFT);
+    const { assert!(OrderPlaced::IS_DRAFT && !OrderPaid::IS_DRAFT) };
     assert!((1..=3).all(OrderPlaced::reads) && !OrderPlaced::reads(4));
     let event = OrderPlaced::decode(1, r#"{"id":7}"#).unwrap();
     assert!(event.id == 7 && event.email.is_none() && event.phones.is_empty());

@@ -2,7 +2,7 @@
 
 #![deny(warnings, missing_docs, unused_qualifications, unreachable_pub, rust_2018_idioms)]
 #![forbid(unsafe_code)]
-#![allow(clippy::unused_async)]
+#![allow(clippy::too_many_arguments, clippy::unused_async)]
 
 use outbox_core::Call;
 use outbox_core::{FromMessage, HandlerError, MessageContext, OutboxEvent, State, handler};
