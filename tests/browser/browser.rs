@@ -41,6 +41,8 @@ impl Browser {
         let capabilities = json!({
             "goog:chromeOptions": { "args": arguments },
             "goog:loggingPrefs": { "browser": "ALL" },
+            // The usual 30 s are too short for axe and the parser of AsyncAPI on a busy machine.
+            "timeouts": { "script": TIMEOUT.as_secs() * 1000 },
         });
         let capabilities = capabilities.as_object().unwrap().clone();
         let client = ClientBuilder::new(HttpConnector::new()).capabilities(capabilities).connect(&url).await;
