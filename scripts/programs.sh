@@ -35,6 +35,26 @@ end_steps() {
   printf '=== All passed in %d s\n' "$SECONDS"
 }
 
+# beside COMMAND…: runs it in the background. `join_beside` waits for all of them, prints their output, and fails if one has.
+beside_ids=() beside_logs=()
+beside() {
+  local log
+  log=$(mktemp)
+  "$@" >"$log" 2>&1 &
+  beside_ids+=($!) beside_logs+=("$log")
+}
+
+join_beside() {
+  local index code=0
+  for ((index = 0; index < ${#beside_ids[@]}; index++)); do
+    wait "${beside_ids[index]}" || code=$?
+    cat "${beside_logs[index]}"
+    rm "${beside_logs[index]}"
+  done
+  beside_ids=() beside_logs=()
+  return "$code"
+}
+
 tools=${XDG_CACHE_HOME:-$HOME/.cache}/outbox-tests
 
 # from_conda PACKAGE VERSION: installs it into $tools/PACKAGE-VERSION. Fails if there is no client for conda-forge.

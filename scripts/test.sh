@@ -49,11 +49,12 @@ build() {
 
 run() {
   local code=0
-  timed 'Test run' cargo nextest run --profile "$profile" "${selection[@]}" "$@" || code=$?
   # nextest doesn't run them.
   if [ "$area/$#" = all/0 ]; then
-    timed 'Examples in the docs' cargo test --doc --no-fail-fast --quiet --locked "${packages[@]}" || code=$?
+    beside timed 'Examples in the docs' cargo test --doc --no-fail-fast --quiet --locked "${packages[@]}"
   fi
+  timed 'Test run' cargo nextest run --profile "$profile" "${selection[@]}" "$@" || code=$?
+  join_beside || code=$?
   return "$code"
 }
 
