@@ -22,7 +22,7 @@ impl Site<'_> {
         self.texts(&sql).await.iter().map(|id| RowId(-id.parse::<i64>().unwrap())).collect()
     }
 
-    /// Waits until all events are handed over, and only so many deliveries wait.
+    /// Waits until all events are handed over, and the number of waiting deliveries has fallen to the given one.
     async fn until_deliveries_wait(self, count: usize) {
         self.until_live(0).await;
         until("the deliveries end", async || self.deliveries("finished_at IS NULL").await.len() <= count)
