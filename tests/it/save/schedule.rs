@@ -5,7 +5,7 @@ use outbox_seaorm::{
 };
 use outbox_tests::{
     conformance::request,
-    database::{Backend, TestDatabase},
+    database::TestDatabase,
     entities::Order,
     events::{CodeRequested, CustomerMoved},
     for_each_database,
@@ -119,27 +119,24 @@ async fn an_ordered_event_is_refused(database: &TestDatabase) {
     assert_eq!(database.count("outbox WHERE status = 'pending'").await, 1);
 }
 
-#[tokio::test]
-async fn a_producer_needs_the_rights_that_the_manual_names() {
-    for backend in [Backend::Postgres, Backend::MySql] {
-        let database = TestDatabase::ready(backend, "save::schedule::rights").await;
-        let (logins, id) = (Logins::create(&database).await, remind(&database).await);
-        let change = async || {
-            let db = logins.connect("producer").await;
-            let both = async |tx: &OutboxTransaction| {
-                let moved = Outbox::new().reschedule(tx, id, DueTime::After(HOUR)).await?;
-                Ok::<_, SaveError>([moved, Outbox::new().cancel(tx, id).await?])
-            };
-            let changed = OutboxTransaction::run(&db, both).await;
-            db.close().await.unwrap();
-            changed
+outbox_tests::for_each_server!(a_producer_needs_the_rights_that_the_manual_names);
+
+async fn a_producer_needs_the_rights_that_the_manual_names(database: &TestDatabase) {
+    let (logins, id) = (Logins::create(database).await, remind(database).await);
+    let change = async || {
+        let db = logins.connect("producer").await;
+        let both = async |tx: &OutboxTransaction| {
+            let moved = Outbox::new().reschedule(tx, id, DueTime::After(HOUR)).await?;
+            Ok::<_, SaveError>([moved, Outbox::new().cancel(tx, id).await?])
         };
-        assert!(change().await.is_err());
-        let (_, grant) = include_str!("../../../docs/schedule.md").split_once("```sql").unwrap();
-        let grant = grant.split("```").next().unwrap().replace("outbox_producer", &logins.login("producer"));
-        database.db.execute_unprepared(&grant).await.unwrap();
-        assert_eq!(change().await.unwrap(), [ScheduleChange::Done; 2]);
-        logins.drop().await;
-        database.drop().await;
-    }
+        let changed = OutboxTransaction::run(&db, both).await;
+        db.close().await.unwrap();
+        changed
+    };
+    assert!(change().await.is_err());
+    let (_, grant) = include_str!("../../../docs/schedule.md").split_once("```sql").unwrap();
+    let grant = grant.split("```").next().unwrap().replace("outbox_producer", &logins.login("producer"));
+    database.db.execute_unprepared(&grant).await.unwrap();
+    assert_eq!(change().await.unwrap(), [ScheduleChange::Done; 2]);
+    logins.drop().await;
 }
