@@ -5,11 +5,8 @@ use crate::{
     sql::names::TableNames,
 };
 use sea_orm::{DatabaseConnection, DbBackend};
-use std::{fmt, sync::Arc, time::Duration};
+use std::{fmt, sync::Arc};
 use tokio::sync::Semaphore;
-
-/// How long handlers pass a connection on while the pool has no free one.
-const PATIENCE: Duration = Duration::from_millis(250);
 
 /// The connection pool for handlers that take a [`Tx`](crate::Tx). Give it to the router: `.state(HandlerPool::new(db))`.
 ///
@@ -18,9 +15,6 @@ const PATIENCE: Duration = Duration::from_millis(250);
 /// Each [`Tx`](crate::Tx) holds a connection from [`Tx::begin`](crate::Tx::begin) until its handler
 /// returns. Two connections stay free for the relay and for other queries, so allow two more than the relay's `concurrency`,
 /// or than twice that if independent or batch handlers take a `Tx`. With fewer, handlers wait for one, within their time limit.
-///
-/// While handlers are busy, a connection goes from one call to the next without returning to the pool. That isn't done if the
-/// pool has a `before_acquire` or `after_release` hook that sends a statement.
 #[derive(Clone)]
 pub struct HandlerPool {
     pub(crate) db: WatchedPool,
@@ -38,7 +32,7 @@ impl HandlerPool {
     /// Creates a pool for an outbox with other table names; use those of the relay's store.
     pub fn with_tables(db: DatabaseConnection, tables: TableNames) -> Self {
         let room = Arc::new(Semaphore::new(room(&db)));
-        Self { db: WatchedPool::with_patience(db, PATIENCE), tables, room }
+        Self { db: WatchedPool::new(db), tables, room }
     }
 }
 

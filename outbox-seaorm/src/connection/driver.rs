@@ -44,10 +44,6 @@ pub(super) fn sqlite_file(db: &DatabaseConnection) -> Option<std::path::PathBuf>
     }
 }
 
-pub(super) fn is_closed(db: &DatabaseConnection) -> bool {
-    with_pool!(db, |pool| pool.is_closed()).unwrap_or(false)
-}
-
 /// Closes the connections that aren't in use, without waiting for the server. Returns their number.
 pub(super) fn close_idle(db: &DatabaseConnection) -> usize {
     with_pool!(db, |pool| {
@@ -63,24 +59,6 @@ pub(super) fn similar(db: &DatabaseConnection, connections: u32) -> Option<Datab
     with_pool!(db, |pool| {
         let options = pool.options().clone().min_connections(0).max_connections(connections);
         options.connect_lazy_with((*pool.connect_options()).clone()).into()
-    })
-}
-
-/// Whether the pool sends no statement between two uses of a connection. The driver doesn't show its hooks, so the server counts
-/// the statements of a new connection. `None` if that fails.
-#[cfg_attr(not(any(feature = "mysql", feature = "postgres")), allow(clippy::unused_async))]
-pub(super) async fn lacks_hooks(db: &DatabaseConnection) -> Option<bool> {
-    let own = similar(db, 1)?;
-    with_pool!(own, |pool| {
-        use sea_orm::sqlx::{Row, raw_sql};
-        let sql = crate::sql::Dialect::of(db.get_database_backend()).ok()?.probe.as_ref()?.requests;
-        let mut counts = Vec::new();
-        for _ in 0..2 {
-            let rows = raw_sql(sql).fetch_all(pool).await.ok()?;
-            counts.push(rows.first()?.try_get_unchecked::<String, _>(1).ok()?.parse::<u64>().ok()?);
-        }
-        pool.close().await;
-        counts[1] == counts[0] + 1
     })
 }
 

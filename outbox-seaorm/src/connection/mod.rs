@@ -1,11 +1,8 @@
 //! Keeps broken connections out of pools: those that a cancelled call has left half-way, that have fallen silent, or that
 //! lead to a server which is no longer the primary.
-//!
-//! A busy relay keeps its connections between transactions: see `kept`.
 
 mod close;
 mod driver;
-mod kept;
 mod pool;
 mod statements;
 mod transaction;

@@ -6,7 +6,6 @@
 use super::{
     close::{Closing, breaks_when_dropped},
     driver,
-    kept::Kept,
     writer::Writers,
 };
 use crate::sql::{is_read_only, probe::ServerState};
@@ -42,7 +41,6 @@ pub(crate) struct WatchedPool(Arc<Shared>);
 struct Shared {
     db: DatabaseConnection,
     is_server: bool,
-    kept: Arc<Kept>,
     writers: Writers,
     /// Replaces the pool while that is stuck. The driver waits for a silent connection that is being returned until the
     /// operating system gives up, and so do the application's statements.
@@ -51,27 +49,9 @@ struct Shared {
 }
 
 impl WatchedPool {
-    /// It keeps connections only while the pool has others.
     pub(crate) fn new(db: DatabaseConnection) -> Self {
-        Self::with_patience(db, Duration::ZERO)
-    }
-
-    /// It also keeps connections while the pool has no other, each for this long. The caller has to leave some to others.
-    pub(crate) fn with_patience(db: DatabaseConnection, patience: Duration) -> Self {
-        let (is_server, kept) = (driver::max_connections(&db).is_some(), Kept::new(db.clone(), patience));
-        let writers = Writers::of(&db);
-        Self(Arc::new(Shared {
-            db,
-            is_server,
-            kept,
-            writers,
-            spare: Mutex::default(),
-            last_state: <_>::default(),
-        }))
-    }
-
-    pub(super) fn kept(&self) -> &Arc<Kept> {
-        &self.0.kept
+        let (is_server, writers) = (driver::max_connections(&db).is_some(), Writers::of(&db));
+        Self(Arc::new(Shared { db, is_server, writers, spare: Mutex::default(), last_state: <_>::default() }))
     }
 
     pub(super) fn writers(&self) -> &Writers {
@@ -157,7 +137,6 @@ impl WatchedPool {
 
     fn replace_connections(&self, why: &str) {
         *self.0.spare.lock().unwrap_or_else(PoisonError::into_inner) = None;
-        self.0.kept.close_all();
         let closed = driver::close_idle(&self.0.db);
         tracing::warn!(closed, "{why}, so the idle connections of the pool are closed");
     }

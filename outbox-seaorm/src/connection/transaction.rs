@@ -5,7 +5,7 @@ use super::{
     pool::{WatchedPool, is_silent},
     writer::Turn,
 };
-use crate::sql::{Dialect, Fault, explain_begin, fault, immediate, is_read_only, probe::start};
+use crate::sql::{Dialect, explain_begin, immediate, is_read_only, probe::start};
 use sea_orm::{
     ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr, ExecResult, IsolationLevel,
     QueryResult, Statement, TransactionOptions, TransactionTrait,
@@ -19,7 +19,6 @@ use std::{
     },
     time::Duration,
 };
-use tokio::time::Instant;
 
 /// What the server enforces for a transaction of the library.
 #[derive(Clone, Copy, Debug)]
@@ -46,8 +45,6 @@ pub(crate) struct GuardedTransaction {
     is_savepoint: bool,
     /// Restores the settings of the session, which the application uses next.
     restore: Option<&'static str>,
-    /// When its connection was taken from the pool, if that is to be kept.
-    kept_since: Option<Instant>,
     turn: Turn,
 }
 
@@ -102,30 +99,13 @@ impl WatchedPool {
         let dialect = Dialect::of(self.get_database_backend())?;
         let settings = (dialect.settings)(limits.idle, limits.waits_briefly);
         let statements = settings.as_deref().into_iter().chain(first).collect::<Vec<_>>().join("; ");
-        if let Some(mut tx) = self.kept_connection() {
-            tx.restore = dialect.restore_settings;
-            match tx.execute_unprepared(&format!("{}; {statements}", dialect.begin)).await {
-                // The pool's ping would have found that.
-                Err(error) if fault(&error) == Fault::Unavailable => {}
-                begun => return begun.map(|_| tx).map_err(explain_begin),
-            }
-        }
-        let keeps = self.kept().wants_more().await;
         let isolation_level = (dialect.backend == DbBackend::MySql).then_some(IsolationLevel::ReadCommitted);
         let mut tx = self.begin_with(TransactionOptions { isolation_level, ..immediate() }).await?;
-        (tx.restore, tx.kept_since) = (dialect.restore_settings, keeps.then(Instant::now));
+        tx.restore = dialect.restore_settings;
         if !statements.is_empty() {
             tx.execute_unprepared(&statements).await?;
         }
         Ok(tx)
-    }
-
-    /// A connection that is in no transaction on the server.
-    pub(super) fn kept_connection(&self) -> Option<GuardedTransaction> {
-        let (connection, taken_at) = self.kept().take()?;
-        let mut tx = GuardedTransaction::new(connection, Some(self.clone()));
-        tx.kept_since = Some(taken_at);
-        Some(tx)
     }
 }
 
@@ -144,7 +124,6 @@ impl GuardedTransaction {
             session: Arc::new(session),
             is_savepoint: false,
             restore: None,
-            kept_since: None,
             turn: None,
         }
     }
@@ -157,7 +136,6 @@ impl GuardedTransaction {
             session: self.session.clone(),
             is_savepoint: true,
             restore: None,
-            kept_since: None,
             turn: None,
         })
     }
@@ -203,21 +181,14 @@ impl GuardedTransaction {
         self.end("COMMIT", DatabaseTransaction::commit).await
     }
 
-    /// Commits unless the statements `last` fail. They share the request if the connection is kept.
-    pub(crate) async fn commit_after(mut self, last: &str) -> Result<(), DbErr> {
-        let is_shared = self.kept_since.is_some();
-        let sent = if is_shared {
-            self.end_as_text(&format!("{last}; COMMIT")).await
-        } else {
-            self.execute_unprepared(last).await.map(drop)
-        };
-        if sent.is_err() {
+    /// Commits unless the statements `last` fail.
+    pub(crate) async fn commit_after(self, last: &str) -> Result<(), DbErr> {
+        if let Err(error) = self.execute_unprepared(last).await {
             // The first error matters more than that of a failing rollback.
             drop(self.rollback().await);
-        } else if !is_shared {
-            return self.commit().await;
+            return Err(error);
         }
-        sent
+        self.commit().await
     }
 
     pub(crate) async fn rollback(self) -> Result<(), DbErr> {
@@ -232,11 +203,7 @@ impl GuardedTransaction {
     where
         F: Future<Output = Result<(), DbErr>>,
     {
-        // A savepoint that still exists shares the connection, and after an interruption SeaORM can have lost count of them.
-        let is_alone = Arc::strong_count(&self.session) == 1 && !self.session.was_interrupted.load(SeqCst);
-        let pool = self.session.pool.as_ref().filter(|_| is_alone);
-        self.kept_since.take_if(|since| !pool.is_some_and(|pool| pool.kept().may_keep(*since)));
-        if self.restore.is_some() || self.kept_since.is_some() {
+        if self.restore.is_some() {
             return self.end_as_text(sql).await;
         }
         let Some(inner) = self.inner.take() else { return Ok(()) };
@@ -249,23 +216,7 @@ impl GuardedTransaction {
         self.execute_unprepared(&[sql].into_iter().chain(self.restore).collect::<Vec<_>>().join("; "))
             .await?;
         self.restore = None;
-        self.keep();
         Ok(())
-    }
-
-    /// Keeps the connection of a single statement, unless its error may have been that of the connection.
-    pub(super) fn keep_after(mut self, error: Option<&DbErr>) {
-        if error.is_none_or(|error| fault(error) != Fault::Unavailable) {
-            self.keep();
-        }
-    }
-
-    fn keep(&mut self) {
-        if let (Some(pool), Some(since), false) = (&self.session.pool, self.kept_since, self.is_broken())
-            && let Some(connection) = self.inner.take()
-        {
-            pool.kept().put(connection, since);
-        }
     }
 }
 

@@ -87,8 +87,6 @@ pub(crate) struct Dialect {
     /// Settings of a transaction that searches for the first of many rows. Bitmap scans would read and sort the whole
     /// backlog, and JIT compilation takes 300 ms.
     pub(crate) prepare_search: Option<&'static str>,
-    /// Begins a transaction on a connection that SeaORM takes to be in one.
-    pub(crate) begin: &'static str,
     /// Sets how long a transaction that has just begun may be idle, and whether it waits only a second for locks. Also makes
     /// it READ COMMITTED, if that is still possible.
     pub(crate) settings: fn(Duration, bool) -> Option<String>,

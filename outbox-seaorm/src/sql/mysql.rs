@@ -86,14 +86,12 @@ pub(super) const DIALECT: Dialect = Dialect {
           STRAIGHT_JOIN {inbox}{by_id} ON consumer = old_consumer AND message_id = old_id",
     notify: None,
     prepare_search: None,
-    begin: "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION",
     settings,
     restore_settings: Some("SET wait_timeout = @outbox_idle, innodb_lock_wait_timeout = @outbox_lock"),
     probe: Some(Probe {
         read_only: "SHOW VARIABLES WHERE Variable_name IN ('read_only', 'innodb_read_only') AND Value <> 'OFF'",
         sessions: "SHOW FULL PROCESSLIST",
         running: &["Execute", "Prepare", "Query"],
-        requests: "SHOW SESSION STATUS LIKE 'Questions'",
     }),
     isolation: Some("SHOW SESSION VARIABLES WHERE Variable_name IN ('transaction_isolation', 'tx_isolation')"),
     walk_events: "SELECT page.event_type, page.event_version

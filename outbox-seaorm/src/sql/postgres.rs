@@ -185,7 +185,6 @@ pub(super) const DIALECT: Dialect = Dialect {
     // A notification is a commit, which needn't wait for the disk.
     notify: Some("SELECT set_config('synchronous_commit', 'off', true), pg_notify(:channel, '')"),
     prepare_search: Some("SET LOCAL enable_bitmapscan = off; SET LOCAL enable_seqscan = off; SET LOCAL jit = off"),
-    begin: "BEGIN",
     settings,
     restore_settings: None,
     probe: Some(Probe {
@@ -195,7 +194,6 @@ pub(super) const DIALECT: Dialect = Dialect {
               FROM pg_stat_activity
              WHERE usename = session_user AND datname = current_database() AND (state IS NOT NULL OR pid = pg_backend_pid())"#,
         running: &["active"],
-        requests: "SELECT 1, split_part(virtualtransaction, '/', 2) FROM pg_locks WHERE pid = pg_backend_pid() LIMIT 1",
     }),
     isolation: Some("SHOW transaction_isolation"),
     walk_events: "WITH RECURSIVE walk (event_type, event_version, n) AS (

@@ -13,8 +13,6 @@ pub(crate) struct Probe {
     pub(crate) sessions: &'static str,
     /// The commands of sessions that work on a statement.
     pub(crate) running: &'static [&'static str],
-    /// Its second column is a number that grows by one with each statement of the session.
-    pub(crate) requests: &'static str,
 }
 
 /// The answer.

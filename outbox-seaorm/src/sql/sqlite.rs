@@ -72,7 +72,6 @@ pub(super) const DIALECT: Dialect = Dialect {
              LIMIT :limit)",
     notify: None,
     prepare_search: None,
-    begin: "BEGIN IMMEDIATE",
     settings: |_, _| None,
     restore_settings: None,
     probe: None,

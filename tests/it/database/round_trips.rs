@@ -25,8 +25,8 @@ for_each_database! {
 }
 
 for_each_server! {
-    a_busy_handler_needs_two_requests_besides_its_own,
-    a_busy_batch_handler_needs_two_requests_besides_its_own,
+    a_call_needs_few_requests_besides_its_own,
+    a_call_with_a_batch_needs_no_more_requests,
     a_save_needs_four_requests_besides_those_of_the_pool,
 }
 
@@ -61,10 +61,10 @@ impl Counting {
         Ok(())
     }
 
-    /// The median of the requests from one call to the next. Others include a pause, after which the pool is used again.
+    /// The median of the requests from one call to the next.
     async fn usual_requests(&self, database: &TestDatabase, router: outbox_core::RouterBuilder) -> usize {
-        append(&database.db, &(0..400).map(|order| keyed(order, "one")).collect::<Vec<_>>()).await;
-        let router = router.state(HandlerPool::new(connect(&self.wire.url, 10).await)).build().unwrap();
+        append(&database.db, &(0..40).map(|order| keyed(order, "one")).collect::<Vec<_>>()).await;
+        let router = router.state(HandlerPool::new(connect(&self.wire.url, 1).await)).build().unwrap();
         let running = Running::start(Relay::new(SeaOrmStore::new(database.db.clone()), router));
         until_unfinished(&database.db, 0).await;
         until("all are delivered", async || database.count("outbox_deliveries").await == 0).await;
@@ -76,20 +76,26 @@ impl Counting {
     }
 }
 
-async fn a_busy_handler_needs_two_requests_besides_its_own(database: &TestDatabase) {
+/// A ping, BEGIN, the settings, the handler's statement, the progress, COMMIT and a ping. MySQL also needs one for the isolation
+/// level, and SeaORM's ROLLBACK.
+fn requests_of_a_call(database: &TestDatabase) -> usize {
+    if database.backend == Backend::MySql { 9 } else { 7 }
+}
+
+async fn a_call_needs_few_requests_besides_its_own(database: &TestDatabase) {
     let counting = Counting::new(database).await;
     let handler = counting.clone();
     let router = Router::builder().on("tests.count", move |_: OrderPlaced, tx: Tx| handler.clone().call(tx));
-    assert_eq!(counting.usual_requests(database, router).await, 3);
+    assert_eq!(counting.usual_requests(database, router).await, requests_of_a_call(database));
 }
 
-async fn a_busy_batch_handler_needs_two_requests_besides_its_own(database: &TestDatabase) {
+async fn a_call_with_a_batch_needs_no_more_requests(database: &TestDatabase) {
     let counting = Counting::new(database).await;
     let handler = counting.clone();
     let handler = move |_: Batch<OrderPlaced>, tx: Tx| handler.clone().call(tx);
     assert_eq!(
         counting.usual_requests(database, Router::builder().on_batch("tests.count", 2, handler)).await,
-        3
+        requests_of_a_call(database)
     );
 }
 

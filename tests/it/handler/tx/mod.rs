@@ -23,8 +23,8 @@ mod undone;
 /// Lost commit responses, broken connections, lost leases and deadlocks.
 mod faults;
 
-/// The same on connections that busy handlers keep.
-mod kept;
+/// The same while a backlog keeps the handler busy, and pools with hooks.
+mod busy;
 
 type Fine = Result<(), HandlerError>;
 

@@ -16,14 +16,14 @@ for_each_server! {
     a_handler_that_ends_its_transaction_is_found,
     a_failed_call_leaves_nothing_for_the_next_one,
     a_savepoint_that_outlives_its_call_disturbs_no_other,
-    kept_connections_return_to_the_pool,
+    all_connections_return_to_the_pool,
     a_hook_sees_each_connection_that_is_taken,
     a_hook_sees_each_connection_that_is_returned,
 }
 
 const EVENTS: i32 = 100;
 
-/// Every tenth event. Most of them find a kept connection.
+/// Every tenth event.
 fn is_odd_one(event: &OrderPlaced) -> bool {
     event.order_id % 10 == 9
 }
@@ -128,7 +128,7 @@ async fn a_savepoint_that_outlives_its_call_disturbs_no_other(database: &TestDat
     assert_eq!(effects.count().await, 90);
 }
 
-async fn kept_connections_return_to_the_pool(database: &TestDatabase) {
+async fn all_connections_return_to_the_pool(database: &TestDatabase) {
     let effects = backlog(database).await;
     let relay = effects.relay(count);
     assert_eq!(relay.pass().await.unwrap().dispatched, 100);
@@ -151,7 +151,7 @@ async fn kept_connections_return_to_the_pool(database: &TestDatabase) {
 /// The deferred check fails with the code of the relay's own one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_error_of_the_commit_is_no_lost_lease() {
-    let database = TestDatabase::ready(Backend::Postgres, "tx::kept::deferred").await;
+    let database = TestDatabase::ready(Backend::Postgres, "tx::busy::deferred").await;
     let effects = backlog(&database).await;
     let check = "CREATE FUNCTION check_effect() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
             PERFORM CAST(NEW.handler AS integer); RETURN NULL; END $$;
