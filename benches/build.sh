@@ -11,7 +11,8 @@ mkdir -p "${CARGO_TARGET_DIR:-target}"
 target=$(cd "${CARGO_TARGET_DIR:-target}" && pwd)
 project=$target/rates/$name source=$PWD features=deliveries
 if [ "$release" != current ]; then
-  source=$target/rates/source-$release features=
+  source=$target/rates/source-$release
+  if [[ $release =~ ^(bcb0571|1ce79b0) ]]; then features=; fi
   [ -d "$source" ] || scripts/releases/source.sh "$release" "$source"
 fi
 

@@ -1,7 +1,7 @@
 //! Measures one kind of work on an empty database, and prints a figure: `rates URL WORK EVENTS`.
 //!
 //! `benches/release.sh` builds this file with a release too, so it uses only the API of `1ce79b0`, except with the feature
-//! `deliveries`. Without it, the last three kinds of work have no second handler.
+//! `deliveries`. Without it, there are no batches, and the last three kinds of work have no second handler.
 //!
 //! | WORK | figure |
 //! | --- | --- |
@@ -9,6 +9,8 @@
 //! | `append` | the same for a row and an ordered event in a plain transaction |
 //! | `unordered`, `ordered` | events a second that a relay with an empty handler drains |
 //! | `tx` | the same for ordered events and a handler that inserts a row with `Tx` |
+//! | `usual-empty`, `usual-tx` | `ordered` and `tx` with payloads of 1 kB, and 1 ms more for each request to a server |
+//! | `usual-batch` | the same for batches of 100, each with one INSERT |
 //! | `latency` | median microseconds from a commit to the handler of its unordered event |
 //! | `beside` | as `ordered`, while a million deliveries of other events wait for an independent handler that is down |
 //! | `handing` | the same, and that handler is also owed each of the drained events |
@@ -29,6 +31,13 @@ use sea_orm::{
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
+
+#[allow(dead_code)]
+#[path = "throughput/delay.rs"]
+mod delay;
+#[allow(dead_code, unreachable_pub)]
+#[path = "../proxy.rs"]
+mod proxy;
 
 mod orders {
     #![allow(unreachable_pub)]
@@ -89,11 +98,14 @@ async fn main() {
     let [url, work, events] = &arguments[..] else { panic!("usage: rates URL WORK EVENTS") };
     let events: u32 = events.parse().expect("a number of events");
     let db = connect(url).await;
+    replace_tables(&db).await;
     println!(
         "{:.0}",
         match &**work {
             "save" | "append" => produce(&db, events, work == "append").await,
             "unordered" | "ordered" | "tx" | "beside" | "handing" => drain(&db, events, work).await,
+            "usual-empty" | "usual-tx" | "usual-batch" =>
+                usual(&db, url, events, &work["usual-".len()..]).await,
             "memory" => {
                 drain(&db, events, "beside").await;
                 peak_megabytes()
@@ -104,21 +116,22 @@ async fn main() {
     );
 }
 
-/// Connects, and replaces the tables of an earlier run.
 async fn connect(url: &str) -> DatabaseConnection {
     let mut options = ConnectOptions::new(url);
     options.max_connections(16).sqlx_logging(false);
-    let db = Database::connect(options).await.expect("a database");
+    Database::connect(options).await.expect("a database")
+}
+
+async fn replace_tables(db: &DatabaseConnection) {
     if db.get_database_backend() == DbBackend::Sqlite {
         db.execute_unprepared("PRAGMA journal_mode = WAL").await.expect("a write-ahead log");
     }
     for table in ["orders", "outbox", "outbox_keys", "outbox_control", "outbox_migrations"] {
         db.execute_unprepared(&format!("DROP TABLE IF EXISTS {table}")).await.expect("no tables");
     }
-    migrate(&db).await.expect("the tables");
+    migrate(db).await.expect("the tables");
     let orders = Schema::new(db.get_database_backend()).create_table_from_entity(orders::Entity);
     db.execute(&orders).await.expect("a table");
-    db
 }
 
 async fn save(db: &DatabaseConnection) {
@@ -165,6 +178,8 @@ fn report_calls(db: &DatabaseConnection, work: &str) -> mpsc::UnboundedReceiver<
                 calls.send(Instant::now()).map_err(HandlerError::transient)
             }
         })
+    } else if work == "batch" {
+        batches(calls)
     } else {
         Router::builder().on("bench.nothing", move |_: Placed| {
             std::future::ready(calls.send(Instant::now()).map_err(HandlerError::transient))
@@ -172,6 +187,28 @@ fn report_calls(db: &DatabaseConnection, work: &str) -> mpsc::UnboundedReceiver<
     };
     start_relay(db, with_failing_handler(router, work));
     called
+}
+
+#[cfg(feature = "deliveries")]
+fn batches(calls: mpsc::UnboundedSender<Instant>) -> RouterBuilder {
+    Router::builder().on_batch(
+        "bench.insert-many",
+        100,
+        move |batch: outbox_seaorm::Batch<Placed>, tx: Tx| {
+            let calls = calls.clone();
+            async move {
+                let insert =
+                    <orders::Entity as sea_orm::EntityTrait>::insert_many(batch.events().map(|_| row()));
+                insert.exec_without_returning(tx.begin().await?).await?;
+                batch.events().try_for_each(|_| calls.send(Instant::now())).map_err(HandlerError::transient)
+            }
+        },
+    )
+}
+
+#[cfg(not(feature = "deliveries"))]
+fn batches(_: mpsc::UnboundedSender<Instant>) -> RouterBuilder {
+    panic!("this release has no batches")
 }
 
 #[cfg(feature = "deliveries")]
@@ -228,6 +265,26 @@ async fn drain(db: &DatabaseConnection, events: u32, work: &str) -> f64 {
     if cfg!(feature = "deliveries") && matches!(work, "beside" | "handing") {
         fill_deliveries(db).await;
     }
+    rate(db, events, work).await
+}
+
+async fn usual(db: &DatabaseConnection, url: &str, events: u32, work: &str) -> f64 {
+    let envelope = |number: u32| {
+        let event = Placed { text: "x".repeat(1_000) };
+        Envelope::new(&event).expect("a small event").with_ordering_key(&(number % KEYS).to_string())
+    };
+    for part in (0..events).map(envelope).collect::<Vec<_>>().chunks(512) {
+        append(db, part).await;
+    }
+    if cfg!(feature = "deliveries") {
+        db.execute_unprepared("TRUNCATE outbox_deliveries").await.expect("no deliveries of an earlier run");
+    }
+    let delay = delay::Delay::start(url, Duration::from_millis(1));
+    rate(&connect(&delay.url(url)).await, events, work).await
+}
+
+/// Events a second, from the first call to the last.
+async fn rate(db: &DatabaseConnection, events: u32, work: &str) -> f64 {
     let mut called = report_calls(db, work);
     let started = called.recv().await.expect("a relay");
     for _ in 1..events {

@@ -2,7 +2,7 @@
 //!
 //! It uses threads, because Tokio's timers are too coarse for a millisecond.
 
-use outbox_benches::proxy::address;
+use crate::proxy::address;
 use std::{
     io::{Read, Write},
     net::{Shutdown, TcpListener, TcpStream},

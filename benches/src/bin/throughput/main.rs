@@ -33,6 +33,7 @@ mod server;
 mod subject;
 mod table;
 
+use outbox_benches::proxy;
 use server::Server;
 use std::time::Duration;
 use subject::{Size, Subject};
