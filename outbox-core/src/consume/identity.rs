@@ -5,7 +5,7 @@
 
 use super::{format::RELAYED_BY, received::id_of};
 use crate::{event::MessageId, raise::Envelope};
-use std::collections::{BTreeMap, btree_map::Entry};
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 /// Without a source, the id alone decides. That of Debezium doesn't count: it is a setting of the connector, and a relay
 /// publishes the same event with another one.
@@ -51,4 +51,40 @@ impl KnownEvents {
 
 fn derived_id(event: &Envelope) -> Option<MessageId> {
     source(&event.headers).map(|source| id_of(&[source, &event.message_id.to_string()]))
+}
+
+/// Finds the new events of a batch when rows are deleted at once. It needs only a set of ids, its records.
+#[derive(Debug, Default)]
+pub struct Records {
+    /// The stored ones. Those that are missing of [`ids_of`](Self::ids_of) don't exist.
+    pub stored: BTreeSet<MessageId>,
+}
+
+impl Records {
+    /// The records that these events can have.
+    pub fn ids_of(events: &[Envelope]) -> Vec<MessageId> {
+        let ids = |event: &Envelope| [Some(event.message_id), derived_id(event), Some(of_any_source(event))];
+        events.iter().flat_map(ids).flatten().collect()
+    }
+
+    /// The events that aren't copies, and the records that have to be stored with them.
+    pub fn without_copies(mut self, events: &[Envelope]) -> (Vec<Envelope>, Vec<MessageId>) {
+        let (mut new, mut records) = (Vec::new(), Vec::new());
+        for event in events {
+            // An event without a source has its own id as a record, and is the same as any other with that id.
+            let (derived, any) = (derived_id(event), of_any_source(event));
+            if [event.message_id, derived.unwrap_or(any)].iter().any(|id| self.stored.contains(id)) {
+                continue;
+            }
+            new.push(event.clone());
+            records.extend(
+                [derived.unwrap_or(event.message_id), any].into_iter().filter(|id| self.stored.insert(*id)),
+            );
+        }
+        (new, records)
+    }
+}
+
+fn of_any_source(event: &Envelope) -> MessageId {
+    id_of(&[&event.message_id.to_string()])
 }

@@ -22,7 +22,7 @@ mod unreadable;
 
 pub use consumer::{Consumer, ConsumerError};
 pub use format::FormatError;
-pub use identity::KnownEvents;
+pub use identity::{KnownEvents, Records};
 pub use jump::Jump;
 pub use local::LocalPublisher;
 pub use received::{Bytes, Position, Received};

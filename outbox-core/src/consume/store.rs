@@ -34,6 +34,10 @@ pub trait InboundStore: OutboxStore + Clone {
         positions: &PositionChange,
     ) -> impl Future<Output = Result<Option<u64>, StoreError>> + Send;
 
+    /// Makes this store and its clones keep [records](super::Records) of received events, because their rows are deleted at
+    /// once. A purge of the history deletes old ones. Without them, a store recognises a copy only while it has the row.
+    fn keep_records(&self) {}
+
     /// Reads the stored positions.
     ///
     /// # Errors

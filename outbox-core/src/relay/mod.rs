@@ -167,6 +167,11 @@ impl<S: OutboxStore> Relay<S> {
         })
     }
 
+    /// Whether it deletes a row instead of marking it as dispatched.
+    pub(crate) fn deletes_at_once(&self) -> bool {
+        self.config.retention.dispatched.is_some_and(|age| age.is_zero())
+    }
+
     /// The relay's store.
     pub fn store(&self) -> &S {
         &self.store

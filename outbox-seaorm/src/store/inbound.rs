@@ -1,6 +1,11 @@
 //! Stores messages that a consumer has received.
 
-use super::{SeaOrmStore, conflict::retried, convert::store_error};
+use super::{
+    SeaOrmStore,
+    conflict::retried,
+    convert::store_error,
+    records::{self, MAX_IDS},
+};
 use crate::{
     connection::GuardedTransaction,
     save::{
@@ -15,6 +20,7 @@ use outbox_core::{
     spi::StoreErrorKind,
 };
 use sea_orm::{ConnectionTrait, DbErr, QueryResult};
+use std::{borrow::Cow, sync::atomic::Ordering::Relaxed};
 
 /// Fails if there is one.
 const FIRST_POSITION: &str = "INSERT INTO {control} (kind, name, value, updated_at)
@@ -27,9 +33,6 @@ const MOVE_POSITION: &str = "UPDATE {control} SET value = {json :next}, updated_
 const POSITIONS: &str = "SELECT name, {text value} AS value FROM {control} WHERE kind = 'position'";
 
 const KNOWN: &str = "SELECT message_id, {text headers} AS headers FROM {outbox} WHERE message_id IN (:ids)";
-
-/// Ids in one statement. MariaDB turns a list of 1,000 into a join.
-const MAX_IDS: usize = 500;
 
 /// Room in a statement for the headers and the other columns of a row.
 const OTHER_BYTES: usize = 128 * 1024;
@@ -45,7 +48,12 @@ impl InboundStore for SeaOrmStore {
         events: &[Envelope],
         positions: &PositionChange,
     ) -> Result<Option<u64>, StoreError> {
+        let failed = |error| failed(error, self.keeps_records.load(Relaxed));
         retried(|| async { self.store_once(subscription, events, positions).await.map_err(failed) }).await
+    }
+
+    fn keep_records(&self) {
+        self.keeps_records.store(true, Relaxed);
     }
 
     async fn positions(&self, subscription: &str) -> Result<Positions, StoreError> {
@@ -86,7 +94,11 @@ impl SeaOrmStore {
             tx.rollback().await?;
             return Ok(None);
         }
-        let new = self.known(&tx, events).await.map_err(SaveError::of_outbox)?.without_copies(events);
+        let mut events = Cow::Borrowed(events);
+        if self.keeps_records.load(Relaxed) {
+            events = records::add(self, &tx, &events).await.map_err(SaveError::of_outbox)?.into();
+        }
+        let new = self.known(&tx, &events).await.map_err(SaveError::of_outbox)?.without_copies(&events);
         if !new.is_empty() {
             insert(&tx, tables, &new, KeyLocks::All).await?;
         }
@@ -143,10 +155,10 @@ fn read(rows: &[QueryResult], subscription: &str) -> Result<Positions, DbErr> {
     Ok(positions)
 }
 
-fn failed(error: SaveError) -> StoreError {
+fn failed(error: SaveError, keeps_records: bool) -> StoreError {
     match DbErr::from(error) {
         // Another instance has just stored a copy. The next attempt finds it.
-        error if is_stored_already(&error) => {
+        error if is_stored_already(&error) || (keeps_records && fault(&error) == Fault::Duplicate) => {
             StoreError::new(StoreErrorKind::Conflict, "a copy of a received message was stored")
                 .with_source(error)
         }

@@ -23,6 +23,7 @@ mod permits;
 mod pool_check;
 mod publish_again;
 mod purge;
+mod records;
 mod recover;
 mod registry;
 mod renew;
@@ -74,6 +75,8 @@ pub struct SeaOrmStore {
     pub(crate) names: QuotedNames,
     /// Whether statements outside a transaction are READ COMMITTED. Known after `check`.
     is_read_committed: Arc<AtomicBool>,
+    /// Whether it keeps records of received events.
+    keeps_records: Arc<AtomicBool>,
     setup: Arc<check::SetupState>,
     /// Replaces the database's clock.
     pinned: Option<DateTime<Utc>>,
@@ -127,6 +130,7 @@ impl SeaOrmStore {
                     dialect,
                     names,
                     is_read_committed,
+                    keeps_records: Arc::default(),
                     setup: Arc::default(),
                     pinned: None,
                     claims: Arc::default(),

@@ -4,7 +4,7 @@ use super::{
     SeaOrmStore,
     archive::{self, Archive},
     conflict::retried,
-    deletions, effects, list,
+    deletions, effects, list, records,
 };
 use crate::{
     sql::{
@@ -18,6 +18,7 @@ use outbox_core::{
     spi::{Purge, PurgeReport, PurgeTarget, StoreErrorKind, delivery::Table},
 };
 use sea_orm::{ConnectionTrait, DbErr, QueryResult, TryGetable};
+use std::sync::atomic::Ordering::Relaxed;
 
 /// Returns the statements that find and delete rows, by their ids or keys. They check the status: age alone doesn't prove
 /// that a row is finished.
@@ -70,6 +71,13 @@ pub(super) async fn all(store: &SeaOrmStore, request: &Purge) -> Result<PurgeRep
         rest(request, report.rows).filter(|rest| !report.busy && rest.target == PurgeTarget::History)
     {
         report.rows += retried(|| async { effects::purge(store, &rest).await.map_err(failed) }).await?;
+    }
+    let has_records = request.target == PurgeTarget::History && store.keeps_records.load(Relaxed);
+    if has_records
+        && !report.busy
+        && let Some(rest) = rest(request, report.rows)
+    {
+        report.rows += retried(|| async { records::purge(store, &rest).await.map_err(failed) }).await?;
     }
     Ok(report)
 }

@@ -2,7 +2,7 @@
 
 use super::{MemoryStore, delta};
 use crate::{
-    consume::{InboundStore, KnownEvents, PositionChange, Positions},
+    consume::{InboundStore, KnownEvents, PositionChange, Positions, Records},
     raise::Envelope,
     row::OutboxRow,
     store::{StoreError, StoreErrorKind, delivery::Table},
@@ -25,16 +25,27 @@ impl InboundStore for MemoryStore {
             return Ok(None);
         }
         current.extend(positions.to.clone());
-        let (ids, mut known) = (BTreeSet::from_iter(KnownEvents::ids_of(events)), KnownEvents::default());
+        let mut events = events.to_vec();
+        if let Some(kept) = &mut tables.records {
+            let stored = Records::ids_of(&events).into_iter().filter(|id| kept.contains(id)).collect();
+            let (new, records) = Records { stored }.without_copies(&events);
+            kept.extend(records);
+            events = new;
+        }
+        let (ids, mut known) = (BTreeSet::from_iter(KnownEvents::ids_of(&events)), KnownEvents::default());
         for row in tables.rows.values().filter(|row| ids.contains(&row.envelope.message_id)) {
             known.add(row.envelope.message_id, &row.envelope.headers);
         }
-        for event in known.without_copies(events) {
+        for event in known.without_copies(&events) {
             let give_up_at = event.give_up_after().map(|limit| now + delta(limit));
             tables.insert(|id| OutboxRow { give_up_at, ..OutboxRow::pending(id, event, now) });
             stored += 1;
         }
         Ok(Some(stored))
+    }
+
+    fn keep_records(&self) {
+        self.lock().records.get_or_insert_default();
     }
 
     async fn positions(&self, subscription: &str) -> Result<Positions, StoreError> {

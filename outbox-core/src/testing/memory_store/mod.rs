@@ -57,6 +57,8 @@ struct Tables {
     pauses: BTreeMap<Pause, PauseEntry>,
     relays: BTreeMap<String, (LiveRelay, DateTime<Utc>)>,
     relays_version: u64,
+    /// Of received events, if it keeps them. They are never purged.
+    records: Option<BTreeSet<MessageId>>,
     programs: BTreeMap<String, HandlerSets>,
     registry: Registry,
     queues: BTreeSet<String>,

@@ -26,6 +26,9 @@ mod faults;
 /// The same while a backlog keeps the handler busy, and pools with hooks.
 mod busy;
 
+/// Messages that a consumer receives twice.
+mod received;
+
 type Fine = Result<(), HandlerError>;
 
 /// Inserts a row for each call.

@@ -1,0 +1,59 @@
+//! Recognises copies of received events whose rows were deleted at once, by records in the inbox.
+
+use super::SeaOrmStore;
+use crate::{
+    connection::GuardedTransaction,
+    sql::{
+        lists::{one_of, statement_parts},
+        template::{Param, Params},
+    },
+};
+use outbox_core::{Envelope, MessageId, consume::Records, spi::Purge};
+use sea_orm::{ConnectionTrait, DbErr, QueryResult};
+use uuid::Uuid;
+
+const CONSUMER: &str = "outbox.received";
+
+const STORED: &str = "SELECT message_id FROM {inbox} WHERE consumer = :consumer AND message_id IN (:ids)";
+const ADD: &str = "INSERT INTO {inbox} (consumer, message_id) VALUES :rows";
+const OLD: &str = "SELECT message_id FROM {inbox} WHERE consumed_at < :before AND consumer = :consumer
+    ORDER BY consumed_at LIMIT :limit";
+const DELETE: &str = "DELETE FROM {inbox} WHERE consumer = :consumer AND message_id IN (:ids)";
+
+/// Ids in one statement. MariaDB turns a list of 1,000 into a join.
+pub(super) const MAX_IDS: usize = 500;
+
+/// Returns the events that have no record, and stores theirs. Fails with a duplicate if another transaction has just done that.
+pub(super) async fn add(
+    store: &SeaOrmStore,
+    tx: &GuardedTransaction,
+    events: &[Envelope],
+) -> Result<Vec<Envelope>, DbErr> {
+    let mut records = Records::default();
+    for ids in Records::ids_of(events).chunks(MAX_IDS) {
+        records.stored.extend(ids_in(&tx.query_all_raw(store.statement(STORED, &with_ids(ids))).await?)?);
+    }
+    let (new, records) = records.without_copies(events);
+    for part in statement_parts(&records) {
+        let rows = part.iter().map(|id| vec![CONSUMER.into(), id.as_uuid().into()]).collect();
+        store.execute(tx, ADD, &Params::default().with("rows", Param::Rows(rows))).await?;
+    }
+    Ok(new)
+}
+
+pub(super) async fn purge(store: &SeaOrmStore, purge: &Purge) -> Result<u64, DbErr> {
+    let params = Params::default().with("before", store.earlier(purge.older_than)).with("consumer", CONSUMER);
+    let old = ids_in(&store.search(OLD, &params.with("limit", i64::from(purge.limit))).await?)?;
+    for ids in old.chunks(MAX_IDS) {
+        store.write(DELETE, &with_ids(ids), true).await?;
+    }
+    Ok(old.len() as u64)
+}
+
+fn with_ids(ids: &[MessageId]) -> Params {
+    Params::default().with("consumer", CONSUMER).with("ids", one_of(ids.iter().map(|id| id.as_uuid())))
+}
+
+fn ids_in(rows: &[QueryResult]) -> Result<Vec<MessageId>, DbErr> {
+    rows.iter().map(|row| row.try_get_by_index::<Uuid>(0).map(MessageId::from)).collect()
+}
