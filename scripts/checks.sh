@@ -3,6 +3,7 @@
 #
 #   scripts/checks.sh full [CHECK…]           all of these, or the named ones, with a table of their times and results
 #   scripts/checks.sh seeds                   20,000 further seeds of the simulation
+#   scripts/checks.sh handlers                2,000 random handlers with `Tx` on each database
 #   scripts/checks.sh semver                  cargo-semver-checks finds no break since the newest release; needs jq
 #   scripts/checks.sh features [DIRECTORY…]   every feature of the published crates compiles alone
 #   scripts/checks.sh licences                the licences and sources of dependencies
@@ -19,7 +20,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/programs.sh
 
-checks=(seeds semver features licences advisories msrv oldest newest outside packages docsrs spelling links)
+checks=(seeds handlers semver features licences advisories msrv oldest newest outside packages docsrs spelling links)
 
 # For builds with other features or versions than the tests. Nothing in them runs, or runs for long, so C libraries aren't
 # optimised. That flag would make cargo build the dependencies of the tests again, if both had the same directory.
@@ -46,6 +47,10 @@ full() {
 
 seeds() {
   scripts/simulate.sh 20000 1000
+}
+
+handlers() {
+  OUTBOX_TEST_TX_SEEDS=2000 scripts/test.sh databases random_handlers
 }
 
 features() {

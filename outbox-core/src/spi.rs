@@ -9,7 +9,9 @@ pub use crate::{
         MAX_ORDERING_KEY_BYTES, MAX_PAYLOAD_BYTES, MAX_PAYLOAD_DEPTH, PayloadReader, aggregate_key,
         decode_json, field_key, lane, named_key,
     },
-    handler::{BatchArguments, ByStruct, Finish, HandledRow, HandlerFuture, HandlerOutput, States},
+    handler::{
+        BatchArguments, ByStruct, Finish, HandledRow, HandlerFuture, HandlerOutput, States, Verdict, Verdicts,
+    },
     observe::{count_written, written_events},
     raise::{buffer::LastSave, transaction_outcome::*},
     router::HandlerDescriptor,

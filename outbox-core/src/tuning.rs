@@ -7,10 +7,12 @@ const MINUTE: Duration = Duration::from_mins(1);
 
 // ---- The store
 
+/// How long a failed call waits until its transaction is rolled back.
+pub(crate) const UNDO_TIMEOUT: Duration = Duration::from_secs(15);
 /// The time limit for queries other than claims and marks.
 pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time limit for claims and marks, which can wait for locks. It is generous, because a cancelled statement keeps its
-/// connection until the database answers.
+/// The time limit for claims and marks, which can wait for locks. It is generous, because a cancelled statement costs its
+/// connection.
 pub(crate) const LOCK_TIMEOUT: Duration = STORE_TIMEOUT.saturating_mul(2);
 /// How long one step of the relay's loop can take before the relay counts as stalled.
 pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(15);

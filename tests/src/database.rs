@@ -135,6 +135,21 @@ impl TestDatabase {
         }
     }
 
+    /// The number of sessions of this database that don't belong to [`db`](Self::db).
+    pub async fn other_sessions(&self) -> i64 {
+        let (all, own) = if self.backend == Backend::MySql {
+            (
+                self.count(&format!("{SESSIONS} WHERE db = DATABASE()")).await,
+                self.db.get_mysql_connection_pool().size(),
+            )
+        } else {
+            let clients =
+                "pg_stat_activity WHERE datname = current_database() AND backend_type = 'client backend'";
+            (self.count(clients).await, self.db.get_postgres_connection_pool().size())
+        };
+        all - i64::from(own)
+    }
+
     /// Drops the database after the test has succeeded.
     pub async fn drop(self) {
         let Self { backend, db, name, .. } = self;

@@ -1,6 +1,6 @@
 //! Arguments of handlers.
 
-use super::{AtMostOnce, Finish, HandledRow, HandlerError, MessageContext, finish::StepSlot};
+use super::{AtMostOnce, Finish, HandledRow, HandlerError, MessageContext, Verdicts, finish::StepSlot};
 use std::{
     any::{Any, TypeId, type_name},
     collections::{HashMap, HashSet},
@@ -17,6 +17,7 @@ pub struct Call {
     batch: Option<Arc<[MessageContext]>>,
     states: Arc<States>,
     slot: StepSlot,
+    verdicts: Verdicts,
     once: Option<AtMostOnce>,
 }
 
@@ -27,7 +28,15 @@ impl Call {
         batch: Option<Arc<[MessageContext]>>,
         states: Arc<States>,
     ) -> Self {
-        Self { handler, context, batch, states, slot: StepSlot::default(), once: None }
+        Self {
+            handler,
+            context,
+            batch,
+            states,
+            slot: StepSlot::default(),
+            verdicts: Verdicts::default(),
+            once: None,
+        }
     }
 
     pub(crate) fn with_once(self, once: AtMostOnce) -> Self {
@@ -85,6 +94,12 @@ impl Call {
     /// If a step of another type is registered: the two could not be completed atomically.
     pub fn finish_with<F: Finish>(&self, make: impl FnOnce() -> F) -> Result<Arc<F>, HandlerError> {
         self.slot.get_or_make(make)
+    }
+
+    /// For a step that finds out after a failure whether the call may be repeated.
+    #[doc(hidden)]
+    pub fn verdicts(&self) -> &Verdicts {
+        &self.verdicts
     }
 }
 

@@ -33,6 +33,7 @@ pub(crate) async fn run_handler(run: &ErasedHandler, call: Call) -> CallResult {
     let cause = if batch.is_some() { Arc::default() } else { call.context().cause().clone() };
     let lease_end = wait_for_lease_end(&mut lease_ends, batch.as_deref().unwrap_or_default());
     let started = catch_panic(|| scope_sync(&cause, || run(&call).map_err(HandlerError::into_failure)))?;
+    let verdicts = call.verdicts().clone();
     drop(call);
     let mut future = CatchUnwind { future: Some(started?), cause };
     let ended = tokio::select! {
@@ -44,9 +45,9 @@ pub(crate) async fn run_handler(run: &ErasedHandler, call: Call) -> CallResult {
     // Dropping the future can panic as well, so it is part of the attempt.
     let CatchUnwind { future, cause } = future;
     let dropped = catch_panic(|| scope_sync(&cause, || drop(future)));
-    match ended {
-        Ok(ended) => ended.and_then(|outcome| dropped.and(outcome)),
-        Err(cancelled) => Err(cancelled),
+    match ended.and_then(|ended| ended.and_then(|outcome| dropped.and(outcome))) {
+        Ok(()) => Ok(()),
+        Err(failure) => Err(verdicts.correct(failure).await),
     }
 }
 
@@ -112,15 +113,20 @@ pub(crate) fn call_and_finish(run: &ErasedHandler, call: &Call) -> Result<Handle
     call.once().map_or(Ok(()), AtMostOnce::begin)?;
     let handler = run(&call).inspect_err(|error| end(&call, Some(error)))?;
     Ok(Box::pin(async move {
-        let outcome = handler.await;
+        let outcome = match call.verdicts().check().await {
+            Ok(()) => handler.await,
+            uncertain => uncertain,
+        };
         end(&call, outcome.as_ref().err());
         let Some(step) = call.slot().take() else { return outcome };
-        match outcome {
+        let outcome = match outcome {
             Ok(()) => step.finish(call.handled()).await,
             Err(error) => {
                 step.undo().await;
                 Err(error)
             }
-        }
+        };
+        // A layer must see it too, or it could call the handler again.
+        call.verdicts().check().await.and(outcome)
     }))
 }

@@ -8,6 +8,7 @@ mod finish;
 mod guard;
 mod once;
 mod set;
+mod verdict;
 
 #[doc(hidden)]
 pub use crate::compat::handler::*;
@@ -18,6 +19,7 @@ pub use extract::{Call, FromMessage, Requirement, State, States};
 pub use finish::{Finish, HandledRow};
 pub use once::AtMostOnce;
 pub use set::{EventSet, SetVariant};
+pub use verdict::{Verdict, Verdicts};
 
 pub(crate) use context::ActiveLease;
 pub(crate) use guard::{ErasedHandler, call_and_finish, catch_panic, run_handler};

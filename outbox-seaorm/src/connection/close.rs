@@ -18,8 +18,16 @@ static ENDED: LazyLock<Option<Handle>> = LazyLock::new(|| {
 /// SeaORM gives no access to that connection. But sqlx returns it in a task, and closes it if this task is dropped. All tasks
 /// that the drop spawns are lost, so the value must not contain code of the application.
 pub(super) fn close<T>(value: T) {
-    let _entered = Handle::try_current().ok().and(ENDED.as_ref()).map(Handle::enter);
+    // Entering another runtime can panic while the current one shuts down. It then drops the task anyway.
+    let _entered = Handle::try_current().ok().filter(is_running).and(ENDED.as_ref()).map(Handle::enter);
     drop(value);
+}
+
+fn is_running(runtime: &Handle) -> bool {
+    let task = runtime.spawn(std::future::pending::<()>());
+    let is_running = !task.is_finished();
+    task.abort();
+    is_running
 }
 
 /// A transaction or a future of the driver. If it is dropped before it has ended, its connection can be closed.
@@ -75,7 +83,7 @@ impl<T> Drop for Closing<T> {
 /// Whether a connection is unusable after a statement on it was dropped. MySQL's driver then takes the rest of the answer for
 /// that of the next statement, and misses an open transaction.
 ///
-/// Other connections stay: a statement of PostgreSQL would still wait on the server, outside the limit of the pool, and a
+/// Other connections stay: a statement of PostgreSQL would go on waiting on the server, outside the limit of the pool, and a
 /// SQLite database can live in its connection.
 pub(super) fn breaks_when_dropped(backend: DbBackend) -> bool {
     backend == DbBackend::MySql

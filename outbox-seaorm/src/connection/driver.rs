@@ -1,7 +1,11 @@
 //! What only the driver can do with a pool.
 
 use crate::sql::probe::ServerState;
-use sea_orm::DatabaseConnection;
+use sea_orm::{DatabaseConnection, DbErr};
+
+/// A connection outside the application's pool is closed when it has been unused for so long.
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+const UNUSED: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// Evaluates an expression with the driver's pool. `None` for SQLite and mocks.
 macro_rules! with_pool {
@@ -57,8 +61,22 @@ pub(super) fn close_idle(db: &DatabaseConnection) -> usize {
 #[cfg_attr(not(any(feature = "mysql", feature = "postgres")), allow(unused_variables))]
 pub(super) fn similar(db: &DatabaseConnection, connections: u32) -> Option<DatabaseConnection> {
     with_pool!(db, |pool| {
-        let options = pool.options().clone().min_connections(0).max_connections(connections);
+        let options =
+            pool.options().clone().min_connections(0).max_connections(connections).idle_timeout(UNUSED);
         options.connect_lazy_with((*pool.connect_options()).clone()).into()
+    })
+}
+
+/// Sends statements on a new connection, and returns the number of their rows.
+#[cfg_attr(not(any(feature = "mysql", feature = "postgres")), allow(clippy::unused_async, unused_variables))]
+pub(super) async fn send_apart(db: &DatabaseConnection, sql: String) -> Option<Result<usize, DbErr>> {
+    let own = similar(db, 1)?;
+    with_pool!(own, |pool| {
+        use sea_orm::sqlx::{AssertSqlSafe, Connection, raw_sql};
+        let mut connection = pool.acquire().await.ok()?.detach();
+        let rows = raw_sql(AssertSqlSafe(sql)).fetch_all(&mut connection).await;
+        drop(connection.close().await);
+        rows.map(|rows| rows.len()).map_err(|error| DbErr::Exec(sea_orm::RuntimeErr::SqlxError(error.into())))
     })
 }
 

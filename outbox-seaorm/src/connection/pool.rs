@@ -8,12 +8,12 @@ use super::{
     driver,
     writer::Writers,
 };
-use crate::sql::{is_read_only, probe::ServerState};
-use sea_orm::{DatabaseConnection, DbErr, RuntimeErr};
+use crate::sql::{is_read_only, is_unknown_session, probe::ServerState};
+use sea_orm::{ConnAcquireErr, DatabaseConnection, DbErr, RuntimeErr};
 use std::{
     future::Future,
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 use tokio::{
@@ -44,8 +44,15 @@ struct Shared {
     writers: Writers,
     /// Replaces the pool while that is stuck. The driver waits for a silent connection that is being returned until the
     /// operating system gives up, and so do the application's statements.
-    spare: Mutex<Option<DatabaseConnection>>,
+    spare: Mutex<Spare>,
+    /// Its lock allows one connection outside the pools.
     last_state: tokio::sync::Mutex<Option<(Instant, Option<ServerState>)>>,
+}
+
+#[derive(Debug, Default)]
+struct Spare {
+    pool: Option<DatabaseConnection>,
+    is_used: bool,
 }
 
 impl WatchedPool {
@@ -63,11 +70,19 @@ impl WatchedPool {
         &self.0.db
     }
 
+    pub(super) fn is_server(&self) -> bool {
+        self.0.is_server
+    }
+
+    fn spare(&self) -> MutexGuard<'_, Spare> {
+        self.0.spare.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// The pool for the next statement.
     pub(super) fn current(&self) -> DatabaseConnection {
-        let mut spare = self.0.spare.lock().unwrap_or_else(PoisonError::into_inner);
-        spare.take_if(|_| !driver::is_exhausted(&self.0.db));
-        spare.as_ref().unwrap_or(&self.0.db).clone()
+        let mut spare = self.spare();
+        spare.is_used &= driver::is_exhausted(&self.0.db);
+        spare.pool.as_ref().filter(|_| spare.is_used).unwrap_or(&self.0.db).clone()
     }
 
     /// Runs a future of the driver until it ends, or until its connection is known to be dead. `start` is that of its statement.
@@ -87,24 +102,43 @@ impl WatchedPool {
             result = work.finish() => Some(result),
             () = self.silence(start) => None,
         };
-        let Some(result) = answer else {
-            // Before the close, which frees a place only for a moment if others wait.
-            let is_stuck = driver::is_exhausted(&self.0.db);
-            work.close();
-            self.replace_connections("a connection to the database has fallen silent");
-            if is_stuck {
-                *self.0.spare.lock().unwrap_or_else(PoisonError::into_inner) =
-                    driver::similar(&self.0.db, SPARE);
+        // Before the close, which frees a place only for a moment if others wait.
+        let is_stuck = || driver::is_exhausted(&self.0.db);
+        match answer {
+            None => {
+                let is_stuck = is_stuck();
+                work.close();
+                self.recover(is_stuck).await;
+                Err(DbErr::Conn(RuntimeErr::Internal(SILENT.to_owned())))
             }
-            return Err(DbErr::Conn(RuntimeErr::Internal(SILENT.to_owned())));
-        };
-        self.follow_primary(result).await
+            // The pool can give up before the silence is noticed.
+            Some(Err(error @ DbErr::ConnectionAcquire(ConnAcquireErr::Timeout))) => {
+                self.recover(is_stuck()).await;
+                Err(error)
+            }
+            Some(result) => self.follow_primary(result).await,
+        }
+    }
+
+    /// Makes room for new connections, if the server accepts one.
+    async fn recover(&self, is_stuck: bool) {
+        let Some(server) = self.server_state(STATE_LASTS).await else { return };
+        self.replace_connections("the database answers on a new connection, but not on one of the pool");
+        let mut spare = self.spare();
+        // If the sessions of the spare pool only wait for locks, each new pool would add to them.
+        spare.pool.take_if(|pool| driver::is_exhausted(pool) && !server.has_slow_statement());
+        if spare.pool.is_none() {
+            spare.pool = driver::similar(&self.0.db, SPARE);
+        }
+        spare.is_used = is_stuck;
     }
 
     /// Replaces the connections if this result comes from a standby, and their address now leads to a primary.
     pub(super) async fn follow_primary<T>(&self, result: Result<T, DbErr>) -> Result<T, DbErr> {
         let Err(error) = result else { return result };
-        if is_read_only(&error) && self.server_state().await.is_some_and(|server| server.is_writable) {
+        if is_read_only(&error)
+            && self.server_state(STATE_LASTS).await.is_some_and(|server| server.is_writable)
+        {
             self.replace_connections("the pool is connected to a server that is no longer the primary");
         }
         Err(error)
@@ -113,33 +147,56 @@ impl WatchedPool {
     /// Returns when the server isn't working on a statement that was sent now. It asks twice, because the first answer can
     /// come just before or after the statement runs.
     async fn silence(&self, start: &str) {
-        let (sent, mut misses) = (Instant::now(), 0);
+        let (sent, mut misses, may_wait) = (Instant::now(), 0, driver::is_exhausted(&self.current()));
         while misses < 2 {
             sleep(PATIENCE).await;
-            let is_missing =
-                self.server_state().await.is_some_and(|server| !server.may_run(start, sent.elapsed()));
+            let server = self.server_state(if misses == 0 { STATE_LASTS } else { Duration::ZERO }).await;
+            let is_missing = server.is_some_and(|server| !server.may_run(start, sent.elapsed(), may_wait));
             misses = if is_missing { misses + 1 } else { 0 };
         }
     }
 
-    async fn server_state(&self) -> Option<ServerState> {
+    /// A state that isn't older than this. `None` if the server can't be reached.
+    async fn server_state(&self, max_age: Duration) -> Option<ServerState> {
         Handle::try_current().ok()?;
+        let asked = Instant::now();
         let mut last = self.0.last_state.lock().await;
-        if last.as_ref().is_none_or(|(read, _)| read.elapsed() >= STATE_LASTS) {
-            // Boxed to keep the future of each statement small. The type is hidden, because the compiler would look through all of
-            // it when an application spawns a relay, and reach its recursion limit.
-            let asked: Pin<Box<dyn Future<Output = _> + Send>> = Box::pin(driver::server_state(&self.0.db));
-            let state = timeout(PATIENCE, asked).await;
-            *last = Some((Instant::now(), state.ok().flatten()));
+        if last.as_ref().is_none_or(|(read, _)| *read + max_age < asked) {
+            let state = patiently(driver::server_state(&self.0.db)).await;
+            *last = Some((Instant::now(), state));
         }
         last.as_ref()?.1.clone()
     }
 
+    /// Sends the SQL with which a tag ends its session, on a new connection. Returns whether the server had that session.
+    pub(crate) async fn end_session(&self, sql: String) -> bool {
+        let _connection = self.0.last_state.lock().await;
+        match patiently(driver::send_apart(&self.0.db, sql)).await {
+            Some(Ok(rows)) => return rows > 0,
+            Some(Err(error)) if is_unknown_session(&error) => {}
+            Some(Err(error)) => {
+                tracing::warn!(%error, "a cancelled statement can't be ended, and may keep its session and locks")
+            }
+            None => tracing::debug!(
+                "a cancelled statement can't be ended, because the database accepts no connection"
+            ),
+        }
+        false
+    }
+
     fn replace_connections(&self, why: &str) {
-        *self.0.spare.lock().unwrap_or_else(PoisonError::into_inner) = None;
-        let closed = driver::close_idle(&self.0.db);
+        let spare = self.spare().pool.clone();
+        let closed: usize = spare.iter().chain([&self.0.db]).map(driver::close_idle).sum();
         tracing::warn!(closed, "{why}, so the idle connections of the pool are closed");
     }
+}
+
+/// Boxed to keep the future of each statement small. The type is hidden, because the compiler would look through all of it when
+/// an application spawns a relay, and reach its recursion limit.
+fn patiently<'a, T>(
+    work: impl Future<Output = Option<T>> + Send + 'a,
+) -> Pin<Box<dyn Future<Output = Option<T>> + Send + 'a>> {
+    Box::pin(async { timeout(PATIENCE, work).await.ok().flatten() })
 }
 
 /// Whether [`WatchedPool::watch`] gave up.

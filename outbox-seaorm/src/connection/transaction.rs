@@ -5,7 +5,9 @@ use super::{
     pool::{WatchedPool, is_silent},
     writer::Turn,
 };
-use crate::sql::{Dialect, explain_begin, immediate, is_read_only, probe::start};
+use crate::sql::{
+    Dialect, explain_begin, immediate, is_read_only, lacks_named_locks, probe::start, tag::Tag,
+};
 use sea_orm::{
     ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr, ExecResult, IsolationLevel,
     QueryResult, Statement, TransactionOptions, TransactionTrait,
@@ -13,12 +15,14 @@ use sea_orm::{
 use sea_orm_migration::async_trait;
 use std::{
     future::Future,
+    panic::{AssertUnwindSafe, catch_unwind},
     sync::{
-        Arc,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
     time::Duration,
 };
+use tokio::runtime::Handle;
 
 /// What the server enforces for a transaction of the library.
 #[derive(Clone, Copy, Debug)]
@@ -53,10 +57,14 @@ pub(crate) struct GuardedTransaction {
 struct Session {
     backend: DbBackend,
     pool: Option<WatchedPool>,
-    /// It has fallen silent, or its server can't write.
+    /// `None` if the session can't be ended from outside, or if that was done.
+    tag: Mutex<Option<Tag>>,
+    /// It has fallen silent or was ended, or its server can't write.
     is_useless: AtomicBool,
-    /// A statement was dropped before its answer.
+    /// A statement has no answer, and no one waits for it.
     was_interrupted: AtomicBool,
+    /// It works, but must not return to the pool.
+    is_retired: AtomicBool,
 }
 
 /// Notes an interruption, unless the statement is answered.
@@ -98,12 +106,21 @@ impl WatchedPool {
     ) -> Result<GuardedTransaction, DbErr> {
         let dialect = Dialect::of(self.get_database_backend())?;
         let settings = (dialect.settings)(limits.idle, limits.waits_briefly);
-        let statements = settings.as_deref().into_iter().chain(first).collect::<Vec<_>>().join("; ");
-        let isolation_level = (dialect.backend == DbBackend::MySql).then_some(IsolationLevel::ReadCommitted);
+        let is_mysql = dialect.backend == DbBackend::MySql;
+        let tag = self.is_server().then(|| Tag::new(dialect.backend));
+        let (take_tag, first) = (tag.map(Tag::take), first.map(str::to_owned));
+        // On PostgreSQL, an error releases the locks behind the last savepoint. MySQL may refuse the lock.
+        let statements = if is_mysql { [settings, first, take_tag] } else { [settings, take_tag, first] };
+        let statements = statements.into_iter().flatten().collect::<Vec<_>>().join("; ");
+        let isolation_level = is_mysql.then_some(IsolationLevel::ReadCommitted);
         let mut tx = self.begin_with(TransactionOptions { isolation_level, ..immediate() }).await?;
         tx.restore = dialect.restore_settings;
         if !statements.is_empty() {
-            tx.execute_unprepared(&statements).await?;
+            match tx.execute_unprepared(&statements).await {
+                Ok(_) => *tx.session.tag() = tag,
+                Err(error) if lacks_named_locks(&error) => {}
+                Err(error) => return Err(error),
+            }
         }
         Ok(tx)
     }
@@ -118,7 +135,14 @@ impl GuardedTransaction {
 
     fn new(inner: DatabaseTransaction, pool: Option<WatchedPool>) -> Self {
         let backend = inner.get_database_backend();
-        let session = Session { backend, pool, is_useless: false.into(), was_interrupted: false.into() };
+        let session = Session {
+            backend,
+            pool,
+            tag: Mutex::default(),
+            is_useless: false.into(),
+            was_interrupted: false.into(),
+            is_retired: false.into(),
+        };
         Self {
             inner: Some(inner),
             session: Arc::new(session),
@@ -168,30 +192,42 @@ impl GuardedTransaction {
         }
     }
 
+    pub(crate) fn was_interrupted(&self) -> bool {
+        self.session.was_interrupted.load(SeqCst)
+    }
+
     /// Whether the driver would mix up the answers of further statements.
     pub(crate) fn is_out_of_step(&self) -> bool {
-        self.session.was_interrupted.load(SeqCst) && breaks_when_dropped(self.session.backend)
+        self.was_interrupted() && breaks_when_dropped(self.session.backend)
     }
 
     fn is_broken(&self) -> bool {
         self.is_out_of_step() || self.session.is_useless.load(SeqCst)
     }
 
+    /// The number of its savepoints that still exist.
+    pub(crate) fn savepoints(&self) -> usize {
+        Arc::strong_count(&self.session) - 1
+    }
+
+    /// Has its connection closed at the end, unless that is SQLite's.
+    pub(crate) fn retire(&self) {
+        self.session.is_retired.store(self.session.pool.as_ref().is_some_and(WatchedPool::is_server), SeqCst);
+    }
+
+    /// Ends its session from outside, whoever still uses it. Returns whether the server still had this transaction.
+    pub(crate) async fn end_session(&self) -> bool {
+        self.session.end().await
+    }
+
     pub(crate) async fn commit(self) -> Result<(), DbErr> {
         self.end("COMMIT", DatabaseTransaction::commit).await
     }
 
-    /// Commits unless the statements `last` fail.
-    pub(crate) async fn commit_after(self, last: &str) -> Result<(), DbErr> {
-        if let Err(error) = self.execute_unprepared(last).await {
-            // The first error matters more than that of a failing rollback.
-            drop(self.rollback().await);
-            return Err(error);
-        }
-        self.commit().await
-    }
-
     pub(crate) async fn rollback(self) -> Result<(), DbErr> {
+        if self.was_interrupted() && !self.is_savepoint {
+            self.end_session().await;
+        }
         // The server rolls back when the connection is closed.
         if self.is_broken() && !self.is_savepoint {
             return Ok(());
@@ -203,40 +239,64 @@ impl GuardedTransaction {
     where
         F: Future<Output = Result<(), DbErr>>,
     {
-        if self.restore.is_some() {
+        if self.restore.is_some() || (self.session.is_retired.load(SeqCst) && !self.is_savepoint) {
             return self.end_as_text(sql).await;
         }
         let Some(inner) = self.inner.take() else { return Ok(()) };
         self.watched(sql, Closing::new(inner, breaks_when_dropped(self.session.backend)).end(end)).await
     }
 
-    /// Ends the transaction without SeaORM, whose rollback after a drop finds nothing to undo. The settings are restored in the
-    /// same request, so that the limits hold to the end.
-    async fn end_as_text(&mut self, sql: &str) -> Result<(), DbErr> {
-        self.execute_unprepared(&[sql].into_iter().chain(self.restore).collect::<Vec<_>>().join("; "))
-            .await?;
+    /// SeaORM's own end would return the connection to the pool at once. But it has to be closed, or MySQL's settings have to be
+    /// restored after the COMMIT, so that its limits hold to the end. The drop follows, and SeaORM's ROLLBACK finds nothing to undo.
+    async fn end_as_text(mut self, sql: &str) -> Result<(), DbErr> {
+        let release = self.session.tag().and_then(Tag::release);
+        let statements = [Some(sql), self.restore, release.as_deref()];
+        self.execute_unprepared(&statements.into_iter().flatten().collect::<Vec<_>>().join("; ")).await?;
         self.restore = None;
         Ok(())
     }
 }
 
 impl Session {
+    fn tag(&self) -> MutexGuard<'_, Option<Tag>> {
+        self.tag.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     async fn run<T>(&self, work: impl Future<Output = Result<T, DbErr>>) -> Result<T, DbErr> {
         let mut unanswered = Unanswered(Some(self));
         let result = work.await;
-        unanswered.0 = None;
-        if result.as_ref().is_err_and(|error| is_read_only(error) || is_silent(error)) {
-            self.is_useless.store(true, SeqCst);
+        unanswered.0.take_if(|_| !result.as_ref().is_err_and(is_silent));
+        match &result {
+            Ok(_) if !breaks_when_dropped(self.backend) => self.was_interrupted.store(false, SeqCst),
+            Err(error) if is_read_only(error) || is_silent(error) => self.is_useless.store(true, SeqCst),
+            _ => {}
         }
         result
+    }
+
+    async fn end(&self) -> bool {
+        let (Some(pool), Some(tag)) = (&self.pool, self.tag().take()) else { return false };
+        self.is_useless.store(true, SeqCst);
+        pool.end_session(tag.end_session()).await
     }
 }
 
 impl Drop for GuardedTransaction {
     fn drop(&mut self) {
-        if self.is_broken() || self.restore.is_some() {
-            close(self.inner.take());
+        let Some(inner) = self.inner.take() else { return };
+        let is_waiting = self.was_interrupted() && !self.is_savepoint && self.session.tag().is_some();
+        if is_waiting && let Ok(runtime) = Handle::try_current() {
+            // A server doesn't notice a closed connection while a statement waits. Until it has ended, that keeps its place in the pool.
+            let (session, connection) = (self.session.clone(), Closing::new(inner, true));
+            runtime.spawn(async move {
+                session.end().await;
+                connection.close();
+            });
+            return;
         }
+        let closes = self.is_broken() || self.restore.is_some() || self.session.is_retired.load(SeqCst);
+        // SeaORM panics if another task is using a savepoint of this transaction. A second panic would abort the process.
+        drop(catch_unwind(AssertUnwindSafe(|| if closes { close(inner) } else { drop(inner) })));
     }
 }
 

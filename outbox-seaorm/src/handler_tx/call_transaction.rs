@@ -1,72 +1,129 @@
 //! The transaction of one handler call: begins at its first use, and stores the handler's progress before the commit.
 
-use super::progress::{CREATE_GUARD, Progress};
-use crate::{connection::Limits, handler_pool::HandlerPool, save::OutboxTransaction};
-use outbox_core::{
-    HandlerError,
-    spi::{Finish, HandledRow, HandlerFuture},
+use super::{plain::Plain, progress::Progress, unstoppable::unstoppable};
+use crate::{
+    connection::Limits,
+    handler_pool::HandlerPool,
+    save::{OutboxTransaction, transaction::Witness},
+    sql::handler,
 };
-use sea_orm::DbErr;
-use std::{future::Future, pin::Pin, sync::Arc, time::Instant};
+use outbox_core::{HandlerError, spi::HandledRow};
+use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    time::Instant,
+};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit};
 
-const STILL_IN_USE: &str = "a task spawned by the handler still uses its transaction, so it was rolled back; await the \
-    task in the handler";
+const IS_OVER: &str =
+    "the call of the handler is over, so its transaction can't begin; await your tasks in the handler";
 
+/// The order of the fields matters: the savepoint ends before its transaction.
 pub(super) struct CallTransaction {
-    pool: HandlerPool,
+    pub(super) pool: HandlerPool,
+    pub(super) witness: Arc<Witness>,
     /// The end of the handler's time limit.
     deadline: Instant,
+    /// Whether the handler has asked for the transaction.
+    is_wanted: AtomicBool,
+    is_over: AtomicBool,
+    plain: OnceCell<Plain>,
     begun: OnceCell<Begun>,
 }
 
 /// The order of the fields matters: the transaction ends before its permit is returned.
 struct Begun {
     tx: OutboxTransaction,
-    _permit: Option<OwnedSemaphorePermit>,
+    permit: Option<OwnedSemaphorePermit>,
 }
 
 impl CallTransaction {
     pub(super) fn new(pool: HandlerPool, deadline: Instant) -> Self {
-        Self { pool, deadline, begun: OnceCell::new() }
+        let witness = Arc::new(Witness::new(pool.tables.for_backend(pool.db.get_database_backend())));
+        Self {
+            pool,
+            witness,
+            deadline,
+            is_wanted: false.into(),
+            is_over: false.into(),
+            plain: OnceCell::new(),
+            begun: OnceCell::new(),
+        }
     }
 
-    pub(super) fn is_begun(&self) -> bool {
-        self.begun.initialized()
+    /// The transaction, from its beginning to its commit.
+    pub(super) fn open(&self) -> Option<&OutboxTransaction> {
+        self.begun.get().map(|begun| &begun.tx)
+    }
+
+    pub(super) fn is_plain(&self) -> bool {
+        self.plain.initialized()
+    }
+
+    /// Whether the database has yet to answer a request of this call, as far as that can be seen.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.open().map_or(self.is_wanted.load(SeqCst), |tx| tx.guarded().was_interrupted())
     }
 
     pub(super) async fn begin(&self) -> Result<&OutboxTransaction, DbErr> {
         let begin = || async {
-            let HandlerPool { db, room, .. } = &self.pool;
+            self.is_wanted.store(true, SeqCst);
             // An error would mean that the semaphore is closed, which never happens.
-            let permit = room.clone().acquire_owned().await.ok();
+            let permit = self.pool.room.clone().acquire_owned().await.ok();
             let time_left = self.deadline.saturating_duration_since(Instant::now());
             let limits = Limits { idle: time_left + Limits::USUAL.idle, ..Limits::USUAL };
-            let tx = OutboxTransaction::top(db.begin(limits, Some(CREATE_GUARD)).await?);
-            Ok(Begun { tx, _permit: permit })
+            let (db, witness) = (self.pool.db.clone(), self.witness.clone());
+            let begun = unstoppable(async move {
+                let tx = db.begin(limits, Some(handler::begin(db.get_database_backend()))).await?;
+                Ok(Begun { tx: OutboxTransaction::top(tx, Some(witness)), permit })
+            });
+            let begun = begun.await;
+            self.is_wanted.store(begun.is_ok(), SeqCst);
+            if self.is_over.load(SeqCst) { Err(DbErr::Custom(IS_OVER.to_owned())) } else { begun }
         };
         self.begun.get_or_try_init(begin).await.map(|begun| &begun.tx)
     }
-}
 
-impl Finish for CallTransaction {
-    fn finish(self: Arc<Self>, handled: HandledRow) -> HandlerFuture {
-        Box::pin(async move {
-            let call = Arc::into_inner(self).ok_or_else(|| HandlerError::transient(STILL_IN_USE))?;
-            let Some(Begun { tx, _permit }) = call.begun.into_inner() else { return Ok(()) };
-            Progress::new(&call.pool, &handled)?.commit(tx).await
-        })
+    pub(super) async fn begin_plain(&self) -> Result<&DatabaseTransaction, DbErr> {
+        let tx = self.begin().await?;
+        self.plain.get_or_try_init(|| Plain::begin(tx, &self.witness)).await.map(Plain::transaction)
     }
 
-    /// Rolls back explicitly, because a dropped transaction keeps its locks until its connection is used again.
-    fn undo(self: Arc<Self>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-        Box::pin(async move {
-            let begun = Arc::into_inner(self).and_then(|call| call.begun.into_inner());
-            if let Some(Begun { tx, _permit }) = begun
-                && let Err(error) = tx.rollback().await
-            {
-                tracing::debug!(%error, "rollback of a handler's transaction failed; the database rolls it back later");
-            }
-        })
+    /// Commits with the progress. After an error, the transaction may still be [open](Self::open).
+    pub(super) async fn commit(&mut self, handled: &HandledRow) -> Result<(), HandlerError> {
+        let Some(Begun { tx, .. }) = self.begun.get() else { return Ok(()) };
+        if let Some(plain) = self.plain.take() {
+            plain.end(&self.witness).await?;
+        }
+        let progress = Progress::new(&self.pool, handled)?;
+        let stored = progress.store(tx, &self.witness).await?;
+        let Some(Begun { tx, permit }) = self.begun.take() else { return Ok(()) };
+        if let Err(refusal) = stored {
+            // The reason matters more than the error of a failing rollback.
+            drop(tx.rollback().await);
+            return progress.explain(refusal).await;
+        }
+        let commit = async move {
+            let _permit = permit;
+            tx.commit_repeatable().await
+        };
+        Ok(unstoppable(commit).await?)
+    }
+
+    /// Refuses all further statements of the handler that can be refused.
+    pub(super) fn set_over(&self) {
+        self.is_over.store(true, SeqCst);
+        if let Some(tx) = self.open() {
+            tx.refuse_statements();
+        }
+    }
+
+    pub(super) async fn rollback(mut self) -> Result<(), DbErr> {
+        drop(self.plain.take());
+        let Some(Begun { tx, permit: _permit }) = self.begun.take() else { return Ok(()) };
+        tx.rollback().await
     }
 }

@@ -1,12 +1,16 @@
 //! Database transactions for handlers: the changes of a handler and its progress are committed together.
 
 mod call_transaction;
+mod end;
+mod plain;
 mod progress;
+mod unstoppable;
 
 use crate::{handler_pool::HandlerPool, save::OutboxTransaction};
 use call_transaction::CallTransaction;
+use end::End;
 use outbox_core::{Call, FromMessage, HandlerError, Requirement};
-use sea_orm::DbErr;
+use sea_orm::{DatabaseTransaction, DbErr};
 use std::{fmt, sync::Arc};
 
 /// A database transaction for one call of a handler. Changes made in it happen exactly once, because the handler's progress
@@ -36,7 +40,7 @@ use std::{fmt, sync::Arc};
 /// * If the handler returns `Ok`, the relay writes "this handler is done" as the last statement of the transaction, and
 ///   commits. The handler never runs again for that message, even if the relay crashes right after it.
 /// * If the handler returns an error, panics or exceeds its time limit, or if the relay stops or crashes, everything is
-///   rolled back.
+///   rolled back. PostgreSQL and MySQL end a statement that is still running.
 /// * If the relay's machine vanishes, the server rolls back once the transaction has been idle for the handler's time limit
 ///   and 15 seconds.
 /// * If the lease was lost to another relay, everything is rolled back. Two relays may run a handler for one message at the
@@ -55,6 +59,7 @@ use std::{fmt, sync::Arc};
 ///   `uncertain`.
 /// * **Return database errors.** An error that you ignore may abort the transaction (on PostgreSQL it always does), and then
 ///   the attempt fails.
+/// * **Change settings with `SET LOCAL`** on PostgreSQL. After a statement that changes the session, the connection is closed.
 /// * **Await spawned tasks.** If a task still holds the argument when the handler returns, the attempt fails.
 /// * **Keep it short.** It holds its locks until the handler returns.
 /// * **On SQLite it is the only writer.** It begins IMMEDIATE and blocks all other writers, the relay's marks and renewals
@@ -78,6 +83,19 @@ impl Tx {
     pub async fn begin(&self) -> Result<&OutboxTransaction, DbErr> {
         self.0.begin().await
     }
+
+    /// Returns the same transaction with SeaORM's own type, for functions that take `&DatabaseTransaction` or
+    /// `impl IntoDatabaseExecutor`. You can use it beside that of [`begin`](Self::begin).
+    ///
+    /// The relay can't see its statements, so it checks the transaction before it commits. That costs five more requests, and
+    /// eight on MySQL, where the login also needs the rights to insert into the inbox and to delete from it.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`begin`](Self::begin). The first call also fails inside a savepoint.
+    pub async fn begin_plain(&self) -> Result<&DatabaseTransaction, DbErr> {
+        self.0.begin_plain().await
+    }
 }
 
 impl FromMessage for Tx {
@@ -88,7 +106,8 @@ impl FromMessage for Tx {
             )
         };
         let pool = call.state::<HandlerPool>().ok_or_else(missing)?;
-        call.finish_with(|| CallTransaction::new(pool, call.context().deadline())).map(Self)
+        let end = || End::new(CallTransaction::new(pool, call.context().deadline()), call.verdicts().clone());
+        Ok(Self(call.finish_with(end)?.call()))
     }
 
     fn requires() -> Vec<Requirement> {
@@ -100,6 +119,6 @@ impl outbox_core::BatchArgument for Tx {}
 
 impl fmt::Debug for Tx {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tx").field("begun", &self.0.is_begun()).finish()
+        f.debug_struct("Tx").field("begun", &self.0.open().is_some()).finish()
     }
 }

@@ -1,10 +1,12 @@
-//! Commits the transaction of a handler with its progress, if the relay still holds the lease.
+//! Stores the progress of a handler in its transaction, if the relay still holds the lease.
 
 use crate::{
     handler_pool::HandlerPool,
-    save::OutboxTransaction,
+    save::{OutboxTransaction, transaction::Witness},
     sql::{
-        Dialect, fails_count, has_no_savepoint,
+        Dialect, fails_count,
+        handler::{CREATE_GUARD, RELEASE_GUARD},
+        has_no_savepoint,
         template::{Param, Params, statement},
     },
     store::convert::progress,
@@ -16,15 +18,11 @@ use outbox_core::{
 use sea_orm::{ConnectionTrait, DbBackend, DbErr, Statement};
 use serde_json::json;
 
-/// This savepoint disappears if the handler ends the transaction itself.
-pub(super) const CREATE_GUARD: &str = "SAVEPOINT outbox_handler";
-const RELEASE_GUARD: &str = "RELEASE SAVEPOINT outbox_handler";
-
 const LEASE_LOST: &str = "the relay lost the lease of the row, so the handler's transaction was rolled back. If this \
     happens to every message, create `HandlerPool` with the database and table names of the relay's store";
-const ENDED_BY_HANDLER: &str = "the handler ended its transaction itself, with COMMIT, ROLLBACK or a statement that \
-    commits implicitly, so it is unknown which of its changes are stored. Remove that statement, check the changes, then \
-    replay or skip the message";
+
+/// The progress wasn't stored, because the rows aren't as expected. It has the error that says so, if there is one.
+pub(super) struct Refusal(Option<DbErr>);
 
 /// The rows of a call that has succeeded.
 pub(super) struct Progress<'a> {
@@ -38,39 +36,43 @@ impl<'a> Progress<'a> {
         Ok(Self { pool, dialect: Dialect::of(pool.db.get_database_backend())?, handled })
     }
 
-    /// Marks the handler as done with the last statement of the transaction, and ends that.
-    pub(super) async fn commit(&self, tx: OutboxTransaction) -> Result<(), HandlerError> {
-        let Some(counted) = self.dialect.counted else { return self.commit_in_steps(tx).await };
-        let change = Param::Each(self.dialect.finish_handler, vec![self.params()]);
-        let params = Params::default().with("change", change).with("count", self.count() as u64);
-        let last = format!("{RELEASE_GUARD}; {}", self.statement(counted, &params));
-        match tx.commit_repeatable(Some(&last)).await {
-            Err(error) if fails_count(&error) => self.explain(Some(error)).await,
-            result => result.map_err(handler_error),
+    /// Checks that the transaction is still the same, undoes the handler's settings, and marks the handler as done.
+    pub(super) async fn store(
+        &self,
+        tx: &OutboxTransaction,
+        witness: &Witness,
+    ) -> Result<Result<(), Refusal>, DbErr> {
+        tx.check_end()?;
+        let (tx, mut statements) = (tx.guarded(), vec![RELEASE_GUARD.to_owned()]);
+        if witness.is_in_doubt() {
+            // If a later statement fails, this shows that the transaction hasn't ended.
+            statements.push(CREATE_GUARD.to_owned());
         }
-    }
-
-    /// For a database whose round trips cost nothing.
-    async fn commit_in_steps(&self, tx: OutboxTransaction) -> Result<(), HandlerError> {
-        let finish = async {
-            tx.check_end()?;
-            tx.guarded().execute_unprepared(RELEASE_GUARD).await.map_err(handler_error)?;
-            let finish = self.statement(self.dialect.finish_handler, &self.params());
-            Ok::<_, HandlerError>(tx.guarded().execute_raw(finish).await?.rows_affected())
-        };
-        let finished = finish.await;
-        if finished.as_ref().is_ok_and(|rows| *rows == self.count() as u64) {
-            return Ok(tx.commit_repeatable(None).await?);
+        statements.extend(witness.restore(self.dialect.backend));
+        if let Some(counted) = self.dialect.counted {
+            let change = Param::Each(self.dialect.finish_handler, vec![self.params()]);
+            let params = Params::default().with("change", change).with("count", self.count() as u64);
+            statements.push(self.statement(counted, &params).to_string());
         }
-        // The reason matters more than the error of a failing rollback.
-        drop(tx.rollback().await);
-        finished?;
-        self.explain(None).await
+        match tx.execute_unprepared(&statements.join("; ")).await {
+            Err(error) if fails_count(&error) => return Ok(Err(Refusal(Some(error)))),
+            Err(error) => {
+                if has_no_savepoint(&error) {
+                    witness.set_ended();
+                }
+                return Err(error);
+            }
+            Ok(_) if self.dialect.counted.is_some() => return Ok(Ok(())),
+            Ok(_) => {}
+        }
+        // For a database whose round trips cost nothing.
+        let marked = tx.execute_raw(self.statement(self.dialect.finish_handler, &self.params())).await?;
+        Ok(if marked.rows_affected() == self.count() as u64 { Ok(()) } else { Err(Refusal(None)) })
     }
 
     /// Finds out why the progress wasn't stored. It is a success if an earlier commit has stored it and its answer was lost. A
     /// layer has called the handler again then, or the relay after a batch.
-    async fn explain(&self, error: Option<DbErr>) -> Result<(), HandlerError> {
+    pub(super) async fn explain(&self, Refusal(error): Refusal) -> Result<(), HandlerError> {
         let HandledRow { row, handler, .. } = self.handled;
         let leased =
             self.pool.db.query_all_raw(self.statement(self.dialect.own_progress, &self.params())).await?;
@@ -80,7 +82,7 @@ impl<'a> Progress<'a> {
         }
         match error {
             _ if done == self.count() => Ok(()),
-            // A deferred trigger has failed the COMMIT with the same code.
+            // A deferred trigger has failed with the same code.
             Some(error) if done == 0 && leased.len() == self.count() => Err(error.into()),
             _ => Err(HandlerError::lease_lost(LEASE_LOST)),
         }
@@ -107,9 +109,4 @@ impl<'a> Progress<'a> {
         let names = self.pool.tables.for_backend(self.dialect.backend).of(Table::of(self.handled.row));
         statement(self.dialect.backend, &names, sql, params)
     }
-}
-
-/// The error of a request that begins with [`RELEASE_GUARD`].
-fn handler_error(error: DbErr) -> HandlerError {
-    if has_no_savepoint(&error) { HandlerError::uncertain(ENDED_BY_HANDLER) } else { error.into() }
 }

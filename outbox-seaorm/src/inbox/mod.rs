@@ -168,7 +168,7 @@ impl Inbox {
             return Ok(Once::Duplicate);
         }
         // The record shows whether an earlier COMMIT without an answer was stored.
-        finish(effect(&tx).await, tx, |tx: OutboxTransaction| tx.commit_repeatable(None)).await
+        finish(effect(&tx).await, tx, OutboxTransaction::commit_repeatable).await
     }
 
     /// Runs one effect for many messages, like [`once`](Self::once). The effect receives those that the consumer hasn't

@@ -53,8 +53,8 @@ use insert::{KeyLocks, insert, stored_ids};
 use member::Member;
 use outbox_core::{Envelope, MessageId, spi::OutcomeReader, wake_relays};
 use sea_orm::{
-    ConnectionTrait, DatabaseConnection, DatabaseExecutor, DatabaseTransaction, TransactionSession,
-    TransactionTrait,
+    ConnectionTrait, DatabaseConnection, DatabaseExecutor, DatabaseTransaction, DbBackend,
+    TransactionSession, TransactionTrait,
 };
 use std::{any::TypeId, future::Future};
 use tracing::Instrument;
@@ -169,7 +169,8 @@ async fn undo<T: ConnectionTrait + TransactionSession>(tx: Closing<T>, error: &W
             // After a failover, the next try needs a new connection to reach the primary.
             return tx.close();
         }
-        if undoes_transaction(error) || (may_undo_transaction(error) && transaction::has_ended(&*tx).await) {
+        let may_be_undone = tx.get_database_backend() == DbBackend::MySql && may_undo_transaction(error);
+        if undoes_transaction(error) || (may_be_undone && transaction::has_ended(&*tx).await) {
             transaction::restore_savepoints(&*tx).await;
         }
     }

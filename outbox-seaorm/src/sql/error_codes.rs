@@ -108,6 +108,16 @@ pub(crate) fn is_unknown_variable(error: &DbErr) -> bool {
     matches!(driver::code(error), Some(Code::MySql(1193)))
 }
 
+/// Whether MySQL has found no session to end.
+pub(crate) fn is_unknown_session(error: &DbErr) -> bool {
+    matches!(driver::code(error), Some(Code::MySql(1094)))
+}
+
+/// Whether a server has refused `GET_LOCK`, as some clusters of MySQL and MariaDB do.
+pub(crate) fn lacks_named_locks(error: &DbErr) -> bool {
+    matches!(driver::code(error), Some(Code::MySql(1235 | 1105)))
+}
+
 /// Why a PostgreSQL database that doesn't use UTF-8 has rejected a text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RejectedText {

@@ -2,23 +2,26 @@
 
 pub(crate) mod doctor;
 mod error_codes;
+pub(crate) mod handler;
 pub(crate) mod lists;
 mod mysql;
 pub(crate) mod names;
 mod postgres;
 pub(crate) mod probe;
+pub(crate) mod risk;
 #[cfg(feature = "postgres")]
 mod session;
 pub(crate) mod setup;
 mod sqlite;
+pub(crate) mod tag;
 pub(crate) mod template;
 mod without_lateral;
 
 use error_codes::is_in_transaction;
 pub(crate) use error_codes::{
     Fault, RejectedText, fails_check, fails_count, fault, has_no_savepoint, is_lock_conflict, is_read_only,
-    is_stored_already, is_unconfirmed, is_unknown_variable, may_undo_transaction, rejected_text, unconfirmed,
-    undoes_transaction,
+    is_stored_already, is_unconfirmed, is_unknown_session, is_unknown_variable, lacks_named_locks,
+    may_undo_transaction, rejected_text, unconfirmed, undoes_transaction,
 };
 #[cfg(feature = "postgres")]
 pub(crate) use session::own_session;
@@ -72,7 +75,7 @@ pub(crate) struct Dialect {
     pub(crate) mark_failed: &'static str,
     /// Adds a handler to the progress of a row, unless it is there already or the lease token has changed.
     pub(crate) finish_handler: &'static str,
-    /// Runs `:change`, and [fails](fails_count) unless that finds `:count` rows. So a COMMIT can follow in the same request.
+    /// Runs `:change`, and [fails](fails_count) unless that finds `:count` rows. So it can share a request with other statements.
     pub(crate) counted: Option<&'static str>,
     /// Selects the progress of the rows whose lease token still matches.
     pub(crate) own_progress: &'static str,

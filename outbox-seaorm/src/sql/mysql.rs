@@ -16,7 +16,7 @@ fn settings(idle: Duration, waits_briefly: bool) -> Option<String> {
     let idle = idle.as_secs().min(2_147_483);
     let wait = if waits_briefly { ", innodb_lock_wait_timeout = 1" } else { "" };
     Some(format!(
-        "SET @outbox_idle = @@wait_timeout, @outbox_lock = @@innodb_lock_wait_timeout, wait_timeout = {idle}{wait}"
+        "SET @outbox_idle = @@wait_timeout, @outbox_lock = @@innodb_lock_wait_timeout, @outbox_autocommit = @@autocommit, wait_timeout = {idle}{wait}"
     ))
 }
 
@@ -87,7 +87,7 @@ pub(super) const DIALECT: Dialect = Dialect {
     notify: None,
     prepare_search: None,
     settings,
-    restore_settings: Some("SET wait_timeout = @outbox_idle, innodb_lock_wait_timeout = @outbox_lock"),
+    restore_settings: Some("SET wait_timeout = @outbox_idle, innodb_lock_wait_timeout = @outbox_lock, autocommit = @outbox_autocommit"),
     probe: Some(Probe {
         read_only: "SHOW VARIABLES WHERE Variable_name IN ('read_only', 'innodb_read_only') AND Value <> 'OFF'",
         sessions: "SHOW FULL PROCESSLIST",

@@ -25,14 +25,19 @@ pub(crate) struct ServerState {
 
 impl ServerState {
     /// Whether the request with this [`start`] that was sent this long ago can be running. A busy server always has equal
-    /// ones that have just begun.
-    pub(crate) fn may_run(&self, start: &str, age: Duration) -> bool {
+    /// ones that have just begun, so those count only if the request may have waited for a connection.
+    pub(crate) fn may_run(&self, start: &str, age: Duration, may_have_waited: bool) -> bool {
         // MySQL counts the changes of the second, not the time.
-        let ages = 2..=age.as_secs() + 1;
+        let ages = if may_have_waited { 0 } else { 2 }..=age.as_secs() + 1;
         let is_it = |(sql, seconds): &(String, u64)| {
             ages.contains(seconds) && first_words(start).any(|words| sql.contains(words))
         };
         self.running.as_ref().is_none_or(|running| running.iter().any(is_it))
+    }
+
+    /// Whether a statement of this login has been running for seconds.
+    pub(crate) fn has_slow_statement(&self) -> bool {
+        self.running.iter().flatten().any(|(_, seconds)| *seconds >= 3)
     }
 }
 

@@ -24,6 +24,9 @@ mod neighbours;
 /// How many requests a claim, a handler and a save need.
 mod round_trips;
 
+/// How many sessions a relay has, and that they end.
+mod sessions;
+
 /// Setups with which events could be hidden, stuck or out of order.
 mod setups;
 

@@ -11,19 +11,21 @@ use std::{
 };
 
 /// Error messages, in the order of the constants below.
-const DAMAGES: [&str; 5] = [
+const DAMAGES: [&str; 6] = [
     "a save, begin, commit or rollback in this transaction was dropped half-way, so its savepoints are unreliable; roll \
      back and start again",
     "the database rolled back this transaction after an earlier error, such as a deadlock; roll back and start again",
     "the savepoints of this transaction ended in the wrong order; end them from the inside out, roll back and start again",
     "a savepoint couldn't be created, and SeaORM then rolled back what was around it; roll back and start again",
     "an append, or on MySQL any statement, was dropped half-way in this transaction; roll back and start again",
+    "the transaction of this handler has ended, by one of its statements or because its call is over",
 ];
 const DROPPED: u8 = 1;
 const ROLLED_BACK: u8 = 2;
 const WRONG_ORDER: u8 = 3;
 const NO_SAVEPOINT: u8 = 4;
 const INTERRUPTED: u8 = 5;
+const ENDED: u8 = 6;
 
 /// State shared by all levels of a transaction.
 #[derive(Debug, Default)]
@@ -79,6 +81,11 @@ impl Level {
     /// Notes that the database rolled back the whole transaction.
     pub(super) fn was_undone(&self) {
         self.health.damage(ROLLED_BACK);
+    }
+
+    /// Notes that no further statement may be sent.
+    pub(super) fn was_ended(&self) {
+        self.health.damage(ENDED);
     }
 
     /// Notes that a statement was dropped without which the transaction can't continue.
@@ -165,7 +172,7 @@ impl Health {
     /// Records the damage unless there is some already. An operation that is under way doesn't count.
     fn damage(&self, damage: u8) {
         let _ = self.damage.fetch_update(SeqCst, SeqCst, |known| {
-            (known == 0 || (known == DROPPED && damage == ROLLED_BACK)).then_some(damage)
+            (known == 0 || (known == DROPPED && matches!(damage, ROLLED_BACK | ENDED))).then_some(damage)
         });
     }
 }

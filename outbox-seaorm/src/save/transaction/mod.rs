@@ -1,11 +1,18 @@
 //! A SeaORM transaction that reports its outcome to the aggregates saved in it.
 
+mod ended;
 mod health;
+mod witness;
+
+pub(crate) use ended::check_alive;
+pub(super) use ended::{has_ended, restore_savepoints};
+pub(crate) use witness::Witness;
 
 use crate::{
     connection::GuardedTransaction,
-    sql::{Fault, fault, has_no_savepoint, immediate, may_undo_transaction, unconfirmed},
+    sql::{immediate, may_undo_transaction, risk::Risk, unconfirmed},
 };
+use ended::is_outside;
 use health::Level;
 use outbox_core::{
     spi::{OutcomeReader, OutcomeWriter},
@@ -17,7 +24,7 @@ use sea_orm::{
     TransactionSession, TransactionTrait,
 };
 use sea_orm_migration::async_trait;
-use std::{cell::Cell, fmt, future::Future, pin::Pin};
+use std::{cell::Cell, fmt, future::Future, pin::Pin, sync::Arc};
 
 /// A transaction for several saves, or for a save together with other queries.
 ///
@@ -67,6 +74,8 @@ pub struct OutboxTransaction {
     inner: GuardedTransaction,
     outcome: OutcomeWriter,
     level: Level,
+    /// Only the transaction of a handler has one.
+    witness: Option<Arc<Witness>>,
 }
 
 impl OutboxTransaction {
@@ -85,7 +94,7 @@ impl OutboxTransaction {
     ///
     /// The database's error.
     pub async fn begin_with(db: &DatabaseConnection, options: TransactionOptions) -> Result<Self, DbErr> {
-        Ok(Self::top(GuardedTransaction::begin(db, options).await?))
+        Ok(Self::top(GuardedTransaction::begin(db, options).await?, None))
     }
 
     /// Runs a closure in a transaction. Commits if it returns `Ok` and rolls back otherwise.
@@ -126,17 +135,16 @@ impl OutboxTransaction {
             // A trigger can have stored some.
             self.level.may_have_events();
         }
-        self.commit_repeatable(None)
-            .await
-            .map_err(|error| if is_savepoint { error } else { unconfirmed(error) })
+        self.commit_repeatable().await.map_err(|error| if is_savepoint { error } else { unconfirmed(error) })
     }
 
-    /// The same for changes that can be repeated safely. It rolls back if the statements `last` fail. It wakes relays only
+    /// The same for changes that can be repeated safely. It wakes relays only
     /// if a statement has named the outbox, because a claim after each call of a handler would cost more than the call.
-    pub(crate) async fn commit_repeatable(self, last: Option<&str>) -> Result<(), DbErr> {
+    pub(crate) async fn commit_repeatable(self) -> Result<(), DbErr> {
         let checked = self.check_end();
-        let Self { inner, outcome, level } = self;
-        let must_ask = level.has_failed() && !level.is_savepoint() && last.is_none();
+        let Self { inner, outcome, level, witness } = self;
+        // The last statement of a handler's transaction is its progress, which has succeeded.
+        let must_ask = level.has_failed() && !level.is_savepoint() && witness.is_none();
         let ready = match checked {
             Ok(()) if must_ask => check_alive(&inner).await,
             checked => checked,
@@ -148,10 +156,7 @@ impl OutboxTransaction {
             return Err(error);
         }
         outcome.commit_sent();
-        match last {
-            Some(last) => level.guarded(Box::pin(inner.commit_after(last))).await?,
-            None => level.guarded(inner.commit()).await?,
-        }
+        level.guarded(inner.commit()).await?;
         outcome.committed();
         if !level.is_savepoint() && level.has_events() {
             wake_relays();
@@ -166,7 +171,7 @@ impl OutboxTransaction {
     /// The database's error. The changes are rolled back anyway, because they were never committed.
     pub async fn rollback(self) -> Result<(), DbErr> {
         self.notice_interruption();
-        let Self { inner, outcome, level } = self;
+        let Self { inner, outcome, level, .. } = self;
         drop(outcome);
         if level.is_undone() && !inner.is_out_of_step() {
             restore_savepoints(&inner).await;
@@ -191,13 +196,25 @@ impl OutboxTransaction {
         self.level.check_end()
     }
 
-    /// Whether a statement belongs to an append, which knows its transaction only as a connection.
-    fn notice_append(&self, sql: &str) -> bool {
+    /// Notes that its commit has to wake relays.
+    pub(crate) fn may_have_events(&self) {
+        self.level.may_have_events();
+    }
+
+    /// Refuses all further statements of the application, on all levels.
+    pub(crate) fn refuse_statements(&self) {
+        self.level.was_ended();
+    }
+
+    /// What a statement means for the transaction. An append knows that only as a connection, so its text has to tell.
+    fn read(&self, sql: &str, is_prepared: bool) -> Text {
         let is_append = sql.split(['(', ';']).next().is_some_and(|start| start.contains("outbox"));
         if is_append {
             self.level.may_have_events();
         }
-        is_append
+        let risk =
+            self.witness.as_ref().map(|_| Risk::of(self.inner.get_database_backend(), sql, is_prepared));
+        Text { is_append, risk: risk.unwrap_or_default() }
     }
 
     fn notice_interruption(&self) {
@@ -207,81 +224,57 @@ impl OutboxTransaction {
     }
 
     /// Runs a write. A part of an append mustn't be dropped, or the change could be committed without all of its events.
-    async fn write<T>(
-        &self,
-        is_append: bool,
-        write: impl Future<Output = Result<T, DbErr>>,
-    ) -> Result<T, DbErr> {
-        if is_append { self.level.uninterrupted(self.track(write)).await } else { self.track(write).await }
+    async fn write<T>(&self, text: Text, write: impl Future<Output = Result<T, DbErr>>) -> Result<T, DbErr> {
+        let write = self.track(text, write);
+        if text.is_append { self.level.uninterrupted(write).await } else { write.await }
     }
 
     /// Runs a statement of the application, and notes what its result means for the transaction.
-    async fn track<T>(&self, statement: impl Future<Output = Result<T, DbErr>>) -> Result<T, DbErr> {
-        self.notice_interruption();
-        self.level.check()?;
+    async fn track<T>(
+        &self,
+        text: Text,
+        statement: impl Future<Output = Result<T, DbErr>>,
+    ) -> Result<T, DbErr> {
+        self.prepare(text).await?;
         let result = self.inner.unwatched(statement).await;
         if result.as_ref().is_err_and(may_undo_transaction) && has_ended(&self.inner).await {
             self.level.was_undone();
         }
-        self.level.track(result)
-    }
-
-    pub(crate) fn top(inner: GuardedTransaction) -> Self {
-        Self { inner, outcome: OutcomeWriter::new(None), level: Level::top() }
-    }
-}
-
-/// Whether the database has rolled back the transaction by itself, so that further statements are committed at once.
-/// PostgreSQL never does that.
-pub(super) async fn has_ended(tx: &impl ConnectionTrait) -> bool {
-    match tx.get_database_backend() {
-        // BEGIN succeeds only outside a transaction.
-        DbBackend::Sqlite => tx.execute_unprepared("BEGIN; ROLLBACK").await.is_ok(),
-        // A savepoint lasts only inside one.
-        DbBackend::MySql => {
-            let answer = tx.execute_unprepared("SAVEPOINT outbox_open; RELEASE SAVEPOINT outbox_open").await;
-            answer.is_err_and(|error| has_no_savepoint(&error))
+        let result = self.level.track(result);
+        if text.risk.may_end_transaction && is_outside(&self.inner).await {
+            self.refuse_statements();
+            // After an error, the database may have rolled back by itself. The end of the call finds that out.
+            if let (Some(witness), Ok(_)) = (&self.witness, &result) {
+                witness.set_ended();
+            }
         }
-        _ => false,
+        result
     }
-}
 
-/// Returns an error if PostgreSQL will roll back instead of committing, because a statement failed and its error was
-/// ignored. It reports success for such a COMMIT.
-pub(crate) async fn check_alive(tx: &impl ConnectionTrait) -> Result<(), DbErr> {
-    if tx.get_database_backend() != DbBackend::Postgres {
-        return Ok(());
-    }
-    let answer = tx.execute_unprepared("SELECT 1").await;
-    answer.map(drop).map_err(|error| match fault(&error) {
-        Fault::Unavailable => error,
-        _ => DbErr::Custom(ABORTED.to_owned()),
-    })
-}
-
-/// Makes SeaORM's rollbacks succeed after MySQL has undone the transaction, for example with a deadlock.
-///
-/// The savepoints are then gone too. SeaORM doesn't know that. Its rollbacks would fail,
-/// and callers would get their error instead of the first one. So this begins an empty transaction with the same savepoints.
-/// The transaction is read-only: if a caller continues in it, the next write fails, and no part of the changes is stored.
-pub(super) async fn restore_savepoints(tx: &impl ConnectionTrait) {
-    if tx.get_database_backend() != DbBackend::MySql {
-        return;
-    }
-    let savepoints = (1..=MAX_SAVEPOINTS).map(|depth| format!("SAVEPOINT _sqlx_savepoint_{depth}"));
-    let begin = ["ROLLBACK", "START TRANSACTION READ ONLY"].map(str::to_owned);
-    for sql in begin.into_iter().chain(savepoints) {
-        if tx.execute_unprepared(&sql).await.is_err() {
-            return;
+    /// Returns an error if the application must not send this statement.
+    async fn prepare(&self, text: Text) -> Result<(), DbErr> {
+        self.notice_interruption();
+        self.level.check()?;
+        match &self.witness {
+            // Boxed to keep the future of each statement small.
+            Some(witness) if text.risk != Risk::default() => {
+                self.level.track(Box::pin(witness.expect(&self.inner, text.risk)).await)
+            }
+            _ => Ok(()),
         }
     }
+
+    pub(crate) fn top(inner: GuardedTransaction, witness: Option<Arc<Witness>>) -> Self {
+        Self { inner, outcome: OutcomeWriter::new(None), level: Level::top(), witness }
+    }
 }
 
-/// If savepoints are nested deeper than this, callers get the error of the rollback.
-const MAX_SAVEPOINTS: u32 = 4;
-
-const ABORTED: &str = "nothing was stored: a statement of this transaction failed before, and its error was ignored. \
-     PostgreSQL then rolls everything back. Return the error, or run the statement in a savepoint";
+/// What the text of a statement shows.
+#[derive(Clone, Copy)]
+struct Text {
+    is_append: bool,
+    risk: Risk,
+}
 
 thread_local! {
     /// Outcome of the savepoint that was just created on this thread; see [`with_outcome`].
@@ -315,21 +308,19 @@ impl ConnectionTrait for OutboxTransaction {
     }
 
     async fn execute_raw(&self, statement: Statement) -> Result<ExecResult, DbErr> {
-        self.write(self.notice_append(&statement.sql), self.inner.inner().execute_raw(statement)).await
+        self.write(self.read(&statement.sql, true), self.inner.inner().execute_raw(statement)).await
     }
 
     async fn execute_unprepared(&self, sql: &str) -> Result<ExecResult, DbErr> {
-        self.write(self.notice_append(sql), self.inner.inner().execute_unprepared(sql)).await
+        self.write(self.read(sql, false), self.inner.inner().execute_unprepared(sql)).await
     }
 
     async fn query_one_raw(&self, statement: Statement) -> Result<Option<QueryResult>, DbErr> {
-        self.notice_append(&statement.sql);
-        self.track(self.inner.inner().query_one_raw(statement)).await
+        self.track(self.read(&statement.sql, true), self.inner.inner().query_one_raw(statement)).await
     }
 
     async fn query_all_raw(&self, statement: Statement) -> Result<Vec<QueryResult>, DbErr> {
-        self.notice_append(&statement.sql);
-        self.track(self.inner.inner().query_all_raw(statement)).await
+        self.track(self.read(&statement.sql, true), self.inner.inner().query_all_raw(statement)).await
     }
 
     fn support_returning(&self) -> bool {
@@ -352,13 +343,12 @@ impl StreamTrait for OutboxTransaction {
         &'a self,
         statement: Statement,
     ) -> Pin<Box<dyn Future<Output = Result<Self::Stream<'a>, DbErr>> + 'a + Send>> {
-        self.notice_interruption();
-        if let Err(error) = self.level.check() {
-            return Box::pin(std::future::ready(Err(error)));
-        }
-        // Errors of the stream aren't seen here.
-        self.level.may_have_failed();
-        self.inner.inner().stream_raw(statement)
+        Box::pin(async {
+            self.prepare(self.read(&statement.sql, true)).await?;
+            // Errors of the stream aren't seen here.
+            self.level.may_have_failed();
+            self.inner.inner().stream_raw(statement).await
+        })
     }
 }
 
@@ -396,7 +386,7 @@ impl TransactionTrait for OutboxTransaction {
         let inner = self.level.creates_savepoint(self.inner.savepoint(options)).await?;
         let outcome = OutcomeWriter::new(Some(self.outcome.reader()));
         NEW_SAVEPOINT.set(Some(outcome.reader().clone()));
-        Ok(Self { inner, outcome, level: self.level.savepoint() })
+        Ok(Self { inner, outcome, level: self.level.savepoint(), witness: self.witness.clone() })
     }
 
     async fn transaction<F, T, E>(&self, work: F) -> Result<T, TransactionError<E>>

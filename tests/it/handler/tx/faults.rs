@@ -153,7 +153,7 @@ async fn a_message_handled_by_two_relays_has_one_effect(database: &TestDatabase)
 }
 
 /// Creates two rows, which the handlers lock in opposite order.
-async fn prepare_deadlock(effects: &Effects<'_>) {
+pub(super) async fn prepare_deadlock(effects: &Effects<'_>) {
     for sql in
         ["CREATE TABLE two (id INT PRIMARY KEY, n INT)", "INSERT INTO two (id, n) VALUES (1, 0), (2, 0)"]
     {

@@ -26,8 +26,17 @@ mod faults;
 /// The same while a backlog keeps the handler busy, and pools with hooks.
 mod busy;
 
+/// What a handler does harms no other call and no other user of its pool.
+mod neighbours;
+
+/// Handlers that call code which takes SeaORM's own transaction.
+mod plain;
+
 /// Messages that a consumer receives twice.
 mod received;
+
+/// All of that at random.
+mod random;
 
 type Fine = Result<(), HandlerError>;
 

@@ -1,0 +1,140 @@
+//! Ends the transaction of a call, however the call has ended.
+
+use super::call_transaction::CallTransaction;
+use crate::{
+    connection::GuardedTransaction,
+    sql::{handler::RETURN_TO_GUARD, has_no_savepoint},
+};
+use outbox_core::{
+    HandlerError,
+    spi::{Finish, HandledRow, HandlerFuture, Verdict, Verdicts},
+};
+use sea_orm::{ConnectionTrait, DbBackend};
+use std::{sync::Arc, time::Duration};
+use tokio::{runtime::Handle, time::timeout};
+
+const STILL_IN_USE: &str = "a task spawned by the handler still uses its transaction, so it was rolled back; await the \
+    task in the handler";
+const ENDED_BY_HANDLER: &str = "the handler ended its transaction itself, with COMMIT, ROLLBACK or a statement that \
+    commits implicitly, so it is unknown which of its changes are stored. Remove that statement, check the changes, then \
+    replay or skip the message";
+const WAITED: &str = "the time limit was over while the handler waited for the database: for a connection of its \
+    `HandlerPool`, for a lock, or for a slow statement";
+
+/// How long the transaction has to say whether it is still the same.
+const PATIENCE: Duration = Duration::from_secs(4);
+
+/// The driver reports the error of each dropped statement or savepoint with a later statement, which it then doesn't send.
+const TRIES: usize = 8;
+
+/// The last step of a call. Unless that commits, its drop rolls back.
+pub(super) struct End {
+    /// `None` after the commit.
+    call: Option<Arc<CallTransaction>>,
+    verdicts: Verdicts,
+}
+
+impl End {
+    pub(super) fn new(call: CallTransaction, verdicts: Verdicts) -> Self {
+        Self { call: Some(Arc::new(call)), verdicts }
+    }
+
+    pub(super) fn call(&self) -> Arc<CallTransaction> {
+        self.call.clone().unwrap_or_else(|| unreachable!("the call is over"))
+    }
+}
+
+impl Finish for End {
+    fn finish(mut self: Arc<Self>, handled: HandledRow) -> HandlerFuture {
+        Box::pin(async move {
+            let call = Arc::get_mut(&mut self).and_then(|end| end.call.as_mut()).and_then(Arc::get_mut);
+            call.ok_or_else(|| HandlerError::transient(STILL_IN_USE))?.commit(&handled).await?;
+            if let Some(end) = Arc::get_mut(&mut self) {
+                end.call = None;
+            }
+            Ok(())
+        })
+    }
+}
+
+impl Drop for End {
+    fn drop(&mut self) {
+        let Some(call) = self.call.take() else { return };
+        call.set_over();
+        let verdict = self.verdicts.open();
+        if call.is_waiting() {
+            verdict.explain_timeout(WAITED);
+        }
+        if let (Some(_), Ok(runtime)) = (call.open(), Handle::try_current()) {
+            runtime.spawn(undo(call, verdict));
+        }
+    }
+}
+
+/// Rolls back, and finds out whether something is stored nevertheless.
+async fn undo(call: Arc<CallTransaction>, verdict: Verdict) {
+    let (pool, witness) = (call.pool.db.clone(), call.witness.clone());
+    if witness.has_ended() {
+        verdict.set_uncertain(ENDED_BY_HANDLER);
+    }
+    if let Some(tx) = call.open()
+        && stop(&call, tx.guarded()).await
+    {
+        verdict.set_uncertain(ENDED_BY_HANDLER);
+    }
+    if let Some(call) = Arc::into_inner(call)
+        && let Err(error) = call.rollback().await
+    {
+        tracing::debug!(%error, "rollback of a handler's transaction failed; the database rolls it back later");
+    }
+    // It waits until the server has ended the transaction.
+    if let Some(delete) = witness.delete_marker()
+        && pool.execute_unprepared(delete).await.is_ok_and(|deleted| deleted.rows_affected() > 0)
+    {
+        verdict.set_uncertain(ENDED_BY_HANDLER);
+    }
+}
+
+/// Stops a transaction for which SeaORM's rollback isn't enough: its state is in doubt, or others can still use it. Returns whether
+/// statements of the handler may have been committed.
+async fn stop(call: &Arc<CallTransaction>, tx: &GuardedTransaction) -> bool {
+    let is_shared = Arc::strong_count(call) > 1 || tx.savepoints() > usize::from(call.is_plain());
+    let is_in_doubt = call.witness.is_in_doubt();
+    match tx.get_database_backend() {
+        // Its connection can't be closed, because the database can live in it.
+        DbBackend::Sqlite => {
+            let has_ended = is_in_doubt && (lacks_guard(call, tx).await || (is_shared && call.is_plain()));
+            let rollback = (is_in_doubt || is_shared).then(|| "ROLLBACK".to_owned());
+            for sql in rollback.into_iter().chain(call.witness.restore(DbBackend::Sqlite)) {
+                drop(tx.execute_unprepared(&sql).await);
+            }
+            has_ended
+        }
+        _ if !is_in_doubt && !is_shared => false,
+        backend => {
+            tx.retire();
+            // MySQL has its marker.
+            !tx.end_session().await
+                && is_in_doubt
+                && backend != DbBackend::MySql
+                && lacks_guard(call, tx).await
+        }
+    }
+}
+
+async fn lacks_guard(call: &CallTransaction, tx: &GuardedTransaction) -> bool {
+    let ask = async {
+        for _ in 1..TRIES {
+            if tx.execute_unprepared(RETURN_TO_GUARD).await.is_ok() {
+                return false;
+            }
+        }
+        tx.execute_unprepared(RETURN_TO_GUARD).await.is_err_and(|error| has_no_savepoint(&error))
+    };
+    match (timeout(PATIENCE, ask).await, call.witness.lasting_tag()) {
+        (Ok(lacks_guard), _) => lacks_guard,
+        // The connection is dead, or a statement of the handler is running outside its transaction.
+        (Err(_), Some(tag)) => call.pool.db.end_session(tag.end_waiting_session()).await,
+        (Err(_), None) => false,
+    }
+}

@@ -1,0 +1,76 @@
+//! Lends SeaORM's own transaction to a handler. The library doesn't see its statements, so it checks their result at the end.
+
+use crate::{
+    save::{OutboxTransaction, transaction::Witness},
+    sql::has_no_savepoint,
+};
+use outbox_core::HandlerError;
+use sea_orm::{ConnectionTrait, DatabaseTransaction, DbBackend, DbErr, Statement, TransactionTrait};
+
+/// This savepoint disappears if SeaORM or the database rolls back more than the handler has asked for.
+const CREATE_GUARD: &str = "SAVEPOINT outbox_plain";
+/// After a deadlock, MySQL would commit the next statement at once, even in a read-only session.
+const CREATE_GUARD_ON_MYSQL: &str = "SAVEPOINT outbox_plain; SET autocommit = 0";
+const RELEASE_GUARD: &str = "RELEASE SAVEPOINT outbox_plain";
+
+const UNDONE: &str = "the handler's changes were rolled back while it ran, after a deadlock, or a savepoint that failed or was \
+    dropped half-way; return the errors of the database";
+const OUT_OF_STEP: &str =
+    "a statement of the handler was dropped half-way, so its connection is unreliable; await each statement";
+const STILL_OPEN: &str =
+    "a savepoint of the handler was still open when it returned; commit or drop it in the handler";
+
+/// A savepoint. If SeaORM can't create another one in it, it rolls back this level and not the whole transaction. So later
+/// statements aren't committed one by one.
+pub(super) struct Plain(OutboxTransaction);
+
+impl Plain {
+    pub(super) async fn begin(tx: &OutboxTransaction, witness: &Witness) -> Result<Self, DbErr> {
+        tx.check_end()?;
+        witness.doubt(tx.guarded()).await?;
+        tx.may_have_events();
+        let savepoint = tx.begin().await?;
+        let is_mysql = tx.guarded().get_database_backend() == DbBackend::MySql;
+        savepoint
+            .guarded()
+            .execute_unprepared(if is_mysql { CREATE_GUARD_ON_MYSQL } else { CREATE_GUARD })
+            .await?;
+        Ok(Self(savepoint))
+    }
+
+    pub(super) fn transaction(&self) -> &DatabaseTransaction {
+        self.0.guarded().inner()
+    }
+
+    /// Keeps its changes, if all of them are still there.
+    pub(super) async fn end(self, witness: &Witness) -> Result<(), HandlerError> {
+        let explain =
+            |error, why| if has_no_savepoint(&error) { HandlerError::transient(why) } else { error.into() };
+        let backend = self.0.guarded().get_database_backend();
+        self.0.check_end()?;
+        if backend == DbBackend::MySql && !self.is_in_step().await? {
+            return Err(HandlerError::transient(OUT_OF_STEP));
+        }
+        self.0.guarded().execute_unprepared(RELEASE_GUARD).await.map_err(|error| explain(error, UNDONE))?;
+        // SeaORM releases its innermost savepoint. If that is one of the handler, it has just disappeared with the guard.
+        self.0.commit().await.map_err(|error| {
+            if backend == DbBackend::Sqlite && has_no_savepoint(&error) {
+                // Nothing can stop its holder from writing later.
+                witness.set_ended();
+            }
+            explain(error, STILL_OPEN)
+        })
+    }
+
+    /// After a dropped statement, MySQL's driver can take the rest of its answer for that of the next one.
+    async fn is_in_step(&self) -> Result<bool, DbErr> {
+        let sent = uuid::Uuid::now_v7().to_string();
+        let echo = Statement::from_sql_and_values(
+            DbBackend::MySql,
+            "SELECT CAST(? AS BINARY)",
+            [sent.as_str().into()],
+        );
+        let answer = self.0.guarded().query_one_raw(echo).await?;
+        Ok(answer.and_then(|row| row.try_get_by_index::<Vec<u8>>(0).ok()) == Some(sent.into_bytes()))
+    }
+}

@@ -1,0 +1,29 @@
+//! Lets a request to the database end although its call was cancelled.
+
+use std::{future::Future, pin::Pin};
+use tokio::runtime::Handle;
+
+/// Awaits the work. If this is dropped earlier, a task does the rest.
+///
+/// Finding a dead connection can take longer than a handler may. If that were cancelled each time, the pool would never recover.
+/// The work begins in the caller's task, because hooks of the pool can read its task-local values.
+pub(super) async fn unstoppable<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
+    let mut rest = Rest(Some(Box::pin(work)));
+    let Some(work) = &mut rest.0 else { unreachable!("it was just set") };
+    let output = work.await;
+    rest.0 = None;
+    output
+}
+
+struct Rest<T: Send + 'static>(Option<Pin<Box<dyn Future<Output = T> + Send>>>);
+
+impl<T: Send> Drop for Rest<T> {
+    fn drop(&mut self) {
+        // The panic may be that of the work.
+        if let (Some(work), Ok(runtime), false) =
+            (self.0.take(), Handle::try_current(), std::thread::panicking())
+        {
+            runtime.spawn(work);
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Asks the database whether a transaction is still open, and deals with one that isn't.
+
+use crate::sql::{Fault, fault, has_no_savepoint};
+use sea_orm::{ConnectionTrait, DbBackend, DbErr};
+
+/// Whether the database has rolled back the transaction by itself, so that further statements are committed at once.
+/// PostgreSQL never does that.
+pub(in crate::save) async fn has_ended(tx: &impl ConnectionTrait) -> bool {
+    tx.get_database_backend() != DbBackend::Postgres && is_outside(tx).await
+}
+
+/// Whether the connection is in no transaction.
+pub(super) async fn is_outside(tx: &impl ConnectionTrait) -> bool {
+    match tx.get_database_backend() {
+        // BEGIN succeeds only outside a transaction.
+        DbBackend::Sqlite => tx.execute_unprepared("BEGIN; ROLLBACK").await.is_ok(),
+        // A savepoint lasts only inside one.
+        _ => {
+            let answer = tx.execute_unprepared("SAVEPOINT outbox_open; RELEASE SAVEPOINT outbox_open").await;
+            answer.is_err_and(|error| has_no_savepoint(&error))
+        }
+    }
+}
+
+/// Returns an error if PostgreSQL will roll back instead of committing, because a statement failed and its error was
+/// ignored. It reports success for such a COMMIT.
+pub(crate) async fn check_alive(tx: &impl ConnectionTrait) -> Result<(), DbErr> {
+    if tx.get_database_backend() != DbBackend::Postgres {
+        return Ok(());
+    }
+    let answer = tx.execute_unprepared("SELECT 1").await;
+    answer.map(drop).map_err(|error| match fault(&error) {
+        Fault::Unavailable => error,
+        _ => DbErr::Custom(ABORTED.to_owned()),
+    })
+}
+
+/// Makes SeaORM's rollbacks succeed after MySQL has undone the transaction, for example with a deadlock.
+///
+/// The savepoints are then gone too. SeaORM doesn't know that. Its rollbacks would fail,
+/// and callers would get their error instead of the first one. So this begins an empty transaction with the same savepoints.
+/// The transaction is read-only: if a caller continues in it, the next write fails, and no part of the changes is stored.
+pub(in crate::save) async fn restore_savepoints(tx: &impl ConnectionTrait) {
+    if tx.get_database_backend() != DbBackend::MySql {
+        return;
+    }
+    let savepoints = (1..=MAX_SAVEPOINTS).map(|depth| format!("SAVEPOINT _sqlx_savepoint_{depth}"));
+    let begin = ["ROLLBACK", "START TRANSACTION READ ONLY"].map(str::to_owned);
+    for sql in begin.into_iter().chain(savepoints) {
+        if tx.execute_unprepared(&sql).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// If savepoints are nested deeper than this, callers get the error of the rollback.
+const MAX_SAVEPOINTS: u32 = 4;
+
+const ABORTED: &str = "nothing was stored: a statement of this transaction failed before, and its error was ignored. \
+     PostgreSQL then rolls everything back. Return the error, or run the statement in a savepoint";

@@ -1,0 +1,134 @@
+//! Notes what a handler does to its transaction that could make a repetition store something twice.
+
+use crate::{
+    connection::GuardedTransaction,
+    sql::{
+        Fault, fault,
+        handler::{self, MYSQL_DATABASE, MYSQL_FORBID_LATER_WRITES, Marker, SQLITE_RESTORE},
+        names::QuotedNames,
+        risk::Risk,
+        tag::LastingTag,
+    },
+};
+use sea_orm::{ConnectionTrait, DbBackend, DbErr, Statement};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use tokio::sync::OnceCell;
+
+/// All levels of a handler's transaction share it. It sends nothing while the handler has only ordinary statements.
+#[derive(Debug)]
+pub(crate) struct Witness {
+    names: QuotedNames,
+    /// A statement may have ended the transaction, so the server has to be asked after a failure.
+    is_in_doubt: AtomicBool,
+    has_ended: AtomicBool,
+    has_changed_session: AtomicBool,
+    postgres: OnceCell<LastingTag>,
+    mysql: OnceCell<MySqlSession>,
+}
+
+/// MySQL ends a transaction by itself after a deadlock. Only a marker tells that from a commit.
+#[derive(Debug)]
+struct MySqlSession {
+    database: Option<String>,
+    marker: Marker,
+    is_marked: AtomicBool,
+}
+
+impl Witness {
+    pub(crate) fn new(names: QuotedNames) -> Self {
+        Self {
+            names,
+            is_in_doubt: false.into(),
+            has_ended: false.into(),
+            has_changed_session: false.into(),
+            postgres: OnceCell::new(),
+            mysql: OnceCell::new(),
+        }
+    }
+
+    /// Prepares for a statement.
+    pub(super) async fn expect(&self, tx: &GuardedTransaction, risk: Risk) -> Result<(), DbErr> {
+        if risk.may_change_session {
+            self.has_changed_session.store(true, SeqCst);
+            tx.retire();
+        }
+        if !risk.may_end_transaction {
+            return Ok(());
+        }
+        match self.doubt(tx).await {
+            // The login may lack the right. Most statements that end a transaction are noticed without the marker.
+            Err(error) if matches!(fault(&error), Fault::Denied | Fault::Schema) => Ok(()),
+            marked => marked,
+        }
+    }
+
+    /// Prepares for statements that may end the transaction.
+    pub(crate) async fn doubt(&self, tx: &GuardedTransaction) -> Result<(), DbErr> {
+        self.is_in_doubt.store(true, SeqCst);
+        let take_tag = async || {
+            let tag = LastingTag::new();
+            tx.execute_unprepared(&tag.take()).await.map(|_| tag)
+        };
+        match tx.get_database_backend() {
+            DbBackend::Postgres => self.postgres.get_or_try_init(take_tag).await.map(drop),
+            DbBackend::MySql => self.mark(tx).await,
+            _ => Ok(()),
+        }
+    }
+
+    async fn mark(&self, tx: &GuardedTransaction) -> Result<(), DbErr> {
+        let save = async || {
+            let database = tx.query_one_raw(Statement::from_string(DbBackend::MySql, MYSQL_DATABASE)).await?;
+            let database = database.map(|row| row.try_get_by_index(0)).transpose()?.flatten();
+            tx.execute_unprepared(&handler::mysql_save()).await?;
+            Ok::<_, DbErr>(MySqlSession {
+                database,
+                marker: Marker::new(&self.names),
+                is_marked: false.into(),
+            })
+        };
+        let session = self.mysql.get_or_try_init(save).await?;
+        // Each time, because the rollback of a savepoint can have removed it.
+        tx.execute_unprepared(&format!("{MYSQL_FORBID_LATER_WRITES}; {}", session.marker.insert)).await?;
+        session.is_marked.store(true, SeqCst);
+        Ok(())
+    }
+
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.is_in_doubt.load(SeqCst)
+    }
+
+    /// Notes that changes of the handler may be stored without its progress.
+    pub(crate) fn set_ended(&self) {
+        self.has_ended.store(true, SeqCst);
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.has_ended.load(SeqCst)
+    }
+
+    pub(crate) fn lasting_tag(&self) -> Option<LastingTag> {
+        self.postgres.get().copied()
+    }
+
+    /// The statement that deletes the marker, if there is one.
+    pub(crate) fn delete_marker(&self) -> Option<&str> {
+        self.mysql
+            .get()
+            .filter(|session| session.is_marked.load(SeqCst))
+            .map(|session| &*session.marker.delete)
+    }
+
+    /// The statements that undo the handler's settings, and what was done here.
+    pub(crate) fn restore(&self, backend: DbBackend) -> Vec<String> {
+        let may_have_settings = self.is_in_doubt() || self.has_changed_session.load(SeqCst);
+        let statements = [
+            handler::restore(backend).map(str::to_owned),
+            (backend == DbBackend::Sqlite && may_have_settings).then(|| SQLITE_RESTORE.to_owned()),
+            self.lasting_tag().map(LastingTag::release),
+            self.mysql.get().map(|session| handler::mysql_restore(session.database.as_deref())),
+            self.delete_marker().map(str::to_owned),
+        ];
+        statements.into_iter().flatten().collect()
+    }
+}

@@ -1,0 +1,102 @@
+//! Tells from its text what a statement of a handler can do to its transaction and its session.
+//!
+//! The text only raises a suspicion, which costs a few requests. The server then says what has happened.
+
+use sea_orm::DbBackend;
+
+/// What a request can do besides reading and changing rows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Risk {
+    pub(crate) may_end_transaction: bool,
+    /// It can leave a setting or a lock for the next user of the connection.
+    pub(crate) may_change_session: bool,
+}
+
+/// No database lets a statement with such a start end a transaction.
+const ORDINARY: [&str; 9] =
+    ["select", "insert", "update", "delete", "replace", "with", "savepoint", "release", "rollback to"];
+/// PostgreSQL and SQLite end a transaction only at one of these words. MySQL does that at many statements.
+const ENDINGS: [&str; 5] = ["commit", "rollback", "end", "abort", "prepare"];
+
+const OF_SESSION: [&str; 6] = ["set", "use", "reset", "discard", "listen", "pragma"];
+const OF_TRANSACTION: [&str; 3] = ["set local", "set constraints", "set transaction"];
+const SESSION_LOCKS: [&str; 2] = ["advisory_lock", "get_lock"];
+
+impl Risk {
+    /// A prepared request has only one statement.
+    pub(crate) fn of(backend: DbBackend, sql: &str, is_prepared: bool) -> Self {
+        let (sql, is_mysql) = (sql.to_ascii_lowercase(), backend == DbBackend::MySql);
+        let contains = |words: &[&str]| words.iter().any(|word| sql.contains(word));
+        let mut risk = Self {
+            may_end_transaction: false,
+            may_change_session: contains(&SESSION_LOCKS)
+                || (sql.contains("set_config") && sql.contains("false")),
+        };
+        // A semicolon in a string or a comment only adds a suspicion.
+        for statement in sql.splitn(if is_prepared { 1 } else { usize::MAX }, ';').map(without_comments) {
+            let starts = |words: &[&str]| words.iter().any(|word| statement.starts_with(word));
+            if statement.is_empty() || starts(&ORDINARY) || (is_mysql && sets_one_user_variable(statement)) {
+                continue;
+            }
+            risk.may_end_transaction |= is_mysql || contains(&ENDINGS);
+            // For MySQL, LOCAL means the session.
+            risk.may_change_session |= starts(&OF_SESSION) && (is_mysql || !starts(&OF_TRANSACTION));
+        }
+        risk
+    }
+}
+
+/// The statement from its first word on. A comment stays if it isn't closed, or if MySQL runs it as a statement.
+fn without_comments(mut sql: &str) -> &str {
+    loop {
+        sql = sql.trim_start_matches(|c: char| c.is_whitespace() || c == '(');
+        let end = match sql.get(..2) {
+            Some("--") => "\n",
+            Some("/*") => "*/",
+            _ => return sql,
+        };
+        match sql.split_once(end) {
+            Some((_, rest)) if !(sql.starts_with("/*!") && rest.trim().is_empty()) => sql = rest,
+            _ => return sql,
+        }
+    }
+}
+
+/// MySQL has no settings for one transaction, so applications use such variables.
+fn sets_one_user_variable(statement: &str) -> bool {
+    statement.starts_with("set @") && !statement.starts_with("set @@") && !statement.contains(',')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use DbBackend::{MySql, Postgres, Sqlite};
+
+    #[test]
+    fn only_unusual_statements_are_suspected() {
+        for (backend, sql, may_end_transaction, may_change_session) in [
+            (Postgres, "UPDATE a SET ended = 'commit'", false, false),
+            (Postgres, " /* a */ -- b\n(SELECT 1);", false, false),
+            (Postgres, "ROLLBACK TO SAVEPOINT a; RELEASE a", false, false),
+            (Postgres, "SET LOCAL search_path = a; TRUNCATE b", false, false),
+            (Postgres, "SELECT set_config('a.b', '1', true), pg_advisory_xact_lock(1)", false, false),
+            (Postgres, "SELECT set_config('a.b', '1', false)", false, true),
+            (Postgres, "SELECT pg_try_advisory_lock(1)", false, true),
+            (Postgres, "set role a", false, true),
+            (Postgres, "SELECT 1; /* a; b */ End", true, false),
+            (Sqlite, "-- a; b\nCOMMIT", true, false),
+            (MySql, "SET @tenant = 7", false, false),
+            (MySql, "SET @tenant = 7, autocommit = 0", true, true),
+            (MySql, "SET LOCAL autocommit = 0", true, true),
+            (MySql, "CALL a()", true, false),
+            (MySql, "/*!40000 ALTER TABLE a DISABLE KEYS */", true, false),
+        ] {
+            assert_eq!(
+                Risk::of(backend, sql, false),
+                Risk { may_end_transaction, may_change_session },
+                "{sql}"
+            );
+        }
+        assert_eq!(Risk::of(MySql, "SELECT 'a; b'", true), Risk::default());
+    }
+}

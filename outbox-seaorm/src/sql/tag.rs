@@ -1,0 +1,84 @@
+//! Finds the session of a transaction from another connection, to end it.
+//!
+//! The transaction holds a lock with a random name. Unlike the number of a session, that can't mean another one after a failover
+//! or behind a pooler, and it costs no request.
+
+use sea_orm::DbBackend;
+
+/// The lock of one transaction on PostgreSQL or MySQL.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Tag {
+    is_mysql: bool,
+    key: i64,
+}
+
+impl Tag {
+    pub(crate) fn new(backend: DbBackend) -> Self {
+        Self { is_mysql: backend == DbBackend::MySql, key: random_key() }
+    }
+
+    pub(crate) fn take(self) -> String {
+        let key = self.key;
+        if self.is_mysql {
+            format!("DO GET_LOCK('outbox-{key}', 0)")
+        } else {
+            format!("SELECT pg_try_advisory_xact_lock({key})")
+        }
+    }
+
+    /// Only MySQL's lock outlasts its transaction.
+    pub(crate) fn release(self) -> Option<String> {
+        self.is_mysql.then(|| format!("DO RELEASE_LOCK('outbox-{}')", self.key))
+    }
+
+    /// Returns a row if it has found the session.
+    pub(crate) fn end_session(self) -> String {
+        let key = self.key;
+        if self.is_mysql {
+            return format!(
+                "SET @outbox_session = IS_USED_LOCK('outbox-{key}'); KILL CONNECTION @outbox_session; SELECT 1"
+            );
+        }
+        end_holder(key)
+    }
+}
+
+/// A lock of PostgreSQL that outlasts its transaction, for a handler that may end that and go on.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LastingTag(i64);
+
+impl LastingTag {
+    pub(crate) fn new() -> Self {
+        Self(random_key())
+    }
+
+    pub(crate) fn take(self) -> String {
+        format!("SELECT pg_try_advisory_lock({})", self.0)
+    }
+
+    pub(crate) fn release(self) -> String {
+        format!("SELECT pg_advisory_unlock({})", self.0)
+    }
+
+    /// Behind a pooler, the session can serve others by now. So it is ended only if it is in a statement that has waited like ours.
+    pub(crate) fn end_waiting_session(self) -> String {
+        let waiting = "SELECT pid FROM pg_stat_activity WHERE state = 'active' AND query_start < now() - interval '3 s'";
+        format!("{} AND pid IN ({waiting})", end_holder(self.0))
+    }
+}
+
+/// An application can seed the generator of `fastrand`, so this doesn't use it.
+fn random_key() -> i64 {
+    let (high, low) = uuid::Uuid::now_v7().as_u64_pair();
+    ((high ^ low) >> 1).cast_signed()
+}
+
+/// Each login of PostgreSQL may end its own sessions, but a role that it has set may not.
+fn end_holder(key: i64) -> String {
+    format!(
+        "SET LOCAL ROLE NONE; SELECT pg_terminate_backend(pid) FROM pg_locks
+          WHERE locktype = 'advisory' AND classid = {} AND objid = {} AND objsubid = 1",
+        key >> 32,
+        key & 0xffff_ffff
+    )
+}

@@ -1,0 +1,152 @@
+use super::{booked, booking, execute, mixed, until_unfinished};
+use outbox_core::{HandlerError, Relay, RelayConfig, RetryPolicy, Router};
+use outbox_seaorm::{HandlerPool, SeaOrmStore, Tx};
+use outbox_tests::{
+    database::{Backend, TestDatabase, connect},
+    events::{OrderPlaced, placed},
+    for_each_database, for_each_server,
+    running::{Running, fast},
+    subject::append,
+    wait::until,
+    wire::Wire,
+};
+use sea_orm::{ConnectOptions, ConnectionTrait, Database, TransactionTrait};
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+for_each_server! {
+    the_server_ends_the_statement_of_a_handler_that_has_run_out_of_time,
+    locked_tables_cost_three_more_sessions_at_most,
+    handlers_recover_from_silence_with_a_short_time_limit,
+    handlers_recover_from_silence_with_a_short_wait_for_connections,
+}
+
+for_each_database!(a_runtime_can_end_while_its_relay_is_busy);
+
+fn short_limit() -> RelayConfig {
+    let pause = Duration::from_millis(10);
+    let retry = RetryPolicy { base: pause, cap: pause, max_attempts: 1_000, ..RetryPolicy::default() };
+    RelayConfig { handler_timeout: Duration::from_millis(700), retry, ..fast() }
+}
+
+async fn the_server_ends_the_statement_of_a_handler_that_has_run_out_of_time(database: &TestDatabase) {
+    execute(&database.db, "INSERT INTO notes VALUES ('locked', '')").await;
+    let (holder, pool) = (database.db.begin().await.unwrap(), connect(&database.url, 6).await);
+    execute(&holder, "UPDATE notes SET body = 'a'").await;
+    let update = async |event: OrderPlaced, tx: Tx| {
+        let sql = "UPDATE notes SET body = 'b'";
+        match event.order_id {
+            1 => tx.begin().await?.execute_unprepared(sql).await?,
+            _ => tx.begin_plain().await?.execute_unprepared(sql).await?,
+        };
+        Ok::<(), HandlerError>(())
+    };
+    let router = Router::builder().state(HandlerPool::new(pool.clone())).on("tests.update", update);
+    let relay =
+        Relay::new(SeaOrmStore::new(pool.clone()), router.build().unwrap()).with_config(short_limit());
+    append(&database.db, &[placed(1), placed(2)]).await;
+    for _ in 0..4 {
+        assert_eq!(
+            relay.pass_at(Some(chrono::Utc::now() + Duration::from_hours(1))).await.unwrap().retried,
+            2
+        );
+        // The server ends a session a moment after it was asked to.
+        let waits = async || database.waiting_sessions().await > 0;
+        assert!(!(waits().await && waits().await && waits().await));
+        execute(&database.db, "UPDATE outbox SET available_at = created_at, turn_at = created_at").await;
+        execute(&pool, "SELECT 1").await;
+    }
+    holder.rollback().await.unwrap();
+    let running = Running::start(relay.with_config(fast()));
+    until_unfinished(&database.db, 0).await;
+    running.stop().await;
+}
+
+async fn locked_tables_cost_three_more_sessions_at_most(database: &TestDatabase) {
+    let wire = Wire::before(&database.url).await;
+    let running = Running::start(super::accepting(&connect(&wire.url, 4).await));
+    append(&database.db, &mixed(0..4)).await;
+    until_unfinished(&database.db, 0).await;
+    let (holder, is_mysql) = (database.db.begin().await.unwrap(), database.backend == Backend::MySql);
+    let tables = ["outbox", "outbox_control", "outbox_deliveries", "outbox_lanes"];
+    let lock =
+        if is_mysql { tables.map(|table| format!("{table} WRITE")) } else { tables.map(str::to_owned) };
+    execute(&holder, &format!("LOCK TABLE {}", lock.join(", "))).await;
+    // The relay gives up most statements after 30 seconds, and then sends new ones.
+    let (locked, mut too_many) = (tokio::time::Instant::now(), 0);
+    while locked.elapsed() < Duration::from_mins(2) {
+        let sessions = database.other_sessions().await;
+        // MySQL needs a second to notice a closed connection.
+        too_many = if sessions > 4 + 3 { too_many + 1 } else { 0 };
+        assert!(too_many < 5, "{sessions} sessions");
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+    if is_mysql {
+        execute(&holder, "UNLOCK TABLES").await;
+    }
+    holder.rollback().await.unwrap();
+    append(&database.db, &mixed(4..8)).await;
+    until_unfinished(&database.db, 0).await;
+    running.stop().await;
+}
+
+async fn handlers_recover_from_silence_with_a_short_time_limit(database: &TestDatabase) {
+    recover_from_silence(database, Duration::from_hours(1), short_limit().handler_timeout).await;
+    let blames_database = "outbox_attempts WHERE error LIKE '%waited for the database%'";
+    assert!(database.count(blames_database).await > 0);
+}
+
+async fn handlers_recover_from_silence_with_a_short_wait_for_connections(database: &TestDatabase) {
+    recover_from_silence(database, Duration::from_secs(2), fast().handler_timeout).await;
+}
+
+/// All connections of the handlers fall silent on their way back to the pool.
+async fn recover_from_silence(database: &TestDatabase, wait: Duration, handler_timeout: Duration) {
+    let wire = Wire::before(&database.url).await;
+    let mut options = ConnectOptions::new(&wire.url);
+    options.max_connections(4).acquire_timeout(wait).sqlx_logging(false);
+    let handlers = Database::connect(options).await.unwrap();
+    let config = RelayConfig { handler_timeout, ..short_limit() };
+    let running = Running::start(booking(&database.db, &handlers).with_config(config));
+    append(&database.db, &mixed(0..1)).await;
+    until_unfinished(&database.db, 0).await;
+    let mut open = Vec::new();
+    for _ in 0..4 {
+        open.push(handlers.begin().await.unwrap());
+    }
+    wire.silence();
+    drop(open);
+    append(&database.db, &mixed(1..6)).await;
+    until_unfinished(&database.db, 0).await;
+    assert_eq!(booked(&database.db).await.len(), 6);
+    running.stop().await;
+}
+
+async fn a_runtime_can_end_while_its_relay_is_busy(database: &TestDatabase) {
+    let panics = Arc::new(Mutex::new(Vec::new()));
+    let (noted, report) = (panics.clone(), std::panic::take_hook());
+    std::panic::set_hook(Box::new(move |panic| {
+        if std::thread::current().name() == Some("ending") {
+            noted.lock().unwrap().push(panic.to_string());
+        }
+        report(panic);
+    }));
+    for round in 0..8 {
+        append(&database.db, &mixed(round * 100..round * 100 + 100)).await;
+        let url = database.url.clone();
+        let run = move || {
+            let mut runtime = tokio::runtime::Builder::new_multi_thread();
+            runtime.worker_threads(2).thread_name("ending").enable_all().build().unwrap().block_on(async {
+                let db = connect(&url, 10).await;
+                let before = booked(&db).await.len();
+                tokio::spawn(booking(&db, &db).run(std::future::pending()));
+                until("it is busy", async || booked(&db).await.len() > before + 30).await;
+            });
+        };
+        let thread = std::thread::Builder::new().name("ending".to_owned()).spawn(run).unwrap();
+        tokio::task::spawn_blocking(|| thread.join().unwrap()).await.unwrap();
+    }
+    assert_eq!(*panics.lock().unwrap(), [""; 0]);
+}
