@@ -74,6 +74,11 @@ impl WatchedPool {
         self.0.is_server
     }
 
+    /// A SQLite database in memory lives in its connections.
+    pub(super) fn may_close_connections(&self) -> bool {
+        self.0.is_server || driver::sqlite_file(&self.0.db).is_some_and(|file| file.is_file())
+    }
+
     fn spare(&self) -> MutexGuard<'_, Spare> {
         self.0.spare.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -168,19 +173,20 @@ impl WatchedPool {
         last.as_ref()?.1.clone()
     }
 
-    /// Sends the SQL with which a tag ends its session, on a new connection. Returns whether the server had that session.
-    pub(crate) async fn end_session(&self, sql: String) -> bool {
+    /// Cleans up after a transaction on a new connection, because the pool may have no free one. Returns whether the
+    /// statements have found a row.
+    pub(crate) async fn clean_up(&self, sql: String) -> bool {
         let _connection = self.0.last_state.lock().await;
-        match patiently(driver::send_apart(&self.0.db, sql)).await {
+        let error = match patiently(driver::send_apart(&self.0.db, sql)).await {
             Some(Ok(rows)) => return rows > 0,
-            Some(Err(error)) if is_unknown_session(&error) => {}
-            Some(Err(error)) => {
-                tracing::warn!(%error, "a cancelled statement can't be ended, and may keep its session and locks")
-            }
-            None => tracing::debug!(
-                "a cancelled statement can't be ended, because the database accepts no connection"
-            ),
-        }
+            Some(Err(error)) if is_unknown_session(&error) => return false,
+            Some(Err(error)) => error.to_string(),
+            None => "a new connection got no answer".to_owned(),
+        };
+        tracing::warn!(
+            error,
+            "a transaction that was given up can't be cleaned up, and may keep its session and locks"
+        );
         false
     }
 

@@ -210,9 +210,11 @@ impl GuardedTransaction {
         Arc::strong_count(&self.session) - 1
     }
 
-    /// Has its connection closed at the end, unless that is SQLite's.
+    /// Has its connection closed at the end, unless the database lives in it.
     pub(crate) fn retire(&self) {
-        self.session.is_retired.store(self.session.pool.as_ref().is_some_and(WatchedPool::is_server), SeqCst);
+        self.session
+            .is_retired
+            .store(self.session.pool.as_ref().is_some_and(WatchedPool::may_close_connections), SeqCst);
     }
 
     /// Ends its session from outside, whoever still uses it. Returns whether the server still had this transaction.
@@ -277,7 +279,7 @@ impl Session {
     async fn end(&self) -> bool {
         let (Some(pool), Some(tag)) = (&self.pool, self.tag().take()) else { return false };
         self.is_useless.store(true, SeqCst);
-        pool.end_session(tag.end_session()).await
+        pool.clean_up(tag.end_session()).await
     }
 }
 

@@ -65,7 +65,7 @@ impl CallTransaction {
 
     /// Whether the database has yet to answer a request of this call, as far as that can be seen.
     pub(super) fn is_waiting(&self) -> bool {
-        self.open().map_or(self.is_wanted.load(SeqCst), |tx| tx.guarded().was_interrupted())
+        self.open().map_or(self.is_wanted.load(SeqCst), OutboxTransaction::may_be_waiting)
     }
 
     pub(super) async fn begin(&self) -> Result<&OutboxTransaction, DbErr> {
@@ -95,8 +95,12 @@ impl CallTransaction {
     /// Commits with the progress. After an error, the transaction may still be [open](Self::open).
     pub(super) async fn commit(&mut self, handled: &HandledRow) -> Result<(), HandlerError> {
         let Some(Begun { tx, .. }) = self.begun.get() else { return Ok(()) };
+        tx.check_stream().await?;
+        if let Some(plain) = self.plain.get() {
+            plain.check().await?;
+        }
         if let Some(plain) = self.plain.take() {
-            plain.end(&self.witness).await?;
+            plain.release(&self.witness).await?;
         }
         let progress = Progress::new(&self.pool, handled)?;
         let stored = progress.store(tx, &self.witness).await?;

@@ -24,6 +24,9 @@ const WAITED: &str = "the time limit was over while the handler waited for the d
 /// How long the transaction has to say whether it is still the same.
 const PATIENCE: Duration = Duration::from_secs(4);
 
+/// The same for a connection that may still be in a statement, which is ended next.
+const IDLE_PATIENCE: Duration = Duration::from_secs(1);
+
 /// The driver reports the error of each dropped statement or savepoint with a later statement, which it then doesn't send.
 const TRIES: usize = 8;
 
@@ -87,9 +90,8 @@ async fn undo(call: Arc<CallTransaction>, verdict: Verdict) {
     {
         tracing::debug!(%error, "rollback of a handler's transaction failed; the database rolls it back later");
     }
-    // It waits until the server has ended the transaction.
-    if let Some(delete) = witness.delete_marker()
-        && pool.execute_unprepared(delete).await.is_ok_and(|deleted| deleted.rows_affected() > 0)
+    if let Some(sql) = witness.take_marker()
+        && pool.clean_up(sql).await
     {
         verdict.set_uncertain(ENDED_BY_HANDLER);
     }
@@ -101,7 +103,7 @@ async fn stop(call: &Arc<CallTransaction>, tx: &GuardedTransaction) -> bool {
     let is_shared = Arc::strong_count(call) > 1 || tx.savepoints() > usize::from(call.is_plain());
     let is_in_doubt = call.witness.is_in_doubt();
     match tx.get_database_backend() {
-        // Its connection can't be closed, because the database can live in it.
+        // It has no session that could be ended.
         DbBackend::Sqlite => {
             let has_ended = is_in_doubt && (lacks_guard(call, tx).await || (is_shared && call.is_plain()));
             let rollback = (is_in_doubt || is_shared).then(|| "ROLLBACK".to_owned());
@@ -110,14 +112,18 @@ async fn stop(call: &Arc<CallTransaction>, tx: &GuardedTransaction) -> bool {
             }
             has_ended
         }
-        _ if !is_in_doubt && !is_shared => false,
-        backend => {
+        _ if !is_in_doubt && !is_shared && !call.is_waiting() => false,
+        DbBackend::MySql => {
+            let has_committed = !tx.is_out_of_step()
+                && timeout(IDLE_PATIENCE, call.witness.has_counted_commit(tx)).await == Ok(true);
             tx.retire();
-            // MySQL has its marker.
-            !tx.end_session().await
-                && is_in_doubt
-                && backend != DbBackend::MySql
-                && lacks_guard(call, tx).await
+            tx.end_session().await;
+            has_committed
+        }
+        _ => {
+            tx.retire();
+            // The server finds the session only while it is in the same transaction.
+            !tx.end_session().await && is_in_doubt && lacks_guard(call, tx).await
         }
     }
 }
@@ -134,7 +140,7 @@ async fn lacks_guard(call: &CallTransaction, tx: &GuardedTransaction) -> bool {
     match (timeout(PATIENCE, ask).await, call.witness.lasting_tag()) {
         (Ok(lacks_guard), _) => lacks_guard,
         // The connection is dead, or a statement of the handler is running outside its transaction.
-        (Err(_), Some(tag)) => call.pool.db.end_session(tag.end_waiting_session()).await,
+        (Err(_), Some(tag)) => call.pool.db.clean_up(tag.end_waiting_session()).await,
         (Err(_), None) => false,
     }
 }

@@ -88,7 +88,7 @@ impl Tx {
     /// `impl IntoDatabaseExecutor`. You can use it beside that of [`begin`](Self::begin).
     ///
     /// The relay can't see its statements, so it checks the transaction before it commits. That costs five more requests, and
-    /// eight on MySQL, where the login also needs the rights to insert into the inbox and to delete from it.
+    /// nine on MySQL, where the login also needs the rights to insert into the inbox and to delete from it.
     ///
     /// # Errors
     ///

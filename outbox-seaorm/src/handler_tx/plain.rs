@@ -26,6 +26,7 @@ pub(super) struct Plain(OutboxTransaction);
 
 impl Plain {
     pub(super) async fn begin(tx: &OutboxTransaction, witness: &Witness) -> Result<Self, DbErr> {
+        tx.check_stream().await?;
         tx.check_end()?;
         witness.doubt(tx.guarded()).await?;
         tx.may_have_events();
@@ -42,19 +43,23 @@ impl Plain {
         self.0.guarded().inner()
     }
 
-    /// Keeps its changes, if all of them are still there.
-    pub(super) async fn end(self, witness: &Witness) -> Result<(), HandlerError> {
-        let explain =
-            |error, why| if has_no_savepoint(&error) { HandlerError::transient(why) } else { error.into() };
-        let backend = self.0.guarded().get_database_backend();
+    /// Returns an error unless all of its changes are still there. Don't drop it then: SeaORM may have ended its level already,
+    /// and would roll back the transaction before that can be asked what has happened.
+    pub(super) async fn check(&self) -> Result<(), HandlerError> {
         self.0.check_end()?;
-        if backend == DbBackend::MySql && !self.is_in_step().await? {
+        if self.0.guarded().get_database_backend() == DbBackend::MySql && !self.is_in_step().await? {
             return Err(HandlerError::transient(OUT_OF_STEP));
         }
-        self.0.guarded().execute_unprepared(RELEASE_GUARD).await.map_err(|error| explain(error, UNDONE))?;
+        let released = self.0.guarded().execute_unprepared(RELEASE_GUARD).await;
+        released.map(drop).map_err(|error| explain(error, UNDONE))
+    }
+
+    /// Keeps its changes, after the [check](Self::check).
+    pub(super) async fn release(self, witness: &Witness) -> Result<(), HandlerError> {
+        let is_sqlite = self.0.guarded().get_database_backend() == DbBackend::Sqlite;
         // SeaORM releases its innermost savepoint. If that is one of the handler, it has just disappeared with the guard.
         self.0.commit().await.map_err(|error| {
-            if backend == DbBackend::Sqlite && has_no_savepoint(&error) {
+            if is_sqlite && has_no_savepoint(&error) {
                 // Nothing can stop its holder from writing later.
                 witness.set_ended();
             }
@@ -73,4 +78,9 @@ impl Plain {
         let answer = self.0.guarded().query_one_raw(echo).await?;
         Ok(answer.and_then(|row| row.try_get_by_index::<Vec<u8>>(0).ok()) == Some(sent.into_bytes()))
     }
+}
+
+/// The error of a statement that releases a savepoint.
+fn explain(error: DbErr, why_it_is_gone: &'static str) -> HandlerError {
+    if has_no_savepoint(&error) { HandlerError::transient(why_it_is_gone) } else { error.into() }
 }

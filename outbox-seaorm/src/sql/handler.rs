@@ -19,10 +19,12 @@ macro_rules! settings {
     };
 }
 
+/// Where it can, the server also looks whether the client has gone. That ends a statement if no further connection is accepted.
 const POSTGRES_BEGIN: &str = concat!(
     "SELECT set_config('outbox.settings', CAST(",
     settings!("current_setting('", "')"),
-    " AS text), true); SAVEPOINT outbox_handler"
+    " AS text), true), CASE WHEN CAST(current_setting('server_version_num') AS integer) >= 140000 AND version() LIKE '%linux%' \
+    THEN set_config('client_connection_check_interval', '1000', true) END; SAVEPOINT outbox_handler"
 );
 
 /// Deferred triggers run first, because they need the handler's settings.
@@ -47,7 +49,10 @@ const MYSQL_SETTINGS: [&str; 9] = [
 
 pub(crate) const MYSQL_DATABASE: &str = "SELECT DATABASE()";
 
-/// Nothing can be stored after the current transaction has ended, so its marker tells the whole truth.
+/// Its second column counts the COMMITs of the session, also those in procedures.
+pub(crate) const MYSQL_COMMITS: &str = "SHOW SESSION STATUS LIKE 'Com_commit'";
+
+/// After the current transaction, only one that asks for READ WRITE can store anything.
 pub(crate) const MYSQL_FORBID_LATER_WRITES: &str = "SET SESSION TRANSACTION READ ONLY";
 
 pub(crate) const SQLITE_RESTORE: &str = "PRAGMA query_only = OFF";
@@ -68,8 +73,11 @@ pub(crate) fn mysql_save() -> String {
 
 pub(crate) fn mysql_restore(database: Option<&str>) -> String {
     let settings = MYSQL_SETTINGS.map(|name| format!("{name} = @outbox_{name}")).join(", ");
-    let database = database.map(|name| format!("; USE `{}`", name.replace('`', "``"))).unwrap_or_default();
-    format!("SET {settings}; SET SESSION TRANSACTION READ WRITE{database}")
+    format!("SET {settings}; {}SET SESSION TRANSACTION READ WRITE", mysql_use(database))
+}
+
+fn mysql_use(database: Option<&str>) -> String {
+    database.map(|name| format!("USE `{}`; ", name.replace('`', "``"))).unwrap_or_default()
 }
 
 /// A record in the inbox of MySQL that is stored if, and only if, the handler has committed its transaction itself.
@@ -88,5 +96,10 @@ impl Marker {
             ),
             delete: format!("DELETE FROM {inbox} WHERE consumer = 'outbox.call' AND message_id = X'{id}'"),
         }
+    }
+
+    /// For another connection: waits until the transaction has ended, deletes the marker, and returns a row if it was stored.
+    pub(crate) fn take(&self, database: Option<&str>) -> String {
+        format!("{}{}; SELECT 1 FROM DUAL WHERE ROW_COUNT() > 0", mysql_use(database), self.delete)
     }
 }

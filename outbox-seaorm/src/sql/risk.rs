@@ -8,7 +8,7 @@ use sea_orm::DbBackend;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Risk {
     pub(crate) may_end_transaction: bool,
-    /// It can leave a setting or a lock for the next user of the connection.
+    /// It can leave a setting, a lock or a temporary table for the next user of the connection.
     pub(crate) may_change_session: bool,
 }
 
@@ -18,8 +18,10 @@ const ORDINARY: [&str; 9] =
 /// PostgreSQL and SQLite end a transaction only at one of these words. MySQL does that at many statements.
 const ENDINGS: [&str; 5] = ["commit", "rollback", "end", "abort", "prepare"];
 
-const OF_SESSION: [&str; 6] = ["set", "use", "reset", "discard", "listen", "pragma"];
-const OF_TRANSACTION: [&str; 3] = ["set local", "set constraints", "set transaction"];
+const OF_SESSION: [&str; 7] = ["set", "use", "reset", "discard", "deallocate", "listen", "pragma"];
+const OF_TRANSACTION: [&str; 4] =
+    ["set local", "set constraints", "set transaction", "pragma defer_foreign_keys"];
+const TEMPORARY_TABLES: [&str; 4] = ["temp table", "temporary table", "into temp ", "into temporary "];
 const SESSION_LOCKS: [&str; 2] = ["advisory_lock", "get_lock"];
 
 impl Risk {
@@ -30,6 +32,7 @@ impl Risk {
         let mut risk = Self {
             may_end_transaction: false,
             may_change_session: contains(&SESSION_LOCKS)
+                || (contains(&TEMPORARY_TABLES) && !sql.contains("on commit drop"))
                 || (sql.contains("set_config") && sql.contains("false")),
         };
         // A semicolon in a string or a comment only adds a suspicion.
@@ -84,6 +87,7 @@ mod tests {
             (Postgres, "SELECT pg_try_advisory_lock(1)", false, true),
             (Postgres, "set role a", false, true),
             (Postgres, "SELECT 1; /* a; b */ End", true, false),
+            (Sqlite, "CREATE TEMP TABLE a (n INT)", false, true),
             (Sqlite, "-- a; b\nCOMMIT", true, false),
             (MySql, "SET @tenant = 7", false, false),
             (MySql, "SET @tenant = 7, autocommit = 0", true, true),

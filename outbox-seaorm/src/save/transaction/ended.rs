@@ -22,6 +22,15 @@ pub(super) async fn is_outside(tx: &impl ConnectionTrait) -> bool {
     }
 }
 
+/// Returns the error of the last statement, if MySQL has sent it after rows and the caller has stopped reading. The driver would
+/// report it with the next statement, and a check of ours would hide it.
+pub(super) async fn late_error(tx: &impl ConnectionTrait) -> Result<(), DbErr> {
+    if tx.get_database_backend() != DbBackend::MySql {
+        return Ok(());
+    }
+    tx.execute_unprepared("DO 0").await.map(drop)
+}
+
 /// Returns an error if PostgreSQL will roll back instead of committing, because a statement failed and its error was
 /// ignored. It reports success for such a COMMIT.
 pub(crate) async fn check_alive(tx: &impl ConnectionTrait) -> Result<(), DbErr> {

@@ -36,6 +36,8 @@ struct Health {
     open: AtomicUsize,
     /// Whether a statement failed, or may have. PostgreSQL then reports success for a COMMIT that stores nothing.
     has_failed: AtomicBool,
+    /// Whether the last statement was a stream, whose end and errors aren't seen.
+    has_stream: AtomicBool,
     /// Whether it may have stored events.
     has_events: AtomicBool,
 }
@@ -146,6 +148,14 @@ impl Level {
     /// Notes that the commit has to wake relays.
     pub(super) fn may_have_events(&self) {
         self.health.has_events.store(true, SeqCst);
+    }
+
+    pub(super) fn set_stream(&self, has_stream: bool) {
+        self.health.has_stream.store(has_stream, SeqCst);
+    }
+
+    pub(super) fn has_stream(&self) -> bool {
+        self.health.has_stream.load(SeqCst)
     }
 
     pub(super) fn has_events(&self) -> bool {

@@ -12,7 +12,7 @@ use crate::{
     connection::GuardedTransaction,
     sql::{immediate, may_undo_transaction, risk::Risk, unconfirmed},
 };
-use ended::is_outside;
+use ended::{is_outside, late_error};
 use health::Level;
 use outbox_core::{
     spi::{OutcomeReader, OutcomeWriter},
@@ -141,7 +141,7 @@ impl OutboxTransaction {
     /// The same for changes that can be repeated safely. It wakes relays only
     /// if a statement has named the outbox, because a claim after each call of a handler would cost more than the call.
     pub(crate) async fn commit_repeatable(self) -> Result<(), DbErr> {
-        let checked = self.check_end();
+        let checked = self.check_stream().await.and_then(|()| self.check_end());
         let Self { inner, outcome, level, witness } = self;
         // The last statement of a handler's transaction is its progress, which has succeeded.
         let must_ask = level.has_failed() && !level.is_savepoint() && witness.is_none();
@@ -236,7 +236,10 @@ impl OutboxTransaction {
         statement: impl Future<Output = Result<T, DbErr>>,
     ) -> Result<T, DbErr> {
         self.prepare(text).await?;
-        let result = self.inner.unwatched(statement).await;
+        let mut result = self.inner.unwatched(statement).await;
+        if text.risk.may_end_transaction && result.is_ok() {
+            result = late_error(&self.inner).await.and(result);
+        }
         if result.as_ref().is_err_and(may_undo_transaction) && has_ended(&self.inner).await {
             self.level.was_undone();
         }
@@ -255,6 +258,7 @@ impl OutboxTransaction {
     async fn prepare(&self, text: Text) -> Result<(), DbErr> {
         self.notice_interruption();
         self.level.check()?;
+        self.check_stream().await?;
         match &self.witness {
             // Boxed to keep the future of each statement small.
             Some(witness) if text.risk != Risk::default() => {
@@ -262,6 +266,29 @@ impl OutboxTransaction {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Finds out whether the database has rolled back during a stream. Later statements would be committed at once.
+    pub(crate) async fn check_stream(&self) -> Result<(), DbErr> {
+        if !self.level.has_stream() || self.inner.is_out_of_step() {
+            return Ok(());
+        }
+        let ask = async {
+            let late = late_error(&self.inner).await;
+            if has_ended(&self.inner).await {
+                self.level.was_undone();
+            }
+            late
+        };
+        // Boxed to keep the future of each statement small.
+        let late = Box::pin(ask).await;
+        self.level.set_stream(false);
+        self.level.track(late).and_then(|()| self.level.check())
+    }
+
+    /// Whether a statement may still be running although no one waits for it.
+    pub(crate) fn may_be_waiting(&self) -> bool {
+        self.inner.was_interrupted() || self.level.has_stream()
     }
 
     pub(crate) fn top(inner: GuardedTransaction, witness: Option<Arc<Witness>>) -> Self {
@@ -347,7 +374,7 @@ impl StreamTrait for OutboxTransaction {
             self.prepare(self.read(&statement.sql, true)).await?;
             // Errors of the stream aren't seen here.
             self.level.may_have_failed();
-            self.inner.inner().stream_raw(statement).await
+            self.inner.inner().stream_raw(statement).await.inspect(|_| self.level.set_stream(true))
         })
     }
 }
@@ -383,6 +410,7 @@ impl TransactionTrait for OutboxTransaction {
 
     async fn begin_with_options(&self, options: TransactionOptions) -> Result<Self, DbErr> {
         self.notice_interruption();
+        self.check_stream().await?;
         let inner = self.level.creates_savepoint(self.inner.savepoint(options)).await?;
         let outcome = OutcomeWriter::new(Some(self.outcome.reader()));
         NEW_SAVEPOINT.set(Some(outcome.reader().clone()));

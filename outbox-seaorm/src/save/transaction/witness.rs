@@ -4,7 +4,7 @@ use crate::{
     connection::GuardedTransaction,
     sql::{
         Fault, fault,
-        handler::{self, MYSQL_DATABASE, MYSQL_FORBID_LATER_WRITES, Marker, SQLITE_RESTORE},
+        handler::{self, MYSQL_COMMITS, MYSQL_DATABASE, MYSQL_FORBID_LATER_WRITES, Marker, SQLITE_RESTORE},
         names::QuotedNames,
         risk::Risk,
         tag::LastingTag,
@@ -30,6 +30,7 @@ pub(crate) struct Witness {
 #[derive(Debug)]
 struct MySqlSession {
     database: Option<String>,
+    commits: Option<String>,
     marker: Marker,
     is_marked: AtomicBool,
 }
@@ -78,11 +79,11 @@ impl Witness {
 
     async fn mark(&self, tx: &GuardedTransaction) -> Result<(), DbErr> {
         let save = async || {
-            let database = tx.query_one_raw(Statement::from_string(DbBackend::MySql, MYSQL_DATABASE)).await?;
-            let database = database.map(|row| row.try_get_by_index(0)).transpose()?.flatten();
+            let (database, commits) = (text(tx, MYSQL_DATABASE, 0).await?, text(tx, MYSQL_COMMITS, 1).await?);
             tx.execute_unprepared(&handler::mysql_save()).await?;
             Ok::<_, DbErr>(MySqlSession {
                 database,
+                commits,
                 marker: Marker::new(&self.names),
                 is_marked: false.into(),
             })
@@ -111,12 +112,25 @@ impl Witness {
         self.postgres.get().copied()
     }
 
-    /// The statement that deletes the marker, if there is one.
-    pub(crate) fn delete_marker(&self) -> Option<&str> {
-        self.mysql
-            .get()
-            .filter(|session| session.is_marked.load(SeqCst))
-            .map(|session| &*session.marker.delete)
+    fn marked(&self) -> Option<&MySqlSession> {
+        self.mysql.get().filter(|session| session.is_marked.load(SeqCst))
+    }
+
+    /// The statements that look for the marker on another connection, if there is one.
+    pub(crate) fn take_marker(&self) -> Option<String> {
+        self.marked().map(|session| session.marker.take(session.database.as_deref()))
+    }
+
+    /// Whether MySQL has counted a COMMIT. The marker misses that of a later transaction.
+    pub(crate) async fn has_counted_commit(&self, tx: &GuardedTransaction) -> bool {
+        let Some(session) = self.mysql.get() else { return false };
+        // The first error can be that of an earlier statement.
+        for _ in 0..2 {
+            if let Ok(Some(commits)) = text(tx, MYSQL_COMMITS, 1).await {
+                return Some(commits) != session.commits;
+            }
+        }
+        false
     }
 
     /// The statements that undo the handler's settings, and what was done here.
@@ -127,8 +141,13 @@ impl Witness {
             (backend == DbBackend::Sqlite && may_have_settings).then(|| SQLITE_RESTORE.to_owned()),
             self.lasting_tag().map(LastingTag::release),
             self.mysql.get().map(|session| handler::mysql_restore(session.database.as_deref())),
-            self.delete_marker().map(str::to_owned),
+            self.marked().map(|session| session.marker.delete.clone()),
         ];
         statements.into_iter().flatten().collect()
     }
+}
+
+async fn text(tx: &GuardedTransaction, sql: &str, column: usize) -> Result<Option<String>, DbErr> {
+    let rows = tx.query_all_raw(Statement::from_string(DbBackend::MySql, sql)).await?;
+    Ok(rows.first().map(|row| row.try_get_by_index(column)).transpose()?.flatten())
 }

@@ -32,6 +32,9 @@ mod neighbours;
 /// Handlers that call code which takes SeaORM's own transaction.
 mod plain;
 
+/// Streams, procedures and other ways in which the result of a statement is easy to miss.
+mod unseen;
+
 /// Messages that a consumer receives twice.
 mod received;
 

@@ -121,19 +121,13 @@ pub(super) async fn too_many_sessions(database: &TestDatabase) -> i64 {
 
 /// No call has left a statement, a transaction or a lock behind, although the pool is still open.
 pub(super) async fn until_no_session_is_left(database: &TestDatabase) {
-    let left = match database.backend {
-        // Only the test itself has a transaction.
-        Backend::Postgres => {
-            "pg_stat_activity WHERE datname = current_database() AND backend_type = 'client backend' AND pid <> pg_backend_pid()
-               AND (state <> 'idle' AND query NOT LIKE '%n = 1%' OR pid IN (SELECT pid FROM pg_locks WHERE locktype = 'advisory'))"
-        }
-        Backend::MySql => {
-            "(SELECT 0 AS n UNION SELECT 1 UNION SELECT 2 UNION SELECT 3) AS locks WHERE IS_USED_LOCK(CONCAT(DATABASE(), n))"
-        }
-        Backend::Sqlite => "scratch",
-    };
-    until("no session or lock is left", async || database.count(left).await == 0).await;
+    // Only the test itself has a transaction.
+    let on_postgres = "pg_stat_activity WHERE datname = current_database() AND backend_type = 'client backend' AND pid <> pg_backend_pid()
+        AND (state <> 'idle' AND query NOT LIKE '%n = 1%' OR pid IN (SELECT pid FROM pg_locks WHERE locktype = 'advisory'))";
+    let on_mysql = "(SELECT 0 AS n UNION SELECT 1 UNION SELECT 2 UNION SELECT 3) AS locks WHERE IS_USED_LOCK(CONCAT(DATABASE(), n))";
     if database.backend != Backend::Sqlite {
+        let left = if database.backend == Backend::Postgres { on_postgres } else { on_mysql };
+        until("no session or lock is left", async || database.count(left).await == 0).await;
         until("no session waits", async || database.waiting_sessions().await == 0).await;
     }
     let locks = "UPDATE counters SET n = 0 WHERE id = 1; UPDATE counters SET n = 0 WHERE id = 2";

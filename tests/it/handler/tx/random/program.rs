@@ -86,7 +86,7 @@ fn ddl(backend: Backend) -> Action {
     match backend {
         Backend::Postgres => Action::Sql("TRUNCATE scratch"),
         Backend::MySql => Action::Ending("TRUNCATE scratch"),
-        Backend::Sqlite => Action::Sql("DROP TABLE scratch; CREATE TABLE scratch (n INT)"),
+        Backend::Sqlite => Action::Sql("DROP TABLE IF EXISTS scratch; CREATE TABLE scratch (n INT)"),
     }
 }
 
