@@ -106,6 +106,10 @@ impl CallTransaction {
         let stored = progress.store(tx, &self.witness).await?;
         let Some(Begun { tx, permit }) = self.begun.take() else { return Ok(()) };
         if let Err(refusal) = stored {
+            if self.witness.is_in_doubt() {
+                // The error may have come before the session was restored.
+                tx.guarded().retire();
+            }
             // The reason matters more than the error of a failing rollback.
             drop(tx.rollback().await);
             return progress.explain(refusal).await;

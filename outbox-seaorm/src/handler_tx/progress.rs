@@ -44,6 +44,9 @@ impl<'a> Progress<'a> {
     ) -> Result<Result<(), Refusal>, DbErr> {
         tx.check_end()?;
         let (tx, mut statements) = (tx.guarded(), vec![RELEASE_GUARD.to_owned()]);
+        if witness.may_have_lost_a_tag() {
+            tx.retire();
+        }
         if witness.is_in_doubt() {
             // If a later statement fails, this shows that the transaction hasn't ended.
             statements.push(CREATE_GUARD.to_owned());

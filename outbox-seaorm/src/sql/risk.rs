@@ -73,7 +73,7 @@ fn sets_one_user_variable(statement: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use DbBackend::{MySql, Postgres, Sqlite};
+    use sea_orm::DatabaseBackend::{MySql, Postgres, Sqlite};
 
     #[test]
     fn only_unusual_statements_are_suspected() {

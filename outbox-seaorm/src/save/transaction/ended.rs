@@ -11,15 +11,13 @@ pub(in crate::save) async fn has_ended(tx: &impl ConnectionTrait) -> bool {
 
 /// Whether the connection is in no transaction.
 pub(super) async fn is_outside(tx: &impl ConnectionTrait) -> bool {
-    match tx.get_database_backend() {
+    if tx.get_database_backend() == DbBackend::Sqlite {
         // BEGIN succeeds only outside a transaction.
-        DbBackend::Sqlite => tx.execute_unprepared("BEGIN; ROLLBACK").await.is_ok(),
-        // A savepoint lasts only inside one.
-        _ => {
-            let answer = tx.execute_unprepared("SAVEPOINT outbox_open; RELEASE SAVEPOINT outbox_open").await;
-            answer.is_err_and(|error| has_no_savepoint(&error))
-        }
+        return tx.execute_unprepared("BEGIN; ROLLBACK").await.is_ok();
     }
+    // A savepoint lasts only inside one.
+    let answer = tx.execute_unprepared("SAVEPOINT outbox_open; RELEASE SAVEPOINT outbox_open").await;
+    answer.is_err_and(|error| has_no_savepoint(&error))
 }
 
 /// Returns the error of the last statement, if MySQL has sent it after rows and the caller has stopped reading. The driver would

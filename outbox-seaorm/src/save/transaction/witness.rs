@@ -11,7 +11,7 @@ use crate::{
     },
 };
 use sea_orm::{ConnectionTrait, DbBackend, DbErr, Statement};
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use tokio::sync::OnceCell;
 
 /// All levels of a handler's transaction share it. It sends nothing while the handler has only ordinary statements.
@@ -23,6 +23,8 @@ pub(crate) struct Witness {
     has_ended: AtomicBool,
     has_changed_session: AtomicBool,
     postgres: OnceCell<LastingTag>,
+    /// The requests for such a tag that were dropped. Only closing the connection releases their locks.
+    unanswered_tags: AtomicUsize,
     mysql: OnceCell<MySqlSession>,
 }
 
@@ -43,6 +45,7 @@ impl Witness {
             has_ended: false.into(),
             has_changed_session: false.into(),
             postgres: OnceCell::new(),
+            unanswered_tags: 0.into(),
             mysql: OnceCell::new(),
         }
     }
@@ -68,7 +71,10 @@ impl Witness {
         self.is_in_doubt.store(true, SeqCst);
         let take_tag = async || {
             let tag = LastingTag::new();
-            tx.execute_unprepared(&tag.take()).await.map(|_| tag)
+            self.unanswered_tags.fetch_add(1, SeqCst);
+            let taken = tx.execute_unprepared(&tag.take()).await;
+            self.unanswered_tags.fetch_sub(1, SeqCst);
+            taken.map(|_| tag)
         };
         match tx.get_database_backend() {
             DbBackend::Postgres => self.postgres.get_or_try_init(take_tag).await.map(drop),
@@ -106,6 +112,10 @@ impl Witness {
 
     pub(crate) fn has_ended(&self) -> bool {
         self.has_ended.load(SeqCst)
+    }
+
+    pub(crate) fn may_have_lost_a_tag(&self) -> bool {
+        self.unanswered_tags.load(SeqCst) > 0
     }
 
     pub(crate) fn lasting_tag(&self) -> Option<LastingTag> {

@@ -108,7 +108,10 @@ pub(super) async fn too_many_sessions(database: &TestDatabase) -> i64 {
     // The store and the `HandlerPool` may open three more each.
     let allowed = i64::from(POOL) + 2 * 3;
     let mut times = 0;
-    while database.backend != Backend::Sqlite {
+    if database.backend == Backend::Sqlite {
+        return std::future::pending().await;
+    }
+    loop {
         tokio::time::sleep(Duration::from_millis(300)).await;
         let sessions = database.other_sessions().await;
         times = if sessions > allowed { times + 1 } else { 0 };
@@ -116,7 +119,6 @@ pub(super) async fn too_many_sessions(database: &TestDatabase) -> i64 {
             return sessions;
         }
     }
-    std::future::pending().await
 }
 
 /// No call has left a statement, a transaction or a lock behind, although the pool is still open.
