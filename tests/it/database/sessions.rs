@@ -1,13 +1,13 @@
 use super::{booked, booking, execute, mixed, until_unfinished};
 use outbox_core::{HandlerError, Relay, RelayConfig, RetryPolicy, Router};
-use outbox_seaorm::{HandlerPool, SeaOrmStore, Tx};
+use outbox_seaorm::{HandlerPool, OutboxTransaction, SeaOrmStore, Tx};
 use outbox_tests::{
     database::{Backend, TestDatabase, connect},
     events::{OrderPlaced, placed},
     for_each_database, for_each_server,
     running::{Running, fast},
     subject::append,
-    wait::until,
+    wait::{polls, until},
     wire::Wire,
 };
 use sea_orm::{ConnectOptions, ConnectionTrait, Database, TransactionTrait};
@@ -23,7 +23,10 @@ for_each_server! {
     handlers_recover_from_silence_with_a_short_wait_for_connections,
 }
 
-for_each_database!(a_runtime_can_end_while_its_relay_is_busy);
+for_each_database! {
+    a_runtime_can_end_while_its_relay_is_busy,
+    a_broken_transaction_can_be_spawned_during_a_shutdown on [mysql], // Others stay usable after a dropped statement.
+}
 
 fn short_limit() -> RelayConfig {
     let pause = Duration::from_millis(10);
@@ -52,9 +55,9 @@ async fn the_server_ends_the_statement_of_a_handler_that_has_run_out_of_time(dat
             relay.pass_at(Some(chrono::Utc::now() + Duration::from_hours(1))).await.unwrap().retried,
             2
         );
-        // The server ends a session a moment after it was asked to.
-        let waits = async || database.waiting_sessions().await > 0;
-        assert!(!(waits().await && waits().await && waits().await));
+        // MySQL itself would end the wait after 50 seconds.
+        let ended = until("no session waits", async || database.waiting_sessions().await == 0);
+        tokio::time::timeout(Duration::from_secs(40), ended).await.unwrap();
         execute(&database.db, "UPDATE outbox SET available_at = created_at, turn_at = created_at").await;
         execute(&pool, "SELECT 1").await;
     }
@@ -124,15 +127,21 @@ async fn recover_from_silence(database: &TestDatabase, wait: Duration, handler_t
     running.stop().await;
 }
 
-async fn a_runtime_can_end_while_its_relay_is_busy(database: &TestDatabase) {
+/// The panics of the threads with this name, also those that are caught.
+fn note_panics(thread: &'static str) -> Arc<Mutex<Vec<String>>> {
     let panics = Arc::new(Mutex::new(Vec::new()));
     let (noted, report) = (panics.clone(), std::panic::take_hook());
     std::panic::set_hook(Box::new(move |panic| {
-        if std::thread::current().name() == Some("ending") {
+        if std::thread::current().name() == Some(thread) {
             noted.lock().unwrap().push(panic.to_string());
         }
         report(panic);
     }));
+    panics
+}
+
+async fn a_runtime_can_end_while_its_relay_is_busy(database: &TestDatabase) {
+    let panics = note_panics("ending");
     for round in 0..8 {
         append(&database.db, &mixed(round * 100..round * 100 + 100)).await;
         let url = database.url.clone();
@@ -149,4 +158,22 @@ async fn a_runtime_can_end_while_its_relay_is_busy(database: &TestDatabase) {
         tokio::task::spawn_blocking(|| thread.join().unwrap()).await.unwrap();
     }
     assert_eq!(*panics.lock().unwrap(), [""; 0]);
+}
+
+/// The runtime drops the task inside `spawn`, where no other runtime can be entered. Tokio catches a panic of that drop.
+async fn a_broken_transaction_can_be_spawned_during_a_shutdown(database: &TestDatabase) {
+    let db = connect(&database.url, 1).await;
+    let tx = OutboxTransaction::begin(&db).await.unwrap();
+    assert!(polls(1, tx.execute_unprepared("DO SLEEP(1)")).await.is_none());
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let ended = runtime.handle().clone();
+    runtime.shutdown_background();
+    let panics = note_panics("spawning");
+    let spawn = move || {
+        let _entered = ended.enter();
+        tokio::spawn(async move { drop(tx) });
+    };
+    std::thread::Builder::new().name("spawning".to_owned()).spawn(spawn).unwrap().join().unwrap();
+    assert_eq!(*panics.lock().unwrap(), [""; 0]);
+    execute(&db, "SELECT 1").await;
 }
