@@ -185,7 +185,7 @@ impl<C: Source, S: InboundStore> Consumer<C, S> {
         let (started, has_started) = oneshot::channel();
         let Self { source, relay, reader, max_unfinished, max_message_bytes, keeps_unhandled } = self;
         let (subscription, store) = (source.name().to_owned(), relay.store().clone());
-        if relay.deletes_at_once() {
+        if relay.retention().deletes_at_once() {
             store.keep_records();
         }
         if relay.router().routes().is_empty() && !keeps_unhandled {

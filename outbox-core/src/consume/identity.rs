@@ -56,7 +56,7 @@ fn derived_id(event: &Envelope) -> Option<MessageId> {
 /// Finds the new events of a batch when rows are deleted at once. It needs only a set of ids, its records.
 #[derive(Debug, Default)]
 pub struct Records {
-    /// The stored ones. Those that are missing of [`ids_of`](Self::ids_of) don't exist.
+    /// The records of [`ids_of`](Self::ids_of) that the store has.
     pub stored: BTreeSet<MessageId>,
 }
 

@@ -265,6 +265,11 @@ impl RelayConfig {
 }
 
 impl Retention {
+    /// Whether a row is deleted instead of being marked as dispatched.
+    pub(crate) fn deletes_at_once(&self) -> bool {
+        self.dispatched == Some(Duration::ZERO)
+    }
+
     fn ages(&self) -> impl Iterator<Item = Duration> {
         [self.dispatched, self.resolved, self.history].into_iter().flatten()
     }

@@ -18,7 +18,6 @@ use crate::{
 use std::{
     future::{Future, pending},
     sync::Arc,
-    time::Duration,
 };
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -108,7 +107,7 @@ impl<S: OutboxStore> Engine<S> {
         if let Some(AttemptResult::Dead(letter)) = &mut result {
             letter.handler = handler;
         }
-        let is_kept = self.context.config.retention.dispatched != Some(Duration::ZERO);
+        let is_kept = !self.context.config.retention.deletes_at_once();
         // A delivery is only a copy.
         if is_delivered || (transition == Transition::Dispatched && !is_kept) {
             transition = Transition::Deleted;

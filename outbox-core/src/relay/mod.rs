@@ -167,9 +167,8 @@ impl<S: OutboxStore> Relay<S> {
         })
     }
 
-    /// Whether it deletes a row instead of marking it as dispatched.
-    pub(crate) fn deletes_at_once(&self) -> bool {
-        self.config.retention.dispatched.is_some_and(|age| age.is_zero())
+    pub(crate) fn retention(&self) -> Retention {
+        self.config.retention
     }
 
     /// The relay's store.

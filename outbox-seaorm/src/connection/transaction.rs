@@ -217,7 +217,7 @@ impl GuardedTransaction {
             .store(self.session.pool.as_ref().is_some_and(WatchedPool::may_close_connections), SeqCst);
     }
 
-    /// Ends its session from outside, whoever still uses it. Returns whether the server still had this transaction.
+    /// Ends its session from another connection, even if a task still uses it. Returns whether the server still had this transaction.
     pub(crate) async fn end_session(&self) -> bool {
         self.session.end().await
     }

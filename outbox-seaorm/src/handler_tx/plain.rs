@@ -67,7 +67,7 @@ impl Plain {
         })
     }
 
-    /// After a dropped statement, MySQL's driver can take the rest of its answer for that of the next one.
+    /// After a dropped statement, MySQL's driver can mistake the rest of the answer for the next statement's answer.
     async fn is_in_step(&self) -> Result<bool, DbErr> {
         let sent = uuid::Uuid::now_v7().to_string();
         let echo = Statement::from_sql_and_values(

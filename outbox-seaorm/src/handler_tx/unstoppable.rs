@@ -19,7 +19,7 @@ struct Rest<T: Send + 'static>(Option<Pin<Box<dyn Future<Output = T> + Send>>>);
 
 impl<T: Send> Drop for Rest<T> {
     fn drop(&mut self) {
-        // The panic may be that of the work.
+        // The work itself may have panicked, and then it can't be polled again.
         if let (Some(work), Ok(runtime), false) =
             (self.0.take(), Handle::try_current(), std::thread::panicking())
         {

@@ -30,7 +30,7 @@ async fn send(broker: &MemoryBroker, store: &impl InboundStore, id: MessageId, s
         .await;
 }
 
-/// Five of these messages are new. The same id of another source is no copy.
+/// Five of these messages are new. A message isn't a copy if it has a known id but another source.
 async fn consume(store: &impl InboundStore, router: RouterBuilder) {
     let (broker, [a, b, c]) = (MemoryBroker::default(), [(); 3].map(|()| MessageId::new()));
     let consumer = Consumer::new(broker.subscribe("tests", "orders"), store.clone(), router.build().unwrap());

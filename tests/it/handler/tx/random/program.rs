@@ -14,7 +14,7 @@ pub(super) struct Program {
 pub(super) struct Step {
     pub(super) action: Action,
     pub(super) ignores_error: bool,
-    /// Its future is dropped after so many polls.
+    /// The number of polls after which its future is dropped.
     pub(super) polls: Option<usize>,
 }
 
