@@ -10,7 +10,7 @@ type Source = Box<dyn Error + Send + Sync>;
 
 /// An error of a handler, and what the relay does about it.
 ///
-/// `?` converts every [`std::error::Error`] to a **transient** error: the message is retried after a backoff until its
+/// `?` converts every [`std::error::Error`], an `anyhow::Error`, a boxed error and a text to a **transient** error: the message is retried after a backoff until its
 /// attempts are used up. With [`terminal`](Self::terminal) it becomes a dead letter at once.
 ///
 /// `HandlerError` itself doesn't implement `Error`, because that would rule out the conversion.
@@ -111,13 +111,13 @@ impl HandlerError {
     }
 }
 
-impl<E: Error + Send + Sync + 'static> From<E> for HandlerError {
+impl<E: Into<Source>> From<E> for HandlerError {
     fn from(error: E) -> Self {
+        let error: Source = error.into();
         #[cfg(feature = "seal")]
         {
             use crate::event::sensitive::SealError;
-            let any: &dyn std::any::Any = &error;
-            if any.downcast_ref::<SealError>().is_some_and(SealError::is_final) {
+            if error.downcast_ref::<SealError>().is_some_and(SealError::is_final) {
                 return Self::terminal(error);
             }
         }
@@ -155,8 +155,7 @@ impl fmt::Debug for HandlerError {
 /// # assert!(check(1).is_ok() && check(-1).is_err());
 /// ```
 pub trait ResultExt<T>: sealed::Sealed {
-    /// Converts the error with [`HandlerError::transient`], which `?` does too. For errors that `?` doesn't convert, such
-    /// as `anyhow::Error`.
+    /// Converts the error with [`HandlerError::transient`], which `?` does too.
     ///
     /// # Errors
     ///

@@ -87,7 +87,7 @@ pub trait HandlerFn<First, Args>: Send + Sync + 'static {
 #[diagnostic::on_unimplemented(
     message = "a handler returns `Result<(), E>`, and this one returns `{Self}`",
     label = "not the result of a handler",
-    note = "`E` is `HandlerError` or any `std::error::Error`; convert other errors with `.map_err(HandlerError::transient)`"
+    note = "`E` is `HandlerError`, `anyhow::Error`, or any `std::error::Error` that is `Send` and `Sync`"
 )]
 pub trait HandlerOutput {
     /// Converts the error.

@@ -14,7 +14,7 @@ async fn value(event: OrderPlaced) -> Result<u32, HandlerError> {
 }
 
 #[handler(id = "mail.confirm-again")]
-async fn text(event: OrderPlaced) -> Result<(), String> {
+async fn code(event: OrderPlaced) -> Result<(), u32> {
     Ok(())
 }
 
