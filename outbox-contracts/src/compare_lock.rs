@@ -2,7 +2,7 @@
 
 use crate::{
     canonical::canonicalize,
-    compare::differences,
+    compare::{differences, round_trip},
     difference::{Compatibility, Difference},
     errors::ContractError,
     lock::{Lock, LockedEvent, State},
@@ -21,10 +21,10 @@ pub(crate) struct LockComparison {
 }
 
 /// Compares the events `own` with the lock. The other events in `all` count only as readers of removed ones.
-pub(crate) fn compare(lock: Lock, own: &[Event], all: &[Event]) -> LockComparison {
+pub(crate) fn compare(lock: Lock, own: &[Event], all: &[Event], needs_all_fields: bool) -> LockComparison {
     let mut comparison = LockComparison { errors: Vec::new(), unrecorded: Vec::new(), lock };
     for event in own {
-        comparison.compare_event(event);
+        comparison.compare_event(event, needs_all_fields);
     }
     for locked in comparison.lock.events.clone() {
         if !locked.retired && !own.iter().any(|event| is_same(&locked, event)) {
@@ -57,9 +57,9 @@ fn aliases(event: &EventDescriptor) -> Vec<String> {
 }
 
 impl LockComparison {
-    fn compare_event(&mut self, event: Event) {
+    fn compare_event(&mut self, event: Event, needs_all_fields: bool) {
         let state = State::new(event);
-        let differences = differences(&state.written, &state.readable, Compatibility::RoundTrip);
+        let differences = round_trip(&state.written, &state.readable, needs_all_fields);
         if !differences.is_empty() {
             let (event, declared) = (event.event_name(), event.declared_at());
             return self.errors.push(ContractError::Unreadable { event, declared, differences });

@@ -18,6 +18,9 @@ pub enum Compatibility {
     Received,
 }
 
+/// The rule for a field that an event writes and doesn't read back.
+pub(crate) const IGNORED: &str = "field-ignored";
+
 /// The cause of a difference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -27,6 +30,8 @@ pub(crate) enum Kind {
     Optional,
     /// The reader rejects a field that is written.
     Rejected,
+    /// The reader drops a field that is written.
+    Ignored,
     /// A variant is written that the reader doesn't know.
     Variant,
     /// Null is written, but the reader doesn't accept it.
@@ -61,6 +66,7 @@ impl Kind {
             (Self::Rejected, Backward) => "field-refused",
             (Self::Rejected, Forward) => "field-added",
             (Self::Rejected, _) => "field-not-read",
+            (Self::Ignored, _) => IGNORED,
             (Self::Variant, Backward) => "variant-removed",
             (Self::Variant, Forward) => "variant-added",
             (Self::Variant, _) => "variant-not-read",

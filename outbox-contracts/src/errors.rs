@@ -1,6 +1,6 @@
 //! Errors of the contract check.
 
-use crate::difference::Difference;
+use crate::difference::{Difference, IGNORED};
 use outbox_core::EventName;
 use std::{fmt, io, path::Path};
 
@@ -257,6 +257,12 @@ impl ContractError {
                 let is_published = matches!(self, Self::BreaksConsumers { .. });
                 let or_delete = "\n      If no consumer needs these messages, delete them from their operation in the document";
                 if is_published { f.write_str(or_delete) } else { Ok(()) }
+            }
+            Self::Unreadable { differences, .. } if differences.iter().all(|found| found.rule == IGNORED) => {
+                write!(
+                    f,
+                    "\n      Remove #[serde(skip_deserializing)], or read the field under the name that is written. If only other services read it, use `ContractCheck::allow_ignored_fields`"
+                )
             }
             Self::Unreadable { .. } => write!(
                 f,

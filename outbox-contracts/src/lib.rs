@@ -96,6 +96,7 @@ pub struct ContractCheck {
     crates: Vec<String>,
     events: Option<Vec<&'static EventDescriptor>>,
     update: bool,
+    needs_all_fields: bool,
 }
 
 /// The result of a successful check.
@@ -112,7 +113,13 @@ impl ContractCheck {
     /// Checks all events that are linked into this binary. Updates the lock file if `OUTBOX_LOCK=update` is set.
     pub fn new(path: impl AsRef<Path>) -> Self {
         let update = env::var_os("OUTBOX_LOCK").is_some_and(|value| value == "update");
-        Self { path: path.as_ref().to_owned(), crates: Vec::new(), events: None, update }
+        Self {
+            path: path.as_ref().to_owned(),
+            crates: Vec::new(),
+            events: None,
+            update,
+            needs_all_fields: true,
+        }
     }
 
     /// Checks only events that this crate declares. Can be called several times to add crates.
@@ -135,6 +142,13 @@ impl ContractCheck {
         self
     }
 
+    /// Accepts fields that are stored and not read back, as with `#[serde(skip_deserializing)]`. Your handlers get their
+    /// defaults, so use them only for other services.
+    pub fn allow_ignored_fields(mut self) -> Self {
+        self.needs_all_fields = false;
+        self
+    }
+
     /// Runs the check.
     ///
     /// # Errors
@@ -150,7 +164,7 @@ impl ContractCheck {
         if lock.is_none() && !self.update {
             return Err(ContractError::missing(&self.path).into());
         }
-        let mut result = compare_lock::compare(lock.unwrap_or_default(), &own, &all);
+        let mut result = compare_lock::compare(lock.unwrap_or_default(), &own, &all, self.needs_all_fields);
         if !self.update {
             let unrecorded = result.unrecorded.drain(..);
             let errors = unrecorded

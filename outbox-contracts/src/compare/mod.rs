@@ -21,7 +21,22 @@ use std::{collections::HashSet, rc::Rc};
 
 /// Returns every reason why a written payload may be unreadable. Both schemas must be canonical.
 pub(crate) fn differences(written: &Value, readable: &Value, breaks: Compatibility) -> Vec<Difference> {
+    compare(written, readable, breaks, false)
+}
+
+/// The same for the two schemas of one type. It also has to read each field that it writes, if `needs_all_fields`.
+pub(crate) fn round_trip(written: &Value, readable: &Value, needs_all_fields: bool) -> Vec<Difference> {
+    compare(written, readable, Compatibility::RoundTrip, needs_all_fields)
+}
+
+fn compare(
+    written: &Value,
+    readable: &Value,
+    breaks: Compatibility,
+    needs_all_fields: bool,
+) -> Vec<Difference> {
     let mut comparison = Comparison {
+        needs_all_fields,
         written,
         readable,
         breaks,
@@ -51,6 +66,7 @@ pub(super) struct Comparison<'a> {
     written: &'a Value,
     readable: &'a Value,
     breaks: Compatibility,
+    needs_all_fields: bool,
     /// Pairs that were compared or are being compared. They aren't compared again: a recursive type is readable if each
     /// of its levels is.
     seen: HashSet<Rc<Pair>>,

@@ -50,6 +50,14 @@ impl Comparison<'_> {
                 );
             }
             Some(reader) => self.compare(written, reader, path),
+            // Between two builds or services, that is how a field is added.
+            None if self.needs_all_fields => {
+                self.report(
+                    Kind::Ignored,
+                    path,
+                    "the field is written, but handlers get its default instead",
+                );
+            }
             None => {}
         }
     }

@@ -21,6 +21,9 @@ payloads! {
     WithOtherNote { id: u32, note: Option<String> }
     WithMore { id: u32, note: Option<u32>, #[serde(default)] more: u8 }
     Unreadable { id: u32, #[serde(skip_serializing)] secret: String }
+    Ignored { id: u32, #[serde(skip_deserializing)] total: u32 }
+    ReadAsAnother { #[serde(default, rename(serialize = "sum"))] total: u32 }
+    IgnoredInside { items: Vec<Ignored> }
 }
 
 /// Handwritten events with aliases, older versions or drafts, which `Placed` doesn't support.
@@ -168,6 +171,22 @@ fn an_event_that_cannot_read_its_own_rows_is_rejected() {
     );
     let written = serde_json::to_string(&Unreadable { id: 1, secret: "x".into() }).unwrap();
     assert!(serde_json::from_str::<Unreadable>(&written).is_err(), "serde agrees");
+}
+
+#[test]
+fn a_field_that_is_stored_and_not_read_is_rejected() {
+    let lock = LockFile::new("ignored");
+    for (event, path) in [
+        (payload::<Ignored>(), "total"),
+        (payload::<ReadAsAnother>(), "sum"),
+        (payload::<IgnoredInside>(), "items[].total"),
+    ] {
+        let error = lock.update(&[event]).unwrap_err();
+        assert_eq!(differences(&error), [format!("= field-ignored {path}")]);
+        assert!(error.to_string().contains("Remove #[serde(skip_deserializing)]"), "{error}");
+    }
+    let check = ContractCheck::new(&lock.0).with_events([payload::<Ignored>()]).update(true);
+    assert_eq!(check.allow_ignored_fields().run().unwrap().events, 1);
 }
 
 #[test]
