@@ -2,20 +2,24 @@
 
 pub use crate::{
     save::{
-        Aggregate, CloneableAggregate, Hooks, Operation, OwnHooks, SaveError, Settings, WithoutEntity,
-        atomically, is_changed, require_deleted, save, version_number,
+        Aggregate, Change, CloneableAggregate, Operation, OutboxEntity, SaveError, Settings, WithoutEntity,
+        on_save::{self, OwnHooks},
+        require_deleted, save, version_number,
     },
     sql::names::TableNames,
 };
 pub use outbox_core::{__private::*, EventBuffer};
 pub use sea_orm::{
-    ActiveModelTrait, ConnectionTrait, DbErr, DeleteResult, IntoActiveModel, ModelTrait, TransactionTrait,
-    TryIntoModel, UpdateResult, prelude::async_trait::async_trait,
+    ActiveModelBehavior, ActiveModelTrait, ConnectionTrait, DbErr, DeleteMany, DeleteOne, DeleteResult,
+    EntityTrait, Insert, InsertMany, IntoActiveModel, ModelTrait, PrimaryKeyTrait, Related, RelatedSelfVia,
+    TransactionTrait, TryIntoModel, UpdateMany, UpdateOne, UpdateResult, ValidatedDeleteOne,
+    prelude::async_trait::async_trait,
 };
 pub use std::{
-    convert::From,
+    convert::{From, Into},
     default::Default,
     future::Future,
+    iter::IntoIterator,
     marker::{Send, Sync},
     ops::{Deref, DerefMut, Drop, Fn},
     option::Option::{self, None, Some},

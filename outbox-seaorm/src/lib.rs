@@ -66,7 +66,9 @@
 //! | [`UnitOfWork`], [`save_all`] | save several aggregates in one transaction |
 //! | [`OutboxTransaction`] | a transaction for several saves and other queries |
 //! | [`append`], [`Outbox`] | store events without an aggregate |
-//! | [`Raise`], [`on_save`], [`hooks`] | raise events with a plain model, or from SeaORM's entity hooks |
+//! | [`on_save`], [`WithEvents`], [`without_events`] | raise events on each save of an entity |
+//! | [`Raise`], [`hooks`] | raise events with a plain model, or from SeaORM's entity hooks |
+//! | [`start()`], [`prelude`] | the short way to run a relay, and the usual names |
 //! | [`migrations`], [`migrate`], [`TableNames`] | create the tables |
 //! | [`handler`], [`Router`], [`Relay`], [`SeaOrmStore`] | deliver events to handlers |
 //! | [`Tx`], [`HandlerPool`] | a transaction for a handler, whose changes happen exactly once |
@@ -94,6 +96,10 @@
 
 #[doc(hidden)]
 pub mod __private;
+/// The builders of [`WithEvents`].
+pub mod bulk {
+    pub use crate::save::on_save::{DeleteWithEvents, InsertWithEvents, UpdateWithEvents};
+}
 mod compat;
 mod connection;
 pub mod doctor;
@@ -105,9 +111,11 @@ pub mod migration;
 #[cfg(feature = "postgres")]
 pub mod notify;
 mod parts;
+pub mod prelude;
 mod save;
 mod setup;
 mod sql;
+mod start;
 mod store;
 #[cfg(feature = "testing")]
 pub mod testing;
@@ -139,11 +147,15 @@ pub use outbox_core::{
 };
 #[cfg(feature = "tower")]
 pub use outbox_core::{CallError, HandlerService};
+#[doc(hidden)]
+pub use save::IsActiveModel;
 pub use save::{
-    Aggregate, Appended, Change, Outbox, OutboxEntity, OutboxTransaction, Raise, Raising, SaveError,
-    ScheduleChange, Transaction, UnitOfWork, append, append_for, hooks, save_all,
+    Aggregate, Appended, Change, OnSaveEntity, Outbox, OutboxEntity, OutboxTransaction, Raise, Raising,
+    SaveError, ScheduleChange, Transaction, UnitOfWork, WithEvents, append, append_for, hooks, save_all,
+    without_events,
 };
 pub use sql::names::TableNames;
+pub use start::{StartError, start, start_for, start_with};
 pub use store::SeaOrmStore;
 
 /// Makes a struct or an enum an event that can be stored in the outbox.
@@ -252,7 +264,7 @@ pub use outbox_derive::seaorm_handler as handler;
 /// * Code that would lose events doesn't compile: cloning the aggregate, moving its root out, passing the root to
 ///   `Entity::insert`, or saving on a connection that can't begin a transaction.
 ///
-/// In a transaction, run one save at a time, because SeaORM addresses savepoints by their depth.
+/// In a transaction, saves take turns.
 ///
 /// # Attributes
 ///
@@ -301,27 +313,23 @@ pub use outbox_derive::SeaOrmEventSet as EventSet;
 
 /// Raises events on each save of an entity, with its callers unchanged.
 ///
-/// Put it on the `impl ActiveModelBehavior` of an [`OutboxEntity`], and name a function that gets the [`Change`]:
+/// Put it on a function in the entity's crate. It implements `ActiveModelBehavior` and [`OutboxEntity`] for the entity:
 ///
 /// ```
-/// # #[derive(Debug, serde::Serialize, serde::Deserialize, schemars::JsonSchema, outbox_seaorm::OutboxEvent)]
+/// # #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
 /// # #[outbox(name = "users.registered", version = 1)]
 /// # struct Registered { id: i32 }
-/// # #[sea_orm::model]
-/// # #[derive(Clone, Debug, PartialEq, DeriveEntityModel)]
-/// # #[sea_orm(table_name = "users")]
-/// # pub struct Model { #[sea_orm(primary_key)] pub id: i32, pub email: String }
-/// use outbox_seaorm::{Change, EventBuffer, OutboxEntity, on_save};
-/// use sea_orm::entity::prelude::*;
+/// # mod user {
+/// #     use sea_orm::entity::prelude::*;
+/// #     #[sea_orm::model]
+/// #     #[derive(Clone, Debug, PartialEq, DeriveEntityModel)]
+/// #     #[sea_orm(table_name = "users")]
+/// #     pub struct Model { #[sea_orm(primary_key)] pub id: i32, pub email: String }
+/// # }
+/// use outbox_seaorm::prelude::*;
 ///
-/// impl OutboxEntity for Entity {
-///     const NAME: &str = "user";
-/// }
-///
-/// #[on_save(user_events)]
-/// impl ActiveModelBehavior for ActiveModel {}
-///
-/// fn user_events(change: Change<'_, Model>, events: &mut EventBuffer<Model>) {
+/// #[on_save(entity = user, name = "user")]
+/// fn user_events(change: Change<'_, user::Model>, events: &mut EventBuffer<user::Model>) {
 ///     if let Change::Inserted(user) = change {
 ///         events.raise(Registered { id: user.id });
 ///     }
@@ -329,10 +337,22 @@ pub use outbox_derive::SeaOrmEventSet as EventSet;
 /// # fn main() {}
 /// ```
 ///
-/// Hooks in the block stay as they are. The attribute adds the methods `insert`, `update`, `update_without_returning`, `save`
-/// and `delete` to `ActiveModel`, and `delete` to `Model`. They hide SeaORM's, and run them in a transaction or a savepoint.
-/// Generic code that calls SeaORM's traits needs a transaction; on a pool, it gets an error before anything is written.
+/// | setting | meaning |
+/// | --- | --- |
+/// | `entity = user` | the module of the entity |
+/// | `name = "user"` | [`OutboxEntity::NAME`] |
+/// | `version = column` | [`OutboxEntity::VERSION_COLUMN`] |
+/// | `tables = TABLES` | [`OutboxEntity::TABLES`] |
+/// | `numbered` | [`OutboxEntity::NUMBERED`] |
+/// | `unique_id` | the column `id` has `#[sea_orm(unique)]`, so SeaORM defines `delete_by_id` itself |
 ///
-/// **`Entity::insert`, `update_many`, `delete_by_id`, the like and SQL run no hook, so they raise nothing.** Follow them with
-/// [`append_for`].
+/// If the entity has hooks, put `#[on_save(user_events, name = "user")]` on their `impl ActiveModelBehavior` instead. Without
+/// `name`, implement [`OutboxEntity`] yourself.
+///
+/// The attribute adds the methods `insert`, `update`, `update_without_returning`, `save` and `delete` to `ActiveModel`, and
+/// `delete` to `Model`. They hide SeaORM's, and run them in a transaction or a savepoint. Generic code that calls SeaORM's
+/// traits needs a transaction; on a pool, it gets an error before anything is written.
+///
+/// **`Entity::insert`, `update_many`, `delete_by_id` and the like run no hook, so they raise nothing.** With `name`, the
+/// compiler warns of them; use [`WithEvents`]. Follow SQL with [`append_for`].
 pub use outbox_derive::on_save;

@@ -1,8 +1,19 @@
 //! Helpers for tests of aggregates (feature `testing`). They extend [`outbox_core::testing`].
 
-use crate::{save::Aggregate, store::SeaOrmStore};
+use crate::{
+    save::{
+        Aggregate,
+        scope::{Captured, capturing},
+    },
+    store::SeaOrmStore,
+};
 pub use outbox_core::testing::*;
 use outbox_core::{OutboxRow, StoreError, spi::delivery::Table};
+use sea_orm::ModelTrait;
+use std::{
+    future::Future,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
 
 /// Returns the unsaved events of an aggregate. Those of `raise_with` receive the given model.
 ///
@@ -20,6 +31,41 @@ pub fn raised<A: Aggregate>(aggregate: &A, saved: &A::Model) -> Raised {
 /// If an event was raised with `raise_with`, or can't be stored.
 pub fn raised_without_model<A: Aggregate>(aggregate: &A) -> Raised {
     Raised::without_model(A::parts(aggregate).1)
+}
+
+/// Collects the events of code that runs on SeaORM's `MockDatabase`.
+///
+/// Within [`run`](Self::run), no event is sent to the database, and [`on_save`](crate::on_save) reads no old row. So the mock needs
+/// only the results that it needed without events.
+#[derive(Debug, Default)]
+pub struct Capture(Arc<Mutex<Captured>>);
+
+impl Capture {
+    /// Creates one without events.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Gives the row as it is before an update or a delete. Without it, each column that the update sets, or that the deleted
+    /// model lacks, is taken to have the default of its type, such as 0 or an empty text.
+    pub fn with_stored(self, model: impl ModelTrait + 'static) -> Self {
+        self.captured().stored.push(Box::new(model));
+        self
+    }
+
+    /// Runs the code under test. The events of tasks that it spawns aren't captured.
+    pub async fn run<F: Future>(&self, work: F) -> F::Output {
+        capturing(self.0.clone(), work).await
+    }
+
+    /// The events so far. A mock rolls nothing back, so those of a failed transaction are among them.
+    pub fn raised(&self) -> Raised {
+        Raised::from_envelopes(self.captured().events.clone())
+    }
+
+    fn captured(&self) -> MutexGuard<'_, Captured> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 impl Inspect for SeaOrmStore {

@@ -2,3 +2,9 @@
 # Each rule turns a released line into the current one, and has a comment that says why programs still compile:
 #
 #   s/outbox_core::OldName/outbox_core::NewName/
+
+# `?` converts more errors. The standard library converts each error of the released bound into this box.
+s/^\(impl outbox_core::HandlerError: core::From<E> for HandlerError where\) .*/\1 E: core::Into<Source>/
+
+# Each `ActiveModelBehavior` has this trait, which only changes the compiler's message.
+s/^\(impl outbox_seaorm::Raise: Raise for A where A:\) sea_orm::ActiveModelBehavior/\1 IsActiveModel/

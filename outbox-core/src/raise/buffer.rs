@@ -171,6 +171,12 @@ impl<M> EventBuffer<M> {
         self.ids().contains(&message_id)
     }
 
+    /// Whether a waiting event is built from the saved model.
+    #[doc(hidden)]
+    pub fn needs_model(&self) -> bool {
+        self.pending.iter().any(|entry| matches!(entry, Entry::Lazy(..)))
+    }
+
     /// Whether a waiting event is ordered by its aggregate.
     #[doc(hidden)]
     pub fn has_ordered(&self) -> bool {

@@ -50,6 +50,11 @@ impl Raised {
         Self::resolved(ready)
     }
 
+    #[doc(hidden)]
+    pub fn from_envelopes(events: Vec<Envelope>) -> Self {
+        Self(events)
+    }
+
     fn resolved(events: Result<Vec<Envelope>, crate::EventError>) -> Self {
         Self(events.unwrap_or_else(|error| panic!("a raised event cannot be stored: {error}")))
     }

@@ -25,6 +25,8 @@ pub(super) struct Event<'a> {
     pub(super) is_draft: bool,
     /// The types of the fields that are marked as sensitive.
     pub(super) sensitive: Vec<&'a Type>,
+    /// The settings of serde that keep a stored field from its handlers.
+    pub(super) unread: Vec<Path>,
     pub(super) krate: Path,
 }
 
@@ -60,6 +62,7 @@ pub(super) fn check<'a>(
         aliases: attrs.aliases,
         is_draft: attrs.draft.is_given(),
         sensitive,
+        unread: fields::unread(&input.data),
         krate: krate.clone(),
     })
 }

@@ -31,7 +31,10 @@ pub(super) fn expand(event: &Event<'_>) -> TokenStream {
         quote_spanned!(span=> const _: () = __o::sensitive::<#ty>();)
     });
     let line = line_of(ident);
+    let warnings = event.unread.iter().map(unread_warning);
     quote! {
+        #(#warnings)*
+
         #[allow(deprecated)]
         const _: () = {
             use #krate::__private as __o;
@@ -75,6 +78,20 @@ pub(super) fn expand(event: &Event<'_>) -> TokenStream {
             #items
             #(#sensitive)*
             #(#guards)*
+        };
+    }
+}
+
+/// A macro can only warn by using something deprecated. An error would break programs that publish such a field.
+fn unread_warning(setting: &syn::Path) -> TokenStream {
+    let note = "this field is stored, but handlers get its default instead. Remove `skip_deserializing`, or write `skip`. If \
+                only other services read it, put `#[allow(deprecated)]` on the field";
+    quote! {
+        const _: () = {
+            #[deprecated(note = #note)]
+            #[allow(non_upper_case_globals)]
+            const #setting: () = ();
+            #setting
         };
     }
 }

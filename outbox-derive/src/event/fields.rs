@@ -6,7 +6,8 @@ use crate::internals::attribute::AttributeSpec;
 use crate::internals::ctxt::Ctxt;
 use crate::internals::setting::{Single, skip_to_comma};
 use crate::internals::symbol::{
-    DESERIALIZE_WITH, OUTBOX, SCHEMA_WITH, SCHEMARS, SENSITIVE, SERDE, SERIALIZE_WITH, Symbol, WITH,
+    DESERIALIZE_WITH, OUTBOX, SCHEMA_WITH, SCHEMARS, SENSITIVE, SERDE, SERIALIZE_WITH, SKIP_DESERIALIZING,
+    SKIP_SERIALIZING, Symbol, WITH,
 };
 
 const ATTRIBUTE: AttributeSpec = AttributeSpec { name: OUTBOX, keys: &[SENSITIVE] };
@@ -36,6 +37,21 @@ pub(super) fn check<'a>(cx: &Ctxt, data: &'a Data) -> Vec<&'a Type> {
         Data::Union(_) => {}
     }
     sensitive
+}
+
+/// The `skip_deserializing` of each field that is stored, but that handlers get only with its default.
+pub(super) fn unread(data: &Data) -> Vec<Path> {
+    let fields: Vec<_> = match data {
+        Data::Struct(data) => data.fields.iter().collect(),
+        Data::Enum(data) => data.variants.iter().flat_map(|variant| &variant.fields).collect(),
+        Data::Union(_) => Vec::new(),
+    };
+    let is_intended = |attributes: &[Attribute]| {
+        find_setting(attributes, SERDE, &[SKIP_SERIALIZING]).is_some()
+            || find_setting(attributes, Symbol("allow"), &[Symbol("deprecated")]).is_some()
+    };
+    let stored = fields.into_iter().filter(|field| !is_intended(&field.attrs));
+    stored.filter_map(|field| find_setting(&field.attrs, SERDE, &[SKIP_DESERIALIZING])).collect()
 }
 
 fn is_sensitive(cx: &Ctxt, attributes: &[Attribute]) -> bool {

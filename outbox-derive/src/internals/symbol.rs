@@ -11,6 +11,7 @@ pub(crate) struct Symbol(pub(crate) &'static str);
 // Attributes of this crate.
 pub(crate) const AGGREGATE: Symbol = Symbol("aggregate");
 pub(crate) const HANDLER: Symbol = Symbol("handler");
+pub(crate) const ON_SAVE: Symbol = Symbol("on_save");
 pub(crate) const OUTBOX: Symbol = Symbol("outbox");
 
 // Attributes of other derives, which are only read.
@@ -22,6 +23,7 @@ pub(crate) const ALIAS: Symbol = Symbol("alias");
 pub(crate) const CRATE: Symbol = Symbol("crate");
 pub(crate) const DESERIALIZE_WITH: Symbol = Symbol("deserialize_with");
 pub(crate) const DRAFT: Symbol = Symbol("draft");
+pub(crate) const ENTITY: Symbol = Symbol("entity");
 pub(crate) const EVENTS: Symbol = Symbol("events");
 pub(crate) const GIVE_UP_AFTER: Symbol = Symbol("give_up_after");
 pub(crate) const ID: Symbol = Symbol("id");
@@ -33,7 +35,10 @@ pub(crate) const ROOT: Symbol = Symbol("root");
 pub(crate) const SCHEMA_WITH: Symbol = Symbol("schema_with");
 pub(crate) const SENSITIVE: Symbol = Symbol("sensitive");
 pub(crate) const SERIALIZE_WITH: Symbol = Symbol("serialize_with");
+pub(crate) const SKIP_DESERIALIZING: Symbol = Symbol("skip_deserializing");
+pub(crate) const SKIP_SERIALIZING: Symbol = Symbol("skip_serializing");
 pub(crate) const TABLES: Symbol = Symbol("tables");
+pub(crate) const UNIQUE_ID: Symbol = Symbol("unique_id");
 pub(crate) const UPCAST_FROM: Symbol = Symbol("upcast_from");
 pub(crate) const UPCAST_JSON: Symbol = Symbol("upcast_json");
 pub(crate) const VERSION: Symbol = Symbol("version");

@@ -2,6 +2,7 @@
 
 mod call_transaction;
 mod end;
+mod misuse;
 mod plain;
 mod progress;
 mod unstoppable;

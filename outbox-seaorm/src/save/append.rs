@@ -4,7 +4,9 @@ use crate::{
     save::{
         SaveError,
         insert::{KeyLocks, insert, insert_guarded, insert_once, is_split},
+        running::in_turn,
         savepoint::{self, require_open},
+        scope,
     },
     sql::{Dialect, fails_check, is_unknown_variable, names::TableNames},
 };
@@ -17,7 +19,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a transaction: an event, or the record of a handled message, is only stored together with the change that it belongs to",
     label = "a transaction is needed here",
-    note = "begin one (`let tx = db.begin().await?`), make the change on `&tx` and pass `&tx` here, then commit"
+    note = "in a handler with a `Tx`, write `let tx = tx.begin().await?;` before this line",
+    note = "otherwise begin one (`let tx = db.begin().await?`), make the change on `&tx` and pass `&tx` here, then commit"
 )]
 pub trait Transaction: ConnectionTrait + TransactionSession {}
 
@@ -43,7 +46,7 @@ pub async fn append<E: Raisable<Event: Appendable>>(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Appended {
-    /// Row of the message; the newest one if it was replayed.
+    /// Row of the message; the newest one if it was replayed. It is 0 in [`without_events`](crate::without_events).
     pub row_id: RowId,
     /// Whether this call wrote the row.
     pub is_new: bool,
@@ -161,8 +164,14 @@ impl Outbox {
         event: E,
     ) -> Result<Appended, SaveError> {
         let envelope = Envelope::with_id(message_id, &event)?;
-        require_open(tx).await?;
-        let (row_id, is_new) = insert_once(tx, self.tables, &envelope).await?;
+        if scope::divert(std::slice::from_ref(&envelope))? {
+            return Ok(Appended { row_id: RowId(0), is_new: true });
+        }
+        let insert = async {
+            require_open(tx).await?;
+            insert_once(tx, self.tables, &envelope).await
+        };
+        let (row_id, is_new) = in_turn(tx, insert).await?;
         Ok(Appended { row_id, is_new })
     }
 }
@@ -173,12 +182,14 @@ pub(super) async fn append_all(
     tables: TableNames,
     envelopes: &[Envelope],
 ) -> Result<(), SaveError> {
+    if scope::divert(envelopes)? {
+        return Ok(());
+    }
     // PostgreSQL commits nothing after an error.
     if tx.get_database_backend() == DbBackend::Postgres || !is_split(envelopes) {
-        return insert_if_open(tx, tables, envelopes).await;
+        return in_turn(tx, insert_if_open(tx, tables, envelopes)).await;
     }
-    savepoint::begin(tx).await?;
-    savepoint::end(tx, insert(tx, tables, envelopes, KeyLocks::All).await).await
+    in_turn(tx, savepoint::around(tx, insert(tx, tables, envelopes, KeyLocks::All))).await
 }
 
 /// Whether this process has met a server that lacks the guard of its dialect. Until then, an append needs no second request.

@@ -2,10 +2,12 @@
 
 use super::{
     Aggregate, Operation, OutboxEntity, Raising, SaveError, Transaction,
-    insert::{KeyLocks, insert},
+    insert::KeyLocks,
     key::key_text,
     root::{by_key, locked_model, require_root},
+    running::in_turn,
     savepoint::require_open,
+    scope,
     version::{stored_version, typed_version, version_column},
 };
 use outbox_core::{Envelope, MessageId, Raisable};
@@ -27,7 +29,7 @@ pub async fn append_for<M: ModelTrait<Entity = E>, E: OutboxEntity + EntityTrait
     event: impl Raisable,
 ) -> Result<MessageId, SaveError> {
     let envelope = Envelope::new(&event)?;
-    append_to_row::<E>(tx, model, envelope).await
+    in_turn(tx, append_to_row::<E>(tx, model, envelope)).await
 }
 
 async fn append_to_row<E: OutboxEntity>(
@@ -47,7 +49,7 @@ async fn append_to_row<E: OutboxEntity>(
         }
         None => (None, require_root::<Raising<E>>(tx, &root, Operation::Update, true).await?),
     };
-    insert(tx, E::TABLES, &[envelope.with_aggregate_version(version).numbered_if(E::NUMBERED)], locks)
+    scope::store(tx, E::TABLES, &[envelope.with_aggregate_version(version).numbered_if(E::NUMBERED)], locks)
         .await?;
     Ok(message_id)
 }

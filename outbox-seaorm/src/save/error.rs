@@ -63,14 +63,14 @@ pub enum SaveError {
         stored: i64,
     },
     /// The aggregate's row, or that of one of its children, no longer exists.
-    #[error("a row of {aggregate_type} no longer exists. Nothing was saved; the aggregate keeps its events")]
+    #[error("a row of {aggregate_type} no longer exists. Nothing was saved; an aggregate keeps its events")]
     Gone {
         /// Type of the aggregate.
         aggregate_type: &'static str,
     },
     /// The aggregate's primary key can't be written as text.
     #[error(
-        "the primary key of {aggregate_type} has a part of type {reason}, which has no text form for `aggregate_id`; use integers, texts, UUIDs, dates or times. Nothing was saved"
+        "the primary key of {aggregate_type} has a part of type {reason}, which has no text form for `aggregate_id`; use integers, decimals, texts, enums, UUIDs, dates or times. Nothing was saved"
     )]
     Key {
         /// Type of the aggregate.

@@ -45,7 +45,7 @@
 #[doc(hidden)]
 pub use crate::compat::hooks::*;
 use crate::{
-    save::{SaveError, append::append_all, is_transaction},
+    save::{SaveError, append::append_all, is_transaction, running, scope},
     sql::names::TableNames,
 };
 use outbox_core::{Envelope, MessageId, Raisable};
@@ -55,13 +55,13 @@ use sea_orm::{ConnectionTrait, DbErr};
 /// the row is already stored.
 ///
 /// It accepts `DatabaseTransaction` (which SeaORM also uses to save an `ActiveModelEx` on a pool) and
-/// [`OutboxTransaction`](crate::OutboxTransaction).
+/// [`OutboxTransaction`](crate::OutboxTransaction), and the connection of a `MockDatabase`.
 ///
 /// # Errors
 ///
 /// `DbErr::Custom` if `C` is any other type.
-pub fn require_transaction<C: ConnectionTrait>(_db: &C, entity: &str) -> Result<(), DbErr> {
-    if is_transaction::<C>() {
+pub fn require_transaction<C: ConnectionTrait>(db: &C, entity: &str) -> Result<(), DbErr> {
+    if is_transaction::<C>() || db.is_mock_connection() {
         return Ok(());
     }
     Err(DbErr::Custom(format!(
@@ -100,16 +100,37 @@ pub async fn raise_for<C: ConnectionTrait, E: Raisable>(
     store(tables, db, entity, id, &event).await
 }
 
-pub(crate) async fn store(
+pub(crate) async fn store<C: ConnectionTrait>(
     tables: TableNames,
-    db: &impl ConnectionTrait,
+    db: &C,
     entity: &str,
     id: impl ToString + Send,
     event: &impl Raisable,
 ) -> Result<MessageId, DbErr> {
-    require_transaction(db, entity)?;
-    let envelope = Envelope::new(event).map_err(SaveError::from)?.with_aggregate(entity, &id.to_string());
+    let envelope = Envelope::new(event).map_err(|error| not_stored(entity, error.into()))?;
+    let envelope = envelope.with_aggregate(entity, &id.to_string());
     let message_id = envelope.message_id;
-    append_all(db, tables, &[envelope]).await?;
+    if !is_transaction::<C>() && !db.is_mock_connection() && !scope::is_diverted() {
+        return Err(DbErr::Custom(format!(
+            "an event of {entity} needs a transaction, but its hook got a {}. The event wasn't stored; if this is `after_save` or `after_delete`, the change is stored without it. Call `require_transaction` in the hook before, and save in a transaction",
+            std::any::type_name::<C>()
+        )));
+    }
+    if db.is_mock_connection() && !scope::is_diverted() {
+        return Ok(message_id);
+    }
+    append_all(db, tables, &[envelope]).await.map_err(|error| not_stored(entity, error))?;
+    running::wake_after_commit::<C>();
     Ok(message_id)
+}
+
+/// The errors of a save say that nothing was saved, but a hook can't undo the write before it.
+fn not_stored(entity: &str, error: SaveError) -> DbErr {
+    match error {
+        SaveError::Database(error) => error,
+        error => DbErr::Custom(format!(
+            "{}. Roll back: the transaction may have the change of {entity}",
+            error.to_string().replace("Nothing was saved", "The event wasn't stored")
+        )),
+    }
 }

@@ -1,14 +1,22 @@
 //! Writes a primary key as text, for `aggregate_id`.
 
 use super::{Aggregate, SaveError};
-use sea_orm::{ModelTrait, Value};
+use chrono::{DateTime, NaiveDateTime, NaiveTime};
+use sea_orm::{
+    ModelTrait, Value,
+    sea_query::{OptionEnum, ValueTuple},
+};
 
 /// Returns the key as text. The parts of a composite key are joined with `/`; within them, `/` and `%` are escaped, so
 /// that different keys have different texts.
 pub(super) fn key_text<A: Aggregate>(saved: &A::Model) -> Result<String, SaveError> {
-    let parts = saved.get_primary_key_value().into_iter().map(|value| part_text(&value));
-    let parts: Result<Vec<_>, _> = parts.collect();
-    parts.map(join).map_err(|reason| SaveError::Key { aggregate_type: A::AGGREGATE_TYPE, reason })
+    text_of(saved.get_primary_key_value())
+        .map_err(|reason| SaveError::Key { aggregate_type: A::AGGREGATE_TYPE, reason })
+}
+
+/// The error is the name of a type that has no text.
+pub(super) fn text_of(key: ValueTuple) -> Result<String, String> {
+    key.into_iter().map(|value| part_text(&value)).collect::<Result<_, _>>().map(join)
 }
 
 fn join(mut parts: Vec<String>) -> String {
@@ -49,13 +57,39 @@ fn part_text(value: &Value) -> Result<String, String> {
         // In UTC, because databases may return another time zone than that of the INSERT.
         Value::ChronoDateTimeWithTimeZone(Some(time)) => time.to_utc().to_rfc3339(),
         Value::Bytes(Some(bytes)) => hex(bytes),
+        Value::ChronoDateTimeLocal(Some(time)) => time.to_utc().to_rfc3339(),
+        Value::Enum(OptionEnum::Some(variant)) => variant.value.to_string(),
         other => {
-            // Only the variant's name, because the value may be sensitive.
+            // The error has only the variant's name, because the value may be sensitive.
             let text = format!("{other:?}");
-            return Err(text.split(['(', ' ']).next().unwrap_or_default().to_owned());
+            let kind = text.split(['(', ' ']).next().unwrap_or_default();
+            let literal = (*other != other.as_null()).then(|| other.to_string());
+            literal.and_then(|literal| literal_text(kind, literal.trim_matches('\''))).ok_or(kind)?
         }
     };
     Ok(text)
+}
+
+/// The text of a value whose variant exists only with a feature of SeaORM that we don't enable, from its literal in SQL.
+/// Times get the text that they have with chrono, so an application can change its library.
+fn literal_text(kind: &str, literal: &str) -> Option<String> {
+    let instant = |time: DateTime<_>| time.to_utc().to_rfc3339();
+    match kind {
+        "TimeTime" | "JiffTime" => literal.parse::<NaiveTime>().ok().map(|time| time.to_string()),
+        "TimeDateTime" | "JiffDateTime" => {
+            literal.replacen(' ', "T", 1).parse::<NaiveDateTime>().ok().map(|time| time.to_string())
+        }
+        "TimeDateTimeWithTimeZone" => DateTime::parse_from_str(literal, "%F %T%.f %:z").ok().map(instant),
+        "JiffTimestamp" => DateTime::parse_from_rfc3339(literal).ok().map(instant),
+        // A database returns a number with the scale of its column.
+        "Decimal" | "BigDecimal" if literal.contains('.') && !literal.contains(['e', 'E']) => {
+            Some(literal.trim_end_matches('0').trim_end_matches('.').to_owned())
+        }
+        "Decimal" | "BigDecimal" | "TimeDate" | "JiffDate" | "IpNetwork" | "MacAddress" => {
+            Some(literal.to_owned())
+        }
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -71,7 +105,7 @@ mod tests {
             texts,
             ["-5", "5", "a/b", "00000000-0000-0000-0000-000000000007", "01ff"].map(|t| Ok(t.to_owned()))
         );
-        let time = chrono::DateTime::parse_from_rfc3339("2026-12-20T01:00:00+01:00").unwrap();
+        let time = DateTime::parse_from_rfc3339("2026-12-20T01:00:00+01:00").unwrap();
         assert_eq!(part_text(&time.into()), part_text(&time.to_utc().into()));
         assert_eq!(part_text(&1.5_f64.into()), Err("Double".to_owned()));
     }

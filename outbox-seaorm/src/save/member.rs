@@ -5,11 +5,12 @@ use super::{
     insert::KeyLocks,
     key::key_text,
     last_save,
-    root::{is_loaded, require_root},
-    version::advance_version,
+    root::{is_changed, is_loaded, refresh, require_root},
+    scope,
+    version::{advance_version, as_advanced},
 };
 use outbox_core::{Envelope, EventBuffer, MessageId};
-use sea_orm::{ConnectionTrait, DbErr, IntoActiveModel, TransactionTrait};
+use sea_orm::{ConnectionTrait, DbBackend, DbErr, IntoActiveModel, TransactionTrait};
 
 /// An aggregate and the operation on its root.
 pub(super) struct Member<'a, A: Aggregate> {
@@ -65,12 +66,22 @@ impl<A: Aggregate, T: ConnectionTrait + TransactionTrait> Members<T> for Member<
         } else if !events.is_empty() {
             locks = require_root::<A>(tx, &root, operation, events.has_ordered()).await?;
         }
-        let saved = A::write_root(root, tx, operation).await.map_err(|error| match error {
+        let is_locked = is_changed(&root) || events.has_ordered();
+        let write = A::write_root(root, tx, operation);
+        let written = if A::VERSION_COLUMN.is_some() { as_advanced(write).await } else { write.await };
+        let mut saved = written.map_err(|error| match error {
             SaveError::Database(DbErr::RecordNotUpdated) => {
                 SaveError::Gone { aggregate_type: A::AGGREGATE_TYPE }
             }
             error => error,
         })?;
+        // A new version is always a change.
+        let may_be_old = matches!(operation, Operation::Update | Operation::Save)
+            && A::VERSION_COLUMN.is_none()
+            && tx.get_database_backend() == DbBackend::MySql;
+        if may_be_old && is_locked && events.needs_model() && !scope::is_diverted() {
+            refresh(tx, &mut saved).await?;
+        }
         let mut batches = Vec::new();
         if !events.is_empty() {
             batches.push(EventBatch {
@@ -85,6 +96,10 @@ impl<A: Aggregate, T: ConnectionTrait + TransactionTrait> Members<T> for Member<
 
     fn update(&mut self, state: &SaveState<'_>) {
         let (root, events) = A::parts_mut(self.aggregate);
+        if scope::is_diverted() && matches!(state, SaveState::Committed | SaveState::Joined(_)) {
+            // Otherwise the next save would look for them, to learn whether this one was committed.
+            events.discard();
+        }
         match state {
             SaveState::CommitSent => return events.commit_sent(),
             SaveState::Failed(SaveError::AlreadyStored { message_id, .. }) if events.holds(*message_id) => {

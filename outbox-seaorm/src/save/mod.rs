@@ -2,7 +2,7 @@
 //!
 //! A save has these steps, all called by [`run`]:
 //!
-//! 1. begin a transaction, or a savepoint in the caller's;
+//! 1. begin a transaction, or wait for other saves in the caller's (`running`) and create a savepoint;
 //! 2. for each aggregate, check it and write its root through SeaORM (`member`);
 //! 3. insert all events, as the last statement (`insert`);
 //! 4. commit;
@@ -19,11 +19,13 @@ mod key;
 mod last_save;
 mod member;
 mod numbers;
-mod on_save;
+pub mod on_save;
 mod raising;
 mod root;
+mod running;
 mod savepoint;
 mod schedule;
+pub(crate) mod scope;
 mod snapshot;
 pub(crate) mod transaction;
 mod unit;
@@ -34,10 +36,11 @@ pub use append::{Appended, Outbox, Transaction, append};
 pub use append_for::append_for;
 pub use entity::{OutboxEntity, Settings, WithoutEntity};
 pub use error::SaveError;
-pub use on_save::{Change, Hooks, OwnHooks, atomically};
-pub use raising::{Raise, Raising};
-pub use root::{is_changed, require_deleted};
+pub use on_save::{Change, OnSaveEntity, WithEvents};
+pub use raising::{IsActiveModel, Raise, Raising};
+pub use root::require_deleted;
 pub use schedule::ScheduleChange;
+pub use scope::without_events;
 pub use transaction::OutboxTransaction;
 pub use unit::{UnitOfWork, save_all};
 pub use version::version_number;
@@ -49,7 +52,7 @@ use crate::{
         undoes_transaction,
     },
 };
-use insert::{KeyLocks, insert, stored_ids};
+use insert::{KeyLocks, stored_ids};
 use member::Member;
 use outbox_core::{Envelope, MessageId, spi::OutcomeReader, wake_relays};
 use sea_orm::{
@@ -122,7 +125,7 @@ async fn run<C: TransactionTrait, M: Members<C::Transaction>>(
     db: &C,
     members: &mut M,
 ) -> Result<(), SaveError> {
-    save_members(db, members).instrument(tracing::debug_span!("outbox.save")).await
+    running::in_turn(db, save_members(db, members)).instrument(tracing::debug_span!("outbox.save")).await
 }
 
 /// Saves in one transaction, or in a savepoint of the caller's: then a failed save leaves nothing behind, even if the
@@ -136,7 +139,8 @@ async fn save_members<C: TransactionTrait, M: Members<C::Transaction>>(
 ) -> Result<(), SaveError> {
     let (begun, outcome) = with_outcome(begin_on(db)).await;
     let tx = begun.map_err(|error| failed(members, error.into()))?;
-    let has_events = match write_all(&*tx, members).await {
+    let (written, hooks_have_events) = running::noting_events(write_all(&*tx, members)).await;
+    let has_events = match written {
         Ok(has_events) => has_events,
         Err(error) => {
             undo(tx, &error).await;
@@ -156,8 +160,10 @@ async fn save_members<C: TransactionTrait, M: Members<C::Transaction>>(
     let explain = |error| if is_transaction::<C>() { error } else { unconfirmed(error) };
     tx.end(TransactionSession::commit).await.map_err(|error| failed(members, explain(error).into()))?;
     members.update(&if is_pool::<C>() { SaveState::Committed } else { SaveState::Joined(outcome) });
-    if has_events && may_commit::<C>() {
+    if (has_events || hooks_have_events) && may_commit::<C>() {
         wake_relays();
+    } else if hooks_have_events {
+        running::wake_after_commit::<C>();
     }
     Ok(())
 }
@@ -194,6 +200,11 @@ fn is_transaction<C>() -> bool {
     [TypeId::of::<DatabaseTransaction>(), TypeId::of::<OutboxTransaction>()].contains(&typeid::of::<C>())
 }
 
+/// Whether it is an [`OutboxTransaction`], which notices its own commit and the errors of its statements.
+fn is_watched<C>() -> bool {
+    typeid::of::<C>() == TypeId::of::<OutboxTransaction>()
+}
+
 /// Whether the save's commit may be final. A `DatabaseExecutor` holds a pool or a transaction, and its type doesn't show
 /// which. A needless wake-up is cheaper than a late one.
 fn may_commit<C>() -> bool {
@@ -206,7 +217,7 @@ fn may_commit<C>() -> bool {
 async fn write_all<T: ConnectionTrait, M: Members<T>>(tx: &T, members: &mut M) -> Result<bool, WriteError> {
     let batches = merge_by_tables(members.write_roots(tx).await?);
     for EventBatch { tables, envelopes, locks } in &batches {
-        match insert(tx, *tables, envelopes, *locks).await {
+        match scope::store(tx, *tables, envelopes, *locks).await {
             Ok(()) => {}
             Err(SaveError::Database(error)) if is_stored_already(&error) => {
                 return Err(WriteError::Duplicate(batches));
@@ -214,7 +225,7 @@ async fn write_all<T: ConnectionTrait, M: Members<T>>(tx: &T, members: &mut M) -
             Err(error) => return Err(error.into()),
         }
     }
-    if batches.is_empty() {
+    if (batches.is_empty() || scope::is_without_events()) && !scope::is_capturing() {
         // A hook of the entity may have ignored an error.
         transaction::check_alive(tx).await.map_err(SaveError::from)?;
     }

@@ -36,7 +36,20 @@ pub trait Raise: ActiveModelBehavior {
     }
 }
 
-impl<A: ActiveModelBehavior> Raise for A {}
+impl<A: IsActiveModel> Raise for A {}
+
+/// The same as `ActiveModelBehavior`, with a message that says how other models raise events.
+#[doc(hidden)]
+#[diagnostic::on_unimplemented(
+    message = "only an `ActiveModel` has `raising`, and this is a `{Self}`",
+    label = "not an `ActiveModel`",
+    note = "for a `Model`, write `.into_active_model().raising(…)`",
+    note = "for an `ActiveModelEx`, save it in a transaction and call `append_for(&tx, &Model::from(saved), event)`, or make it the root of an aggregate"
+)]
+pub trait IsActiveModel: ActiveModelBehavior {}
+
+#[diagnostic::do_not_recommend]
+impl<A: ActiveModelBehavior> IsActiveModel for A {}
 
 /// An `ActiveModel` with the events of its next save.
 ///

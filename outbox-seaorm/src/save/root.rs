@@ -4,8 +4,8 @@ use super::{Aggregate, Operation, OutboxEntity, SaveError, insert::KeyLocks};
 use crate::sql::{Dialect, is_lock_conflict, undoes_transaction};
 use sea_orm::{
     ActiveModelTrait, ColumnTrait, Condition, ConnectionTrait, DbBackend, DbErr, DeleteResult, EntityTrait,
-    Iterable, ModelTrait, PrimaryKeyToColumn, PrimaryKeyTrait, QueryFilter, QuerySelect, QueryTrait, Select,
-    Statement,
+    Iterable, ModelTrait, PrimaryKeyToColumn, PrimaryKeyTrait, QueryFilter, QueryOrder, QuerySelect,
+    QueryTrait, Select, Statement,
     sea_query::{Expr, LockType},
 };
 
@@ -18,9 +18,13 @@ pub(super) fn is_loaded<A: ActiveModelTrait>(root: &A) -> bool {
 }
 
 /// Whether SeaORM writes the root in an update. It never writes the primary key.
-pub fn is_changed<A: ActiveModelTrait>(root: &A) -> bool {
-    let is_key = |column| PrimaryKey::<A>::from_column(column).is_some();
-    <A::Entity as EntityTrait>::Column::iter().any(|column| root.get(column).is_set() && !is_key(column))
+pub(super) fn is_changed<A: ActiveModelTrait>(root: &A) -> bool {
+    <A::Entity as EntityTrait>::Column::iter().any(|column| is_written(root, column))
+}
+
+/// Whether SeaORM writes this column in an update.
+pub(super) fn is_written<A: ActiveModelTrait>(root: &A, column: <A::Entity as EntityTrait>::Column) -> bool {
+    root.get(column).is_set() && PrimaryKey::<A>::from_column(column).is_none()
 }
 
 /// Checks that a row was deleted. SeaORM reports success without one, and then the event would be wrong.
@@ -121,15 +125,46 @@ pub(super) async fn locked_model<E: OutboxEntity>(
     tx: &impl ConnectionTrait,
     root: &E::ActiveModel,
 ) -> Result<E::Model, SaveError> {
-    let any_column = E::Column::iter().next();
-    if let Some(column) = any_column.filter(|_| tx.get_database_backend() == DbBackend::Sqlite) {
-        // A transaction that reads first fails beside another writer. One that writes first waits for it.
-        E::update_many()
-            .col_expr(column, Expr::col(column))
-            .filter(Expr::Constant(false.into()))
-            .exec(tx)
-            .await?;
-    }
+    begin_writing::<E>(tx).await?;
     let found = E::find().filter(by_key(root)?).lock(root_lock(tx)).one(tx).await?;
     found.ok_or(SaveError::Gone { aggregate_type: E::NAME })
+}
+
+/// Locks rows in the order of their keys, so that two such calls can't deadlock, and returns them as they are stored.
+pub(super) async fn locked_rows<E: EntityTrait>(
+    tx: &impl ConnectionTrait,
+    condition: Condition,
+) -> Result<Vec<E::Model>, DbErr> {
+    begin_writing::<E>(tx).await?;
+    let keys = E::PrimaryKey::iter().map(PrimaryKeyToColumn::into_column);
+    let select = keys.fold(E::find().filter(condition), QueryOrder::order_by_asc);
+    select.lock(root_lock(tx)).all(tx).await
+}
+
+/// On SQLite, a transaction that reads first fails beside another writer. One that writes first waits for it.
+pub(super) async fn begin_writing<E: EntityTrait>(tx: &impl ConnectionTrait) -> Result<(), DbErr> {
+    let Some(column) = E::Column::iter().next() else { return Ok(()) };
+    if tx.get_database_backend() == DbBackend::Sqlite {
+        let nothing =
+            E::update_many().col_expr(column, Expr::col(column)).filter(Expr::Constant(false.into()));
+        nothing.exec(tx).await?;
+    }
+    Ok(())
+}
+
+/// Replaces the columns of a saved root with those that are stored, on MySQL. The transaction must have locked its row.
+///
+/// SeaORM reads it back from the transaction's snapshot, which has an older row unless the UPDATE has changed a value.
+pub(super) async fn refresh<M: ModelTrait>(tx: &impl ConnectionTrait, saved: &mut M) -> Result<(), DbErr> {
+    let dialect = Dialect::of(tx.get_database_backend())?;
+    let columns = <M::Entity as EntityTrait>::PrimaryKey::iter().map(PrimaryKeyToColumn::into_column);
+    let select = columns.fold(M::Entity::find(), |select, key| select.filter(key.eq(saved.get(key))));
+    let mut select = select.build(dialect.backend);
+    select.sql.push_str(dialect.fragment("latest").unwrap_or_default());
+    if let Some(stored) = M::Entity::find().from_raw_sql(select).one(tx).await? {
+        for column in <M::Entity as EntityTrait>::Column::iter() {
+            saved.try_set(column, stored.get(column))?;
+        }
+    }
+    Ok(())
 }

@@ -1,12 +1,12 @@
 //! Optimistic locking with a version column, which counts the saves of a root.
 
 use super::{
-    Aggregate, Operation, SaveError,
+    Aggregate, Operation, OutboxEntity, SaveError,
     root::{one_column, root_lock},
 };
 use sea_orm::{
-    ActiveModelTrait, ColumnTrait, ColumnType, ConnectionTrait, DbErr, EntityTrait, ModelTrait, QuerySelect,
-    Value,
+    ActiveModelTrait, ActiveValue, ColumnTrait, ColumnType, ConnectionTrait, DbErr, EntityTrait, Iterable,
+    ModelTrait, QuerySelect, Value,
 };
 use std::str::FromStr;
 
@@ -68,11 +68,58 @@ pub(super) async fn advance_version<A: Aggregate>(
     Ok(())
 }
 
+tokio::task_local! {
+    /// Set while an aggregate writes a root to which [`advance_version`] has given the next version.
+    static IS_ADVANCED: ();
+}
+
+/// Writes a root whose version is the next one already.
+pub(super) async fn as_advanced<F: Future>(write: F) -> F::Output {
+    IS_ADVANCED.scope((), write).await
+}
+
+/// Checks the version of a plain model against its locked row, and returns the column with the next version.
+///
+/// A version that is `Set` could be the loaded one or the next one. If both passed, the second of two requests that write
+/// `loaded + 1` would. So it is the next one, except in a model with all columns `Set`, as after `reset_all`.
+pub(super) fn next_version<E: OutboxEntity>(
+    root: &E::ActiveModel,
+    row: &E::Model,
+) -> Result<Option<(E::Column, i64)>, SaveError> {
+    let Some(column) = named_column::<E>(E::VERSION_COLUMN, E::NAME)? else { return Ok(None) };
+    let stored = stored_version(row, column)?;
+    let is_reset = E::Column::iter().all(|column| root.get(column).is_set());
+    let loaded = match root.get(column) {
+        ActiveValue::Set(next) if !is_reset || IS_ADVANCED.try_with(|()| ()).is_ok() => {
+            number(&next).map(|next| next.saturating_sub(1))
+        }
+        ActiveValue::Set(next) if number(&next) == Some(stored + 1) => {
+            return Err(DbErr::Custom(format!(
+                "all columns of this {} are set, so its version must be the loaded one, but it is the next one. Nothing was saved; don't increment it, the save does",
+                E::NAME
+            ))
+            .into());
+        }
+        ActiveValue::Set(loaded) | ActiveValue::Unchanged(loaded) => number(&loaded),
+        ActiveValue::NotSet => None,
+    };
+    match loaded {
+        Some(loaded) if loaded != stored => Err(SaveError::Stale { aggregate_type: E::NAME, loaded, stored }),
+        _ => Ok(Some((column, stored + 1))),
+    }
+}
+
 /// The aggregate's version column, if it has one.
 pub(super) fn version_column<A: Aggregate>() -> Result<Option<Column<A::Model>>, DbErr> {
-    let missing =
-        |name| DbErr::Custom(format!("the root of {} has no version column {name}", A::AGGREGATE_TYPE));
-    A::VERSION_COLUMN.map(|name| Column::<A::Model>::from_str(name).map_err(|_| missing(name))).transpose()
+    named_column::<<A::Model as ModelTrait>::Entity>(A::VERSION_COLUMN, A::AGGREGATE_TYPE)
+}
+
+fn named_column<E: EntityTrait>(
+    name: Option<&str>,
+    aggregate_type: &str,
+) -> Result<Option<E::Column>, DbErr> {
+    let missing = |name| DbErr::Custom(format!("the root of {aggregate_type} has no version column {name}"));
+    name.map(|name| E::Column::from_str(name).map_err(|_| missing(name))).transpose()
 }
 
 pub(super) fn stored_version<M: ModelTrait>(model: &M, column: Column<M>) -> Result<i64, DbErr> {
@@ -83,7 +130,7 @@ fn no_integer(column: impl ColumnTrait) -> DbErr {
     DbErr::Type(format!("{column:?} isn't an integer"))
 }
 
-pub(super) fn number(value: &Value) -> Option<i64> {
+fn number(value: &Value) -> Option<i64> {
     match value {
         Value::TinyInt(n) => n.map(i64::from),
         Value::SmallInt(n) => n.map(i64::from),

@@ -65,3 +65,6 @@ mod rates;
 
 /// Tenants that are down or slow, with and without `circuit_by`.
 mod tenants;
+
+/// The start of tables and relay in one call.
+mod start;

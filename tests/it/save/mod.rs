@@ -39,6 +39,9 @@ mod children;
 /// Events on plain saves: `raising`, `on_save` and `append_for`.
 mod plain;
 
+/// The attribute `on_save` on a function, and what only entities with it can do.
+mod on_save;
+
 /// Scheduled events that are cancelled or moved.
 mod schedule;
 

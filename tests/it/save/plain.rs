@@ -226,8 +226,8 @@ async fn a_change_is_undone_if_its_event_fails_even_if_the_caller_commits(databa
     ] {
         assert!(failed.unwrap_err().to_string().contains("members.member-changed"));
     }
-    assert_eq!(renamed(&model, "refused").update(&tx).await, Err(DbErr::Custom("by the hook".into())));
     tx.commit().await.unwrap();
+    assert_eq!(renamed(&model, "refused").update(db).await, Err(DbErr::Custom("by the hook".into())));
     assert_eq!(names(database).await, ["ann", "huge one"]);
     assert_eq!(events(database).await, ["member/1 1 +ann"]);
 }
@@ -361,8 +361,8 @@ async fn an_update_needs_the_statements_that_the_manual_names() {
     let on_save = statements.take();
     let paid = orders::ActiveModel { status: Set("paid".into()), ..order.into_active_model() };
     paid.raising(OrderNumbered { number: 1 }).update(&db).await.unwrap();
-    // BEGIN, COMMIT, the savepoint's two statements and the check that the transaction is alive aren't reported.
-    assert_eq!((on_save.len(), statements.take().len()), (4, 2), "{on_save:?}");
+    // BEGIN, COMMIT and the check that the transaction is alive aren't reported.
+    assert_eq!((on_save.len(), statements.take().len()), (3, 2), "{on_save:?}");
     db.close().await.unwrap();
     database.drop().await;
 }

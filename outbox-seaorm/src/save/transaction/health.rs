@@ -32,6 +32,8 @@ const ENDED: u8 = 6;
 struct Health {
     /// 0, or one of the constants above.
     damage: AtomicU8,
+    /// Locked by the operation that is changing savepoints. Meanwhile the damage is `DROPPED`, in case it never ends.
+    changing: tokio::sync::Mutex<()>,
     /// Number of levels that haven't ended.
     open: AtomicUsize,
     /// Whether a statement failed, or may have. PostgreSQL then reports success for a COMMIT that stores nothing.
@@ -80,6 +82,15 @@ impl Level {
         }
     }
 
+    /// Waits for a change of savepoints that another future has begun, and then returns an error if the transaction is damaged.
+    pub(super) async fn check_in_turn(&self) -> Result<(), DbErr> {
+        if self.health.damage.load(SeqCst) != DROPPED {
+            return self.check();
+        }
+        let _changing = self.health.changing.lock().await;
+        self.check()
+    }
+
     /// Notes that the database rolled back the whole transaction.
     pub(super) fn was_undone(&self) {
         self.health.damage(ROLLED_BACK);
@@ -110,6 +121,7 @@ impl Level {
 
     /// Runs an operation that changes savepoints. If it is dropped half-way, the transaction is damaged.
     pub(super) async fn guarded<T>(&self, work: impl Future<Output = Result<T, DbErr>>) -> Result<T, DbErr> {
+        let _changing = self.health.changing.lock().await;
         self.check()?;
         self.health.damage(DROPPED);
         let result = work.await;

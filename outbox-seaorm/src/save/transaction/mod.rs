@@ -55,8 +55,8 @@ use std::{cell::Cell, fmt, future::Future, pin::Pin, sync::Arc};
 /// # Savepoints
 ///
 /// `begin` on it creates a savepoint. Dropping it without a commit rolls back. SeaORM addresses savepoints by their depth,
-/// not by a handle, so run one save at a time and end savepoints from the inside out. Any other order is an error, and the
-/// transaction can then only be rolled back.
+/// not by a handle, so end savepoints from the inside out. Any other order is an error, and the transaction can then only be
+/// rolled back. Saves in `join!` take turns by themselves.
 ///
 /// # When it becomes unusable
 ///
@@ -257,7 +257,7 @@ impl OutboxTransaction {
     /// Returns an error if the application must not send this statement.
     async fn prepare(&self, text: Text) -> Result<(), DbErr> {
         self.notice_interruption();
-        self.level.check()?;
+        self.level.check_in_turn().await?;
         self.check_stream().await?;
         match &self.witness {
             // Boxed to keep the future of each statement small.

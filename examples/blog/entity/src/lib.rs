@@ -1,0 +1,6 @@
+//! The entities of the blog. sea-orm-cli writes `generated`.
+
+pub mod events;
+mod generated;
+
+pub use generated::*;

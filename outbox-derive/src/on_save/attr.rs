@@ -1,0 +1,61 @@
+//! The settings of `#[on_save(...)]`.
+
+use proc_macro2::{Ident, TokenStream};
+use syn::parse::{ParseStream, Parser as _};
+use syn::{ExprPath, LitStr, Path, Token};
+
+use crate::internals::attribute::AttributeSpec;
+use crate::internals::ctxt::Ctxt;
+use crate::internals::names::AGGREGATE_NAME;
+use crate::internals::setting::Single;
+use crate::internals::symbol::{ENTITY, NAME, NUMBERED, ON_SAVE, TABLES, UNIQUE_ID, VERSION};
+
+const ATTRIBUTE: AttributeSpec =
+    AttributeSpec { name: ON_SAVE, keys: &[NAME, ENTITY, VERSION, TABLES, NUMBERED, UNIQUE_ID] };
+
+/// The settings as written; an invalid or missing one has no value.
+pub(super) struct Attrs {
+    /// The path before the other settings.
+    pub(super) function: Option<ExprPath>,
+    pub(super) entity: Single<Path>,
+    pub(super) name: Single<LitStr>,
+    pub(super) tables: Single<Path>,
+    pub(super) version: Single<Ident>,
+    pub(super) numbered: Single<()>,
+    pub(super) unique_id: Single<()>,
+}
+
+impl Attrs {
+    pub(super) fn parse(cx: &Ctxt, arguments: TokenStream) -> Self {
+        let (function, settings) = match split_function.parse2(arguments.clone()) {
+            Ok((function, settings)) => (Some(function), settings),
+            Err(_) => (None, arguments),
+        };
+        let mut attrs = Self {
+            function,
+            entity: Single::new(),
+            name: Single::new(),
+            tables: Single::new(),
+            version: Single::new(),
+            numbered: Single::new(),
+            unique_id: Single::new(),
+        };
+        ATTRIBUTE.read_list(cx, settings, |setting| match setting.key {
+            NAME => attrs.name.set(cx, setting, setting.name(&AGGREGATE_NAME)),
+            ENTITY => attrs.entity.set(cx, setting, setting.value(&["path::to::module"])),
+            TABLES => attrs.tables.set(cx, setting, setting.value(&["path::to::TABLE_NAMES"])),
+            VERSION => attrs.version.set(cx, setting, setting.value(&["column"])),
+            UNIQUE_ID => attrs.unique_id.set(cx, setting, setting.flag()),
+            _ => attrs.numbered.set(cx, setting, setting.flag()),
+        });
+        attrs
+    }
+}
+
+fn split_function(input: ParseStream<'_>) -> syn::Result<(ExprPath, TokenStream)> {
+    let function = input.parse()?;
+    if !input.is_empty() {
+        input.parse::<Token![,]>()?;
+    }
+    Ok((function, input.parse()?))
+}

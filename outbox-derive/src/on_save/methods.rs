@@ -1,0 +1,176 @@
+//! Inherent methods. Rust prefers them to those of SeaORM's traits, so callers reach them without a change.
+
+use proc_macro2::TokenStream;
+use quote::quote;
+
+use super::check::{OnSave, Settings};
+
+pub(super) fn expand(on_save: &OnSave) -> TokenStream {
+    let impls = [
+        Some(saves(on_save)),
+        Some(links(on_save)),
+        // Programs that implement `OutboxEntity` themselves compiled without these warnings.
+        on_save.settings.as_ref().map(|settings| warnings(on_save, settings)),
+    ];
+    quote! {
+        #[allow(dead_code, unreachable_pub, unused_imports, clippy::missing_errors_doc, clippy::same_name_method, clippy::wildcard_imports)]
+        const _: () = { #(#impls)* };
+    }
+}
+
+/// The methods that begin a transaction.
+fn saves(on_save: &OnSave) -> TokenStream {
+    let (active, model) = (&on_save.block.self_ty, on_save.path("Model"));
+    let entity = quote!(<#model as __o::ModelTrait>::Entity);
+    // Only `ConnectionTrait` shows a mock. Without settings, released programs may call these with just the other trait.
+    let knows_mocks = on_save.settings.is_some();
+    let bound = if knows_mocks {
+        quote!(__o::ConnectionTrait + __o::TransactionTrait)
+    } else {
+        quote!(__o::TransactionTrait)
+    };
+    let method = |name: TokenStream, output: TokenStream, on_mock: TokenStream| {
+        let on_mock = knows_mocks.then(|| {
+            quote! {
+                if __o::on_save::mock::is_mock(db) {
+                    return #on_mock(self, db).await;
+                }
+            }
+        });
+        quote! {
+            /// SeaORM's method of this name, in one transaction with its events.
+            pub async fn #name<C: #bound>(self, db: &C) -> __o::Result<#output, __o::DbErr> {
+                #on_mock
+                __o::on_save::methods::#name::<#entity, C>(self, db).await
+            }
+        }
+    };
+    let methods = [
+        method(quote!(insert), quote!(#model), quote!(__o::ActiveModelTrait::insert)),
+        method(quote!(update), quote!(#model), quote!(__o::ActiveModelTrait::update)),
+        method(quote!(save), quote!(Self), quote!(__o::ActiveModelTrait::save)),
+        method(quote!(delete), quote!(__o::DeleteResult), quote!(__o::ActiveModelTrait::delete)),
+        method(
+            quote!(update_without_returning),
+            quote!(__o::UpdateResult),
+            quote!(__o::on_save::mock::update_without_returning::<#entity>),
+        ),
+    ];
+    quote! {
+        impl #active {
+            #(#methods)*
+        }
+
+        impl #model {
+            /// SeaORM's method of this name, in one transaction with its events.
+            pub async fn delete<C: #bound>(self, db: &C) -> __o::Result<__o::DeleteResult, __o::DbErr> {
+                <#active as __o::From<Self>>::from(self).delete(db).await
+            }
+        }
+    }
+}
+
+/// The methods with which `cascade_delete` removes links.
+///
+/// A macro can't see whether the entity has an `ActiveModelEx`. If it has, the inner import hides the alias.
+fn links(on_save: &OnSave) -> TokenStream {
+    let (active, module) = (&on_save.block.self_ty, on_save.module());
+    let entity = quote!(<Self as __o::ActiveModelTrait>::Entity);
+    quote! {
+        type ActiveModelEx = #active;
+
+        const _: () = {
+            use #module *;
+
+            impl ActiveModelEx {
+                #[doc(hidden)]
+                pub async fn delete_links<J, C>(&self, link: J, db: &C) -> __o::Result<__o::DeleteResult, __o::DbErr>
+                where
+                    J: __o::EntityTrait + __o::Related<#entity>,
+                    C: __o::ConnectionTrait,
+                {
+                    __o::on_save::links::delete_links(self, link, db).await
+                }
+
+                #[doc(hidden)]
+                pub async fn delete_links_self<J, C>(&self, link: J, db: &C) -> __o::Result<__o::DeleteResult, __o::DbErr>
+                where
+                    J: __o::EntityTrait,
+                    #entity: __o::RelatedSelfVia<J>,
+                    C: __o::ConnectionTrait,
+                {
+                    __o::on_save::links::delete_links_self(self, link, db).await
+                }
+            }
+        };
+    }
+}
+
+/// SeaORM's functions that run no hook. They do the same, with a warning.
+fn warnings(on_save: &OnSave, settings: &Settings) -> TokenStream {
+    let entity = on_save.path("Entity");
+    let warning = |instead: &str| {
+        let note = format!(
+            "it stores no event. Write {instead}. If it should have none, add `#[allow(deprecated)]`"
+        );
+        quote! {
+            /// SeaORM's function of this name.
+            #[deprecated(note = #note)]
+        }
+    };
+    let upsert = "for an upsert, add `.on_conflict(unique_columns, updated_columns)`";
+    let insert =
+        warning(&format!("`model.insert(db)`, or `Entity::insert_with_events([model]).exec(db)`; {upsert}"));
+    let insert_many = warning(&format!("`Entity::insert_with_events(models).exec(db)`; {upsert}"));
+    let update = warning("`model.update(db)`");
+    let update_many = warning("`Entity::update_with_events()`");
+    let delete = warning("`model.delete(db)`");
+    let delete_many = warning("`Entity::delete_with_events()`");
+    let delete_by_id = warning("`Entity::delete_with_events().filter(Column::Id.eq(id)).exec(db)`");
+    let delete_by_id = (!settings.has_unique_id).then(|| {
+        quote! {
+            #delete_by_id
+            pub fn delete_by_id<T>(key: T) -> __o::ValidatedDeleteOne<Self>
+            where
+                T: __o::Into<<<Self as __o::EntityTrait>::PrimaryKey as __o::PrimaryKeyTrait>::ValueType>,
+            {
+                <Self as __o::EntityTrait>::delete_by_id(key)
+            }
+        }
+    });
+    quote! {
+        impl #entity {
+            #insert
+            pub fn insert<A: __o::ActiveModelTrait<Entity = Self>>(model: A) -> __o::Insert<A> {
+                <Self as __o::EntityTrait>::insert(model)
+            }
+
+            #insert_many
+            pub fn insert_many<A: __o::ActiveModelTrait<Entity = Self>, I: __o::IntoIterator<Item = A>>(models: I) -> __o::InsertMany<A> {
+                <Self as __o::EntityTrait>::insert_many(models)
+            }
+
+            #update
+            pub fn update<A: __o::ActiveModelTrait<Entity = Self>>(model: A) -> __o::UpdateOne<A> {
+                <Self as __o::EntityTrait>::update(model)
+            }
+
+            #update_many
+            pub fn update_many() -> __o::UpdateMany<Self> {
+                <Self as __o::EntityTrait>::update_many()
+            }
+
+            #delete
+            pub fn delete<A: __o::ActiveModelTrait<Entity = Self>>(model: A) -> __o::DeleteOne<Self> {
+                <Self as __o::EntityTrait>::delete(model)
+            }
+
+            #delete_many
+            pub fn delete_many() -> __o::DeleteMany<Self> {
+                <Self as __o::EntityTrait>::delete_many()
+            }
+
+            #delete_by_id
+        }
+    }
+}

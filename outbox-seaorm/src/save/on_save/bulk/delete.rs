@@ -1,0 +1,65 @@
+//! Deletes rows with their events.
+
+use super::rows::{rows_per_statement, these};
+use crate::save::{
+    SaveError,
+    on_save::{
+        change::{Change, OnSaveEntity, store},
+        methods::{Undo, atomically},
+    },
+    root::locked_rows,
+};
+use sea_orm::{
+    Condition, ConnectionTrait, DbErr, ModelTrait, QueryFilter, TransactionTrait, sea_query::IntoCondition,
+};
+use std::marker::PhantomData;
+
+/// A DELETE that raises the events of its rows; see [`WithEvents`](super::WithEvents).
+#[derive(Debug)]
+#[must_use = "nothing is deleted until you call `exec`"]
+pub struct DeleteWithEvents<E> {
+    condition: Condition,
+    entity: PhantomData<E>,
+}
+
+impl<E: OnSaveEntity> DeleteWithEvents<E> {
+    pub(super) fn new() -> Self {
+        Self { condition: Condition::all(), entity: PhantomData }
+    }
+
+    /// Deletes only rows that also meet this condition.
+    pub fn filter(mut self, condition: impl IntoCondition) -> Self {
+        self.condition = self.condition.add(condition.into_condition());
+        self
+    }
+
+    /// Deletes the rows, and returns them as they were, in the order of their keys.
+    ///
+    /// # Errors
+    ///
+    /// Those of the database and of the events. Then nothing is deleted.
+    pub async fn exec<C: TransactionTrait>(self, db: &C) -> Result<Vec<E::Model>, DbErr> {
+        let condition = self.condition;
+        atomically(db, Undo::Call, |tx, _| Box::pin(async move { Ok(delete::<E>(tx, condition).await?) }))
+            .await
+    }
+}
+
+async fn delete<E: OnSaveEntity>(
+    tx: &impl ConnectionTrait,
+    condition: Condition,
+) -> Result<Vec<E::Model>, SaveError> {
+    let mut deleted = Vec::new();
+    for part in locked_rows::<E>(tx, condition).await?.chunks(rows_per_statement::<E>()) {
+        let result = E::delete_many().filter(these::<E>(part)).exec(tx).await?;
+        let mut kept = Vec::new();
+        // A trigger or a policy has kept rows, or they went with a parent in the same table.
+        if result.rows_affected != part.len() as u64 {
+            kept = locked_rows::<E>(tx, these::<E>(part)).await?;
+        }
+        let key = E::Model::get_primary_key_value;
+        deleted.extend(part.iter().filter(|row| kept.iter().all(|kept| key(kept) != key(row))).cloned());
+    }
+    store::<E>(tx, &deleted.iter().map(Change::Deleted).collect::<Vec<_>>()).await?;
+    Ok(deleted)
+}

@@ -1,0 +1,48 @@
+//! Writes many rows and their events in a few statements.
+
+mod delete;
+mod insert;
+mod rows;
+mod update;
+mod upsert;
+
+pub use delete::DeleteWithEvents;
+pub use insert::InsertWithEvents;
+pub use update::UpdateWithEvents;
+
+use super::change::OnSaveEntity;
+use sea_orm::EntityTrait;
+
+/// Bulk writes for an entity with [`on_save`](crate::on_save). SeaORM's own store no events.
+///
+/// Each stores all rows and their events, or nothing: on a pool in a transaction, and in your transaction with a savepoint.
+/// It returns the rows, so they have to fit into memory. A version column is incremented, but not compared. As in SeaORM's
+/// bulk writes, your own hooks don't run.
+pub trait WithEvents: EntityTrait {
+    /// Instead of `insert` and `insert_many`: `Entity::insert_with_events(models).exec(db)`.
+    fn insert_with_events(models: impl IntoIterator<Item = Self::ActiveModel>) -> InsertWithEvents<Self>
+    where
+        Self: OnSaveEntity,
+    {
+        InsertWithEvents::new(models.into_iter().collect())
+    }
+
+    /// Instead of `update_many`: `Entity::update_with_events().col_expr(…).filter(…).exec(db)`.
+    fn update_with_events() -> UpdateWithEvents<Self>
+    where
+        Self: OnSaveEntity,
+    {
+        UpdateWithEvents::new()
+    }
+
+    /// Instead of `delete_many` and `delete_by_id`: `Entity::delete_with_events().filter(…).exec(db)`.
+    fn delete_with_events() -> DeleteWithEvents<Self>
+    where
+        Self: OnSaveEntity,
+    {
+        DeleteWithEvents::new()
+    }
+}
+
+// The bound is on the functions, because the compiler then explains what is missing.
+impl<E: EntityTrait> WithEvents for E {}

@@ -1,0 +1,102 @@
+//! Updates rows with their events.
+
+use super::rows::{rows_per_statement, these};
+use crate::save::{
+    Raising, SaveError,
+    on_save::{
+        change::{Change, OnSaveEntity, store},
+        methods::{Undo, atomically},
+    },
+    root::locked_rows,
+    version::version_column,
+};
+use sea_orm::{
+    Condition, ConnectionTrait, DbErr, EntityTrait, IdenStatic, Iterable, ModelTrait, PrimaryKeyToColumn,
+    QueryFilter, QueryTrait, TransactionTrait, UpdateMany,
+    sea_query::{Expr, ExprTrait, IntoCondition},
+};
+
+/// An UPDATE that raises the events of its rows; see [`WithEvents`](super::WithEvents).
+#[derive(Debug)]
+#[must_use = "nothing is updated until you call `exec`"]
+pub struct UpdateWithEvents<E: EntityTrait> {
+    /// Without a condition.
+    update: UpdateMany<E>,
+    condition: Condition,
+}
+
+impl<E: OnSaveEntity> UpdateWithEvents<E> {
+    pub(super) fn new() -> Self {
+        Self { update: E::update_many(), condition: Condition::all() }
+    }
+
+    /// Writes the columns that are `Set` in this model.
+    pub fn set(mut self, model: E::ActiveModel) -> Self {
+        self.update = self.update.set(model);
+        self
+    }
+
+    /// Writes the value of an expression.
+    pub fn col_expr(mut self, column: E::Column, value: Expr) -> Self {
+        self.update = self.update.col_expr(column, value);
+        self
+    }
+
+    /// Updates only rows that also meet this condition.
+    pub fn filter(mut self, condition: impl IntoCondition) -> Self {
+        self.condition = self.condition.add(condition.into_condition());
+        self
+    }
+
+    /// Updates the rows, and returns them as they are now, in the order of their keys. One that keeps its values has no event.
+    ///
+    /// # Errors
+    ///
+    /// If it writes the primary key or the version column, and those of the database and of the events. Then nothing is
+    /// updated.
+    pub async fn exec<C: TransactionTrait>(self, db: &C) -> Result<Vec<E::Model>, DbErr> {
+        let Self { mut update, condition } = self;
+        let version = version_column::<Raising<E>>()?;
+        let written = update.as_query().get_values();
+        if written.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut reserved = E::PrimaryKey::iter().map(PrimaryKeyToColumn::into_column).chain(version);
+        if let Some(column) =
+            reserved.find(|column| written.iter().any(|(name, _)| name.inner() == column.as_str()))
+        {
+            return Err(DbErr::Custom(format!(
+                "an update of {} with events can't write {}, because its events are ordered by key and version. Nothing was saved; leave that column out",
+                E::NAME,
+                column.as_str()
+            )));
+        }
+        drop(reserved);
+        if let Some(version) = version {
+            update = update.col_expr(version, Expr::col(version).add(1));
+        }
+        atomically(db, Undo::Call, |tx, _| Box::pin(async move { Ok(write(tx, update, condition).await?) }))
+            .await
+    }
+}
+
+async fn write<E: OnSaveEntity>(
+    tx: &impl ConnectionTrait,
+    update: UpdateMany<E>,
+    condition: Condition,
+) -> Result<Vec<E::Model>, SaveError> {
+    let before = locked_rows::<E>(tx, condition).await?;
+    let mut after = Vec::with_capacity(before.len());
+    for part in before.chunks(rows_per_statement::<E>()) {
+        update.clone().filter(these::<E>(part)).exec(tx).await?;
+        after.extend(locked_rows::<E>(tx, these::<E>(part)).await?);
+    }
+    let key = E::Model::get_primary_key_value;
+    if !before.iter().map(key).eq(after.iter().map(key)) {
+        let problem = "a trigger has deleted one of its rows or changed a key. Nothing was saved";
+        return Err(DbErr::Custom(format!("an update of {} has no true events: {problem}", E::NAME)).into());
+    }
+    let changes = before.iter().zip(&after).map(|(before, after)| Change::Updated { before, after });
+    store::<E>(tx, &changes.collect::<Vec<_>>()).await?;
+    Ok(after)
+}

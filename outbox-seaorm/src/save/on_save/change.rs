@@ -1,0 +1,145 @@
+//! Turns the change of a row into its events.
+
+use crate::save::{
+    Operation, OutboxEntity, Raising, SaveError, insert::KeyLocks, member::envelopes, running, scope,
+    version::version_column,
+};
+use crate::sql::names::TableNames;
+use outbox_core::{Envelope, EventBuffer};
+use sea_orm::{
+    ActiveModelTrait, ConnectionTrait, DbErr, EntityTrait, IdenStatic, Iterable, ModelTrait, TryIntoModel,
+    prelude::async_trait::async_trait,
+};
+
+/// What a save has done to a row, for the function of [`on_save`](crate::on_save).
+#[derive(Debug)]
+pub enum Change<'a, M> {
+    /// The row is new.
+    Inserted(&'a M),
+    /// At least one column besides the version has another value.
+    Updated {
+        /// The row as it was stored, also if the caller had loaded an older state.
+        before: &'a M,
+        /// The row as it is now.
+        after: &'a M,
+    },
+    /// The row is deleted.
+    Deleted(&'a M),
+}
+
+// The derives would need a model that is `Copy`.
+impl<M> Copy for Change<'_, M> {}
+
+impl<M> Clone for Change<'_, M> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+type ModelOf<A> = <<A as ActiveModelTrait>::Entity as EntityTrait>::Model;
+
+/// What the application has written for an entity. The macro moves its hooks here. They get other names, or the
+/// compiler would suggest this trait to a caller of SeaORM's.
+#[allow(missing_docs, clippy::missing_errors_doc)]
+#[async_trait]
+pub trait OwnHooks: ActiveModelTrait {
+    /// Whether it has at least one of the four hooks.
+    const HAS_HOOKS: bool;
+
+    /// The function that `#[on_save]` names.
+    fn raise_events(change: Change<'_, ModelOf<Self>>, events: &mut EventBuffer<ModelOf<Self>>);
+
+    async fn own_before_save<C>(self, _db: &C, _insert: bool) -> Result<Self, DbErr>
+    where
+        C: ConnectionTrait,
+    {
+        Ok(self)
+    }
+
+    async fn own_after_save<C>(model: ModelOf<Self>, _db: &C, _insert: bool) -> Result<ModelOf<Self>, DbErr>
+    where
+        C: ConnectionTrait,
+    {
+        Ok(model)
+    }
+
+    async fn own_before_delete<C>(self, _db: &C) -> Result<Self, DbErr>
+    where
+        C: ConnectionTrait,
+    {
+        Ok(self)
+    }
+
+    async fn own_after_delete<C>(self, _db: &C) -> Result<Self, DbErr>
+    where
+        C: ConnectionTrait,
+    {
+        Ok(self)
+    }
+}
+
+/// An entity with [`on_save`](crate::on_save). Generic code needs this bound for [`WithEvents`](super::WithEvents).
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` raises no events when it is saved",
+    label = "needs `#[on_save]`",
+    note = "put `#[on_save(entity = …, name = \"…\")]` on the function that raises its events"
+)]
+pub trait OnSaveEntity:
+    OutboxEntity + EntityTrait<ActiveModel: OwnHooks + TryIntoModel<Self::Model>>
+{
+}
+
+#[diagnostic::do_not_recommend]
+impl<E: OutboxEntity + EntityTrait<ActiveModel: OwnHooks + TryIntoModel<E::Model>>> OnSaveEntity for E {}
+
+/// Stores the events of changes. Their rows are locked, which orders them.
+pub(super) async fn store<E: OnSaveEntity>(
+    tx: &impl ConnectionTrait,
+    changes: &[Change<'_, E::Model>],
+) -> Result<(), SaveError> {
+    let events = events_of::<E>(changes)?;
+    store_events(tx, E::TABLES, &events).await
+}
+
+/// The second half of [`store`].
+pub(super) async fn store_events<C: ConnectionTrait>(
+    tx: &C,
+    tables: TableNames,
+    events: &[Envelope],
+) -> Result<(), SaveError> {
+    if !events.is_empty() {
+        scope::store(tx, tables, events, KeyLocks::ExceptAggregates).await?;
+        running::wake_after_commit::<C>();
+    }
+    Ok(())
+}
+
+/// Calls the application's function for each change that is one.
+pub(super) fn events_of<E: OnSaveEntity>(
+    changes: &[Change<'_, E::Model>],
+) -> Result<Vec<Envelope>, SaveError> {
+    if scope::is_without_events() {
+        return Ok(Vec::new());
+    }
+    let version = version_column::<Raising<E>>()?;
+    let is_version = |column: E::Column| version.is_some_and(|version| version.as_str() == column.as_str());
+    let mut all = Vec::new();
+    for change in changes {
+        let (model, operation) = match *change {
+            Change::Updated { before, after }
+                if E::Column::iter()
+                    .all(|column| is_version(column) || before.get(column) == after.get(column)) =>
+            {
+                continue;
+            }
+            Change::Inserted(model) | Change::Updated { after: model, .. } => (model, Operation::Save),
+            Change::Deleted(model) => (model, Operation::Delete),
+        };
+        let mut events = EventBuffer::default();
+        E::ActiveModel::raise_events(*change, &mut events);
+        let envelopes = envelopes::<Raising<E>>(&events, model, operation);
+        events.discard();
+        all.extend(envelopes?);
+    }
+    Ok(all)
+}

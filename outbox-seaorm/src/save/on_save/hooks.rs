@@ -1,0 +1,90 @@
+//! SeaORM's four hooks.
+//!
+//! A hook can't begin a transaction. So these refuse a pool, and undo the write with a savepoint if its events can't be stored.
+//! The application's own hooks run outside of that savepoint.
+#![allow(missing_docs, clippy::missing_errors_doc)]
+
+use super::{
+    change::{Change, OnSaveEntity, OwnHooks, store},
+    links, mock, row,
+};
+use crate::save::{
+    Operation, Raising, SaveError, hooks::require_transaction, raising::as_seaorm_error, root::is_changed,
+    running::in_turn, savepoint, version::advance_version,
+};
+use sea_orm::{ConnectionTrait, DbErr, IntoActiveModel, TryIntoModel};
+
+/// An update is written here, because `after_save` doesn't get the old row, and `update_without_returning` skips it. SeaORM
+/// then finds nothing to write.
+pub async fn before_save<E: OnSaveEntity>(
+    root: E::ActiveModel,
+    db: &impl ConnectionTrait,
+    is_new: bool,
+) -> Result<E::ActiveModel, DbErr> {
+    if mock::is_mock(db) {
+        return mock::before_save::<E>(root, db, is_new).await;
+    }
+    require_transaction(db, E::NAME)?;
+    let mut root = OwnHooks::own_before_save(root, db, is_new).await?;
+    let write = async {
+        if is_new {
+            advance_version::<Raising<E>>(db, &mut root, Operation::Insert).await?;
+            savepoint::begin(db).await?;
+            links::before_insert::<E>(db, &root).await?;
+        } else if is_changed(&root) {
+            root = row::in_savepoint(db, row::update::<E>(db, root)).await?.into_active_model();
+        }
+        Ok::<_, SaveError>(root)
+    };
+    in_turn(db, write).await.map_err(as_seaorm_error)
+}
+
+pub async fn after_save<E: OnSaveEntity>(
+    model: E::Model,
+    db: &impl ConnectionTrait,
+    is_new: bool,
+) -> Result<E::Model, DbErr> {
+    if mock::is_mock(db) {
+        mock::saved::<E>(&model, is_new)?;
+    } else if is_new {
+        let stored = async {
+            if links::was_inserted::<E>(db, &model).await? {
+                store::<E>(db, &[Change::Inserted(&model)]).await?;
+            }
+            Ok::<_, SaveError>(())
+        };
+        savepoint::end(db, stored.await).await?;
+    }
+    <E::ActiveModel as OwnHooks>::own_after_save(model, db, is_new).await
+}
+
+/// Returns the whole row, which SeaORM passes to `after_delete`.
+pub async fn before_delete<E: OnSaveEntity>(
+    root: E::ActiveModel,
+    db: &impl ConnectionTrait,
+) -> Result<E::ActiveModel, DbErr> {
+    if mock::is_mock(db) {
+        return OwnHooks::own_before_delete(root, db).await;
+    }
+    require_transaction(db, E::NAME)?;
+    let root = OwnHooks::own_before_delete(root, db).await?;
+    let lock = async {
+        let stored = row::lock_for_delete::<E>(db, &root).await?;
+        savepoint::begin(db).await?;
+        Ok(stored.into_active_model())
+    };
+    in_turn(db, lock).await.map_err(as_seaorm_error)
+}
+
+pub async fn after_delete<E: OnSaveEntity>(
+    root: E::ActiveModel,
+    db: &impl ConnectionTrait,
+) -> Result<E::ActiveModel, DbErr> {
+    if mock::is_mock(db) {
+        mock::deleted::<E>(&root)?;
+    } else {
+        let model = root.clone().try_into_model()?;
+        savepoint::end(db, store::<E>(db, &[Change::Deleted(&model)]).await).await?;
+    }
+    OwnHooks::own_after_delete(root, db).await
+}

@@ -1,0 +1,198 @@
+//! SeaORM's `insert`, `update` and `delete`, with a transaction around them.
+//!
+//! On a pool, that transaction is ours, and any error rolls it back. A transaction of the caller's is shared: while a hook of
+//! the application waits, another future can write in it. So there, only our own statements are ever rolled back, and the
+//! error of a hook has the same effect as without us.
+#![allow(missing_docs, clippy::missing_errors_doc)]
+
+use super::{
+    change::{OnSaveEntity, OwnHooks},
+    mock, row,
+};
+use crate::{
+    save::{
+        EventBatch, Members, SaveError, SaveState, is_transaction, raising::as_seaorm_error,
+        root::is_changed, run, scope, transaction::has_ended,
+    },
+    sql::is_read_only,
+};
+use outbox_core::MessageId;
+use sea_orm::{
+    ActiveModelTrait, ConnectionTrait, DbErr, DeleteResult, IntoActiveModel, TransactionTrait, UpdateResult,
+};
+use std::{future::Future, pin::Pin};
+
+pub async fn insert<E: OnSaveEntity, C: TransactionTrait>(
+    root: E::ActiveModel,
+    db: &C,
+) -> Result<E::Model, DbErr> {
+    call::<E, _, _>(db, |tx, undo| {
+        Box::pin(async move {
+            if scope::is_capturing() {
+                return ActiveModelTrait::insert(root, tx).await;
+            }
+            let root = OwnHooks::own_before_save(root, tx, true).await?;
+            let model = undo.around(tx, row::insert::<E>(tx, root)).await?;
+            <E::ActiveModel as OwnHooks>::own_after_save(model, tx, true).await
+        })
+    })
+    .await
+}
+
+pub async fn update<E: OnSaveEntity, C: TransactionTrait>(
+    root: E::ActiveModel,
+    db: &C,
+) -> Result<E::Model, DbErr> {
+    call::<E, _, _>(db, |tx, undo| {
+        Box::pin(async move {
+            if scope::is_capturing() {
+                return ActiveModelTrait::update(root, tx).await;
+            }
+            let root = OwnHooks::own_before_save(root, tx, false).await?;
+            let model = undo.around(tx, row::update::<E>(tx, root)).await?;
+            <E::ActiveModel as OwnHooks>::own_after_save(model, tx, false).await
+        })
+    })
+    .await
+}
+
+pub async fn update_without_returning<E: OnSaveEntity, C: TransactionTrait>(
+    root: E::ActiveModel,
+    db: &C,
+) -> Result<UpdateResult, DbErr> {
+    call::<E, _, _>(db, |tx, undo| {
+        Box::pin(async move {
+            if scope::is_capturing() {
+                return mock::update_without_returning::<E>(root, tx).await;
+            }
+            let root = OwnHooks::own_before_save(root, tx, false).await?;
+            if !is_changed(&root) {
+                return E::update(root).exec_without_returning(tx).await;
+            }
+            undo.around(tx, row::update::<E>(tx, root)).await?;
+            let mut result = UpdateResult::default();
+            result.rows_affected = 1;
+            Ok(result)
+        })
+    })
+    .await
+}
+
+pub async fn save<E: OnSaveEntity, C: TransactionTrait>(
+    root: E::ActiveModel,
+    db: &C,
+) -> Result<E::ActiveModel, DbErr> {
+    let saved = match root.get_primary_key_value() {
+        Some(_) => update::<E, C>(root, db).await,
+        None => insert::<E, C>(root, db).await,
+    };
+    saved.map(IntoActiveModel::into_active_model)
+}
+
+pub async fn delete<E: OnSaveEntity, C: TransactionTrait>(
+    root: E::ActiveModel,
+    db: &C,
+) -> Result<DeleteResult, DbErr> {
+    call::<E, _, _>(db, |tx, undo| {
+        Box::pin(async move {
+            if scope::is_capturing() {
+                return ActiveModelTrait::delete(root, tx).await;
+            }
+            let root = OwnHooks::own_before_delete(root, tx).await?;
+            let (result, deleted) = undo.around(tx, row::delete::<E>(tx, root)).await?;
+            OwnHooks::own_after_delete(deleted.into_active_model(), tx).await?;
+            Ok(result)
+        })
+    })
+    .await
+}
+
+/// What is rolled back after an error.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Undo {
+    /// The whole call.
+    Call,
+    /// The whole call, unless its one row was refused.
+    Row,
+    /// Only the statements in [`around`](Self::around).
+    OwnStatements,
+}
+
+impl Undo {
+    async fn around<R>(
+        self,
+        tx: &impl ConnectionTrait,
+        write: impl Future<Output = Result<R, SaveError>>,
+    ) -> Result<R, DbErr> {
+        match self {
+            Self::Call | Self::Row => write.await.map_err(as_seaorm_error),
+            Self::OwnStatements => row::in_savepoint(tx, write).await,
+        }
+    }
+
+    fn is_for_call(self, tx: &impl ConnectionTrait, error: &DbErr) -> bool {
+        self == Self::Call || (self == Self::Row && !row::is_refusal(tx, error))
+    }
+}
+
+type Written<'a, R> = Pin<Box<dyn Future<Output = Result<R, DbErr>> + Send + 'a>>;
+
+async fn call<E: OnSaveEntity, C: TransactionTrait, R>(
+    db: &C,
+    write: impl for<'a> FnOnce(&'a C::Transaction, Undo) -> Written<'a, R>,
+) -> Result<R, DbErr> {
+    let undo = match (is_transaction::<C>(), <E::ActiveModel as OwnHooks>::HAS_HOOKS) {
+        (false, _) => Undo::Call,
+        (true, false) => Undo::Row,
+        (true, true) => Undo::OwnStatements,
+    };
+    atomically(db, undo, write).await
+}
+
+/// Runs `write` in a transaction, or in a savepoint of the caller's.
+pub(super) async fn atomically<C: TransactionTrait, R>(
+    db: &C,
+    undo: Undo,
+    write: impl for<'a> FnOnce(&'a C::Transaction, Undo) -> Written<'a, R>,
+) -> Result<R, DbErr> {
+    let mut call = MethodCall { write: Some(write), undo, result: None };
+    let ended = run(db, &mut call).await;
+    match call.result {
+        // The first error matters more than that of the savepoint.
+        Some(Err(error)) => Err(error),
+        Some(Ok(result)) => ended.map(|()| result).map_err(DbErr::from),
+        None => {
+            Err(ended.err().unwrap_or_else(|| unreachable!("a successful save has called the method")).into())
+        }
+    }
+}
+
+/// A save without aggregates. Its method stores the events.
+struct MethodCall<F, R> {
+    write: Option<F>,
+    undo: Undo,
+    result: Option<Result<R, DbErr>>,
+}
+
+impl<T: ConnectionTrait, R, F: for<'a> FnOnce(&'a T, Undo) -> Written<'a, R>> Members<T>
+    for MethodCall<F, R>
+{
+    async fn write_roots(&mut self, tx: &T) -> Result<Vec<EventBatch>, SaveError> {
+        let Some(write) = self.write.take() else { return Ok(Vec::new()) };
+        match write(tx, self.undo).await {
+            Ok(result) => self.result = Some(Ok(result)),
+            Err(error) if self.undo.is_for_call(tx, &error) || is_read_only(&error) => {
+                return Err(error.into());
+            }
+            Err(error) if !scope::is_capturing() && has_ended(tx).await => return Err(error.into()),
+            Err(error) => self.result = Some(Err(error)),
+        }
+        Ok(Vec::new())
+    }
+
+    fn update(&mut self, _: &SaveState<'_>) {}
+
+    fn owner(&self, _: MessageId) -> Option<&'static str> {
+        None
+    }
+}

@@ -1,0 +1,129 @@
+//! Saves on SeaORM's `MockDatabase`. They send exactly the statements that SeaORM would, so tests keep their results.
+//!
+//! So the old row isn't read. The test gives it to its `Capture`, or it is assumed.
+
+use super::change::{Change, OnSaveEntity, OwnHooks, events_of};
+use crate::save::{
+    root::is_written,
+    scope::{self, with_capture},
+};
+use sea_orm::{
+    ActiveModelTrait, ActiveValue, ConnectionTrait, DbErr, IntoActiveModel, Iterable, ModelTrait,
+    TryIntoModel, UpdateResult,
+};
+
+/// SeaORM doesn't say whether a transaction is that of a mock. There, only a capture shows it.
+pub fn is_mock(db: &impl ConnectionTrait) -> bool {
+    db.is_mock_connection() || scope::is_capturing()
+}
+
+pub(super) async fn before_save<E: OnSaveEntity>(
+    root: E::ActiveModel,
+    db: &impl ConnectionTrait,
+    is_new: bool,
+) -> Result<E::ActiveModel, DbErr> {
+    let root = OwnHooks::own_before_save(root, db, is_new).await?;
+    if !is_new {
+        with_capture(|capture| capture.update = Some(Box::new(root.clone())));
+    }
+    Ok(root)
+}
+
+pub(super) fn saved<E: OnSaveEntity>(after: &E::Model, is_new: bool) -> Result<(), DbErr> {
+    if is_new {
+        return record::<E>(Change::Inserted(after));
+    }
+    let Some(root) = take_update::<E>() else { return Ok(()) };
+    let before = stored::<E>(&root, after.clone().into_active_model())?;
+    record::<E>(Change::Updated { before: &before, after })
+}
+
+/// SeaORM's method, which calls no `after_save`.
+///
+/// # Errors
+///
+/// Those of the mock.
+pub async fn update_without_returning<E: OnSaveEntity>(
+    root: E::ActiveModel,
+    db: &impl ConnectionTrait,
+) -> Result<UpdateResult, DbErr> {
+    let result = ActiveModelTrait::update_without_returning(root, db).await?;
+    if let Some(root) = take_update::<E>() {
+        let before = stored::<E>(&root, complete::<E>(&root))?;
+        let mut after = before.clone();
+        for column in E::Column::iter() {
+            if let ActiveValue::Set(value) = root.get(column) {
+                after.try_set(column, value)?;
+            }
+        }
+        record::<E>(Change::Updated { before: &before, after: &after })?;
+    }
+    Ok(result)
+}
+
+pub(super) fn deleted<E: OnSaveEntity>(root: &E::ActiveModel) -> Result<(), DbErr> {
+    if !scope::is_capturing() {
+        return Ok(());
+    }
+    let model = given::<E>(root).map_or_else(|| as_model::<E>(complete::<E>(root)), Ok)?;
+    record::<E>(Change::Deleted(&model))
+}
+
+fn take_update<E: OnSaveEntity>() -> Option<E::ActiveModel> {
+    Some(*with_capture(|capture| capture.update.take())??.downcast().ok()?)
+}
+
+/// The row that the test has given for this key, or that it has saved last.
+fn given<E: OnSaveEntity>(root: &E::ActiveModel) -> Option<E::Model> {
+    let key = root.get_primary_key_value()?;
+    with_capture(|capture| {
+        let models = capture.stored.iter().filter_map(|model| model.downcast_ref::<E::Model>());
+        models.rev().find(|model| model.get_primary_key_value() == key).cloned()
+    })?
+}
+
+/// The row before an update. Unless it is given, each column that the update sets had the default of its type.
+fn stored<E: OnSaveEntity>(root: &E::ActiveModel, mut assumed: E::ActiveModel) -> Result<E::Model, DbErr> {
+    if let Some(given) = given::<E>(root) {
+        return Ok(given);
+    }
+    let defaults = E::ActiveModel::default_values();
+    for column in E::Column::iter().filter(|column| is_written(root, *column)) {
+        if let Some(value) = defaults.get(column).into_value() {
+            assumed.try_set(column, value)?;
+        }
+    }
+    as_model::<E>(assumed)
+}
+
+/// The values of the root, and the defaults of their types for those that it lacks.
+fn complete<E: OnSaveEntity>(root: &E::ActiveModel) -> E::ActiveModel {
+    let mut complete = E::ActiveModel::default_values();
+    for column in E::Column::iter() {
+        if let Some(value) = root.get(column).into_value() {
+            complete.set(column, value);
+        }
+    }
+    complete
+}
+
+fn as_model<E: OnSaveEntity>(row: E::ActiveModel) -> Result<E::Model, DbErr> {
+    row.try_into_model().map_err(|error| {
+        DbErr::Custom(format!(
+            "the events of {} need its stored row, which a mock doesn't have ({error}); give it to `Capture::with_stored`",
+            E::NAME
+        ))
+    })
+}
+
+fn record<E: OnSaveEntity>(change: Change<'_, E::Model>) -> Result<(), DbErr> {
+    if !scope::is_capturing() {
+        return Ok(());
+    }
+    let events = events_of::<E>(&[change])?;
+    scope::divert(&events)?;
+    if let Change::Inserted(model) | Change::Updated { after: model, .. } = change {
+        with_capture(|capture| capture.stored.push(Box::new(model.clone())));
+    }
+    Ok(())
+}

@@ -1,0 +1,22 @@
+//! Events on each save of an entity: what the code of `#[on_save]` calls.
+//!
+//! | module | caller |
+//! | --- | --- |
+//! | `methods` | the methods that hide SeaORM's, and begin a transaction |
+//! | `hooks` | SeaORM's hooks, which are all that generic code and the links of a nested save reach |
+//! | `links` | SeaORM's nested saves and deletes, for tables of links |
+//! | `mock` | both of the first two, on a `MockDatabase` |
+//! | `bulk` | the application, for many rows |
+//!
+//! `row` writes a row for them, and `change` stores its events.
+
+mod bulk;
+mod change;
+pub mod hooks;
+pub mod links;
+pub mod methods;
+pub mod mock;
+mod row;
+
+pub use bulk::{DeleteWithEvents, InsertWithEvents, UpdateWithEvents, WithEvents};
+pub use change::{Change, OnSaveEntity, OwnHooks};

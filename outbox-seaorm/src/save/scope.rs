@@ -1,0 +1,80 @@
+//! Code whose events aren't stored: seeds and imports, and tests with a mock.
+
+use super::{
+    SaveError,
+    insert::{KeyLocks, insert},
+};
+use crate::sql::names::TableNames;
+use outbox_core::Envelope;
+use sea_orm::ConnectionTrait;
+use std::{
+    any::Any,
+    future::Future,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+tokio::task_local! {
+    static WITHOUT_EVENTS: ();
+    static CAPTURE: Arc<Mutex<Captured>>;
+}
+
+/// Runs seeds or an import without storing their events: `without_events(import(&db)).await`.
+///
+/// That holds for every way to raise or append an event within this future, but not for tasks that it spawns. Rows are written
+/// as usual, with their hooks and versions. It needs no outbox tables.
+pub async fn without_events<F: Future>(work: F) -> F::Output {
+    WITHOUT_EVENTS.scope((), work).await
+}
+
+pub(super) fn is_without_events() -> bool {
+    WITHOUT_EVENTS.try_with(|()| ()).is_ok()
+}
+
+/// What a test has captured.
+#[derive(Debug, Default)]
+pub(crate) struct Captured {
+    pub(crate) events: Vec<Envelope>,
+    /// Models, as the mock would have stored them. The last one of a key counts.
+    pub(crate) stored: Vec<Box<dyn Any + Send>>,
+    /// The `ActiveModel` of the update that is under way.
+    pub(super) update: Option<Box<dyn Any + Send>>,
+}
+
+/// Runs a test's code, whose events go to `captured`.
+#[cfg(feature = "testing")]
+pub(crate) async fn capturing<F: Future>(captured: Arc<Mutex<Captured>>, work: F) -> F::Output {
+    CAPTURE.scope(captured, work).await
+}
+
+pub(super) fn is_capturing() -> bool {
+    CAPTURE.try_with(|_| ()).is_ok()
+}
+
+/// Returns `None` outside of a capture.
+pub(super) fn with_capture<R>(work: impl FnOnce(&mut Captured) -> R) -> Option<R> {
+    CAPTURE.try_with(|captured| work(&mut captured.lock().unwrap_or_else(PoisonError::into_inner))).ok()
+}
+
+/// Whether events stay out of the database.
+pub(super) fn is_diverted() -> bool {
+    is_without_events() || is_capturing()
+}
+
+/// Takes events that mustn't be stored. Returns whether it did.
+pub(super) fn divert(events: &[Envelope]) -> Result<bool, SaveError> {
+    if is_capturing() && !is_without_events() {
+        events.iter().try_for_each(Envelope::check)?;
+        with_capture(|captured| captured.events.extend_from_slice(events));
+    }
+    Ok(is_diverted())
+}
+
+/// Inserts the application's events, unless it has asked for something else.
+pub(super) async fn store(
+    tx: &impl ConnectionTrait,
+    tables: TableNames,
+    events: &[Envelope],
+    locks: KeyLocks,
+) -> Result<(), SaveError> {
+    if divert(events)? { Ok(()) } else { insert(tx, tables, events, locks).await }
+}

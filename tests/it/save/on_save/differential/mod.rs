@@ -1,0 +1,217 @@
+//! Runs random programs of SeaORM calls in two databases, with and without `#[on_save]`.
+//!
+//! Rows and results must be the same, and the events must rebuild the tables. `World::write` and `plain` have the
+//! differences that the manual names. `OUTBOX_TEST_SAVE_SEEDS` chooses the seeds: a number, or a range such as `100..200`.
+
+mod hooked;
+mod plain;
+mod program;
+
+use outbox_seaorm::OutboxEvent;
+use outbox_tests::{
+    database::{Backend, TestDatabase},
+    for_each_database,
+    subject::{Sql, Subject},
+};
+use plain::calls::Answer;
+use program::{LABELS, Step, Write, program};
+use schemars::JsonSchema;
+use sea_orm::{
+    ConnectionTrait, DatabaseTransaction, DbErr, EntityName, EntityTrait, Iterable, ModelTrait,
+    TransactionTrait,
+};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, ops::Range};
+
+for_each_database!(random_saves_do_the_same_with_events_and_the_events_are_true);
+
+const SEEDS: u32 = 60;
+
+fn seeds() -> Range<u32> {
+    let Ok(seeds) = std::env::var("OUTBOX_TEST_SAVE_SEEDS") else { return 0..SEEDS };
+    let (first, end) = seeds.split_once("..").unwrap_or(("0", &seeds));
+    first.parse().unwrap()..end.parse().unwrap()
+}
+
+#[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
+#[outbox(name = "differential.row-changed", version = 1)]
+struct RowChanged {
+    before: Option<String>,
+    after: Option<String>,
+}
+
+fn describe<M: ModelTrait>(model: &M) -> String {
+    let values = <M::Entity as EntityTrait>::Column::iter().map(|column| model.get(column).to_string());
+    format!("{} {}", M::Entity::default().table_name(), values.collect::<Vec<_>>().join(" "))
+}
+
+async fn random_saves_do_the_same_with_events_and_the_events_are_true(database: &TestDatabase) {
+    let other = TestDatabase::empty(database.backend, "save::differential::plain").await;
+    hooked::calls::create_tables(&database.db).await;
+    plain::calls::create_tables(&other.db).await;
+    let mut faults = Vec::new();
+    for seed in seeds() {
+        let steps = program(seed, database.backend == Backend::Sqlite);
+        let [mut hooked, mut plain] = [(database, true), (&other, false)]
+            .map(|(database, has_events)| World { database, has_events, sessions: Default::default() });
+        let compared = Box::pin(compare(&mut hooked, &mut plain, &steps)).await;
+        hooked.commit_all().await;
+        plain.commit_all().await;
+        let found = [compared.err(), replay(database).await.err()].into_iter().flatten();
+        faults.extend(found.map(|fault| format!("seed {seed}: {fault}")));
+        hooked.clear().await;
+        plain.clear().await;
+    }
+    other.drop().await;
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
+
+async fn compare(
+    hooked: &mut World<'_>,
+    plain: &mut World<'_>,
+    steps: &[(usize, Step)],
+) -> Result<(), String> {
+    for (place, (session, step)) in steps.iter().enumerate() {
+        // There, SeaORM reads an updated row back from the transaction's snapshot. It can be older, or missing.
+        let has_snapshot = plain.database.backend == Backend::MySql && !plain.sessions[*session].is_empty();
+        let (ours, expected) = (hooked.run(*session, step).await, plain.run(*session, step).await);
+        if has_snapshot && ours != expected && plain.is_stale(*session, step).await {
+            return Ok(());
+        }
+        if kinds(&ours) != kinds(&expected) {
+            return Err(format!("{ours:?} instead of {expected:?} after {:?}", &steps[..=place]));
+        }
+    }
+    let ours = comparable(hooked::calls::rows(&hooked.database.db).await);
+    let expected = comparable(plain::calls::rows(&plain.database.db).await);
+    if ours == expected {
+        Ok(())
+    } else {
+        Err(format!("the rows are {ours:?} instead of {expected:?} after {steps:?}"))
+    }
+}
+
+/// The errors of a database name the database, and so differ.
+fn kinds(answers: &[Answer]) -> Vec<Result<String, String>> {
+    let kind = |error: &DbErr| match error {
+        DbErr::Exec(_) | DbErr::Query(_) => {
+            format!("{:?}", error.sql_err().as_ref().map(std::mem::discriminant))
+        }
+        error => error.to_string(),
+    };
+    answers.iter().map(|answer| answer.as_ref().cloned().map_err(kind)).collect()
+}
+
+/// Leaves out the generated ids of comments.
+fn comparable(mut rows: Vec<String>) -> Vec<String> {
+    for row in rows.iter_mut().filter(|row| row.starts_with("comments")) {
+        *row = format!("comments {}", row.splitn(3, ' ').last().unwrap());
+    }
+    rows.sort();
+    rows
+}
+
+/// Applies the events to empty tables. Each must begin with the row that the last one has left.
+async fn replay(database: &TestDatabase) -> Result<(), String> {
+    let key = |row: &str| row.split(" '").next().unwrap().to_owned();
+    let mut rows = BTreeSet::<String>::new();
+    for stored in Sql::new(database).rows().await {
+        let event: RowChanged = serde_json::from_str(&stored.envelope.payload).unwrap();
+        let has_begun = event.before.as_ref().is_none_or(|before| rows.remove(before));
+        let is_twice =
+            event.after.as_ref().is_some_and(|after| rows.iter().any(|row| key(row) == key(after)));
+        if !has_begun || is_twice || event.before == event.after {
+            return Err(format!("{event:?} didn't happen"));
+        }
+        rows.extend(event.after);
+    }
+    let mut stored = BTreeSet::from_iter(hooked::calls::rows(&database.db).await);
+    stored.retain(|row| !row.starts_with("labels"));
+    if rows == stored { Ok(()) } else { Err(format!("the events give {rows:?} instead of {stored:?}")) }
+}
+
+/// A database, with the open transactions and savepoints of two sessions.
+struct World<'a> {
+    database: &'a TestDatabase,
+    has_events: bool,
+    sessions: [Vec<DatabaseTransaction>; 2],
+}
+
+impl World<'_> {
+    async fn run(&mut self, session: usize, step: &Step) -> Vec<Answer> {
+        let open = &mut self.sessions[session];
+        let result = match (step, open.last()) {
+            (Step::Begin, None) => self.database.db.begin().await.map(|tx| open.push(tx)),
+            (Step::Begin, Some(tx)) => tx.begin().await.map(|savepoint| open.push(savepoint)),
+            (Step::Commit, _) => open.pop().unwrap().commit().await,
+            (Step::Rollback, _) => open.pop().unwrap().rollback().await,
+            (Step::Read, tx) => tx.unwrap().execute_unprepared("SELECT * FROM articles").await.map(drop),
+            (Step::Write(write), _) => return Box::pin(self.write(session, write)).await,
+        };
+        vec![result.map(|()| String::new())]
+    }
+
+    async fn write(&self, session: usize, write: &Write) -> Vec<Answer> {
+        let (db, tx) = (&self.database.db, self.sessions[session].last());
+        let is_postgres = self.database.backend == Backend::Postgres;
+        let around = match tx {
+            None if self.has_events => return hooked::calls::call(db, write).await,
+            // On a pool, a save with events is one transaction, so an error of a hook undoes it.
+            None => db.begin().await.unwrap(),
+            // A failed statement ends a transaction of PostgreSQL, unless it is that of a method with events.
+            Some(tx) if is_postgres && (!self.has_events || matches!(write, Write::Generic(..))) => {
+                tx.begin().await.unwrap()
+            }
+            Some(tx) => return self.call(tx, write).await,
+        };
+        let answers = self.call(&around, write).await;
+        let undoes = |error: &DbErr| tx.is_none() || error.sql_err().is_some();
+        if answers.iter().any(|answer| answer.as_ref().is_err_and(undoes)) {
+            around.rollback().await.unwrap();
+        } else {
+            around.commit().await.unwrap();
+        }
+        answers
+    }
+
+    async fn call(&self, tx: &DatabaseTransaction, write: &Write) -> Vec<Answer> {
+        if self.has_events {
+            Box::pin(hooked::calls::call(tx, write)).await
+        } else {
+            Box::pin(plain::calls::call(tx, write)).await
+        }
+    }
+
+    /// Whether SeaORM has given a row to the hooks and the caller that isn't the stored one. Nothing after that can be compared.
+    async fn is_stale(&self, session: usize, step: &Step) -> bool {
+        let (Step::Write(Write::Article(_, id, _) | Write::Nested { id, .. }), Some(tx)) =
+            (step, self.sessions[session].last())
+        else {
+            return false;
+        };
+        let mut titles = Vec::new();
+        for lock in ["", " FOR UPDATE"] {
+            let sql = format!("SELECT title FROM articles WHERE id = {id}{lock}");
+            let row = tx.query_one_raw(sea_orm::Statement::from_string(tx.get_database_backend(), sql)).await;
+            titles.push(row.unwrap().map(|row| row.try_get_by_index::<String>(0).unwrap()));
+        }
+        titles[0] != titles[1]
+    }
+
+    /// Ends what a comparison has left open. It commits, so that all events are checked.
+    async fn commit_all(&mut self) {
+        for open in &mut self.sessions {
+            while let Some(tx) = open.pop() {
+                tx.commit().await.unwrap();
+            }
+        }
+    }
+
+    async fn clear(&self) {
+        let outbox = if self.has_events { "DELETE FROM outbox;" } else { "" };
+        let sql = format!(
+            "{outbox} DELETE FROM links; DELETE FROM comments; DELETE FROM articles; DELETE FROM labels WHERE id > {LABELS}"
+        );
+        self.database.db.execute_unprepared(&sql).await.unwrap();
+    }
+}
