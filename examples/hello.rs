@@ -4,23 +4,22 @@
 //! cargo run --example hello -p outbox-examples
 //! ```
 
-use outbox_seaorm::{
-    Aggregate, EventBuffer, HandlerError, OutboxEvent, Relay, Router, SeaOrmStore, handler, migrate,
-};
-use schemars::JsonSchema;
-use sea_orm::{Database, Set, entity::prelude::*};
-use serde::{Deserialize, Serialize};
+use outbox_seaorm::prelude::*;
+use sea_orm::{Database, Set};
 use std::time::Duration;
 
-#[sea_orm::model]
-#[derive(Clone, Debug, PartialEq, DeriveEntityModel)]
-#[sea_orm(table_name = "orders")]
-pub struct Model {
-    #[sea_orm(primary_key)]
-    pub id: i32,
-    pub item: String,
+mod order {
+    use sea_orm::entity::prelude::*;
+
+    #[sea_orm::model]
+    #[derive(Clone, Debug, PartialEq, DeriveEntityModel)]
+    #[sea_orm(table_name = "orders")]
+    pub struct Model {
+        #[sea_orm(primary_key)]
+        pub id: i32,
+        pub item: String,
+    }
 }
-impl ActiveModelBehavior for ActiveModel {}
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
 #[outbox(name = "orders.order-placed", version = 1)]
@@ -29,13 +28,11 @@ struct OrderPlaced {
     item: String,
 }
 
-#[derive(Debug, Aggregate)]
-#[aggregate(name = "order")]
-struct Order {
-    #[aggregate(root)]
-    root: ActiveModel,
-    #[aggregate(events)]
-    events: EventBuffer<Model>,
+#[on_save(entity = order, name = "order")]
+fn order_events(change: Change<'_, order::Model>, events: &mut EventBuffer<order::Model>) {
+    if let Change::Inserted(order) = change {
+        events.raise(OrderPlaced { order_id: order.id, item: order.item.clone() });
+    }
 }
 
 #[handler(id = "mail.confirm-order")]
@@ -47,15 +44,13 @@ async fn confirm(event: OrderPlaced) -> Result<(), HandlerError> {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let db = Database::connect("sqlite::memory:").await?;
-    db.get_schema_builder().register(Entity).apply(&db).await?;
-    migrate(&db).await?;
+    db.get_schema_builder().register(order::Entity).apply(&db).await?;
+    let relay = outbox_seaorm::start(&db).await?; // creates the outbox tables, and runs the handlers
 
-    let mut order = Order::new(ActiveModel { item: Set("book".into()), ..Default::default() });
-    order.raise_with(|saved| OrderPlaced { order_id: saved.id, item: saved.item.clone() });
-    let saved = order.save(&db).await?; // one transaction: INSERT INTO orders, INSERT INTO outbox
+    let order = order::ActiveModel { item: Set("book".into()), ..Default::default() };
+    let saved = order.insert(&db).await?; // one transaction: INSERT INTO orders, INSERT INTO outbox
     println!("saved: order {} and its event", saved.id);
 
-    let relay = Relay::new(SeaOrmStore::new(db), Router::builder().discover().build()?);
-    relay.run(tokio::time::sleep(Duration::from_secs(1))).await?; // a service runs it until it stops
-    Ok(())
+    tokio::time::sleep(Duration::from_secs(1)).await; // a service answers requests here
+    Ok(relay.shutdown().await?)
 }

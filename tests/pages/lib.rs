@@ -32,6 +32,7 @@ pages! {
     existing_service "docs/existing-service.md"
     handlers "docs/handlers.md"
     monitoring "docs/monitoring.md"
+    on_save "docs/on-save.md"
     personal_data "docs/personal-data.md"
     process "docs/process.md"
     relay "docs/relay.md"

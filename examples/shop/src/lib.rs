@@ -8,10 +8,8 @@ pub use guides::{
     upload,
 };
 
-use outbox_seaorm::{Aggregate, EventBuffer, OutboxEvent};
-use schemars::JsonSchema;
+use outbox_seaorm::prelude::*;
 use sea_orm::Set;
-use serde::{Deserialize, Serialize};
 
 pub mod orders {
     use sea_orm::entity::prelude::*;

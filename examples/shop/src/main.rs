@@ -1,6 +1,6 @@
 //! Saves an order, or sends the mails: see `docs/tutorial.md`.
 
-use outbox_seaorm::{HandlerError, Relay, Router, SeaOrmStore, handler, migrate, stop_signal};
+use outbox_seaorm::prelude::*;
 use sea_orm::{ConnectionTrait, Database, Schema};
 use shop::{Order, OrderPlaced, orders};
 use tracing_subscriber::filter::LevelFilter;
@@ -20,14 +20,15 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     db.execute_unprepared("PRAGMA journal_mode = WAL").await?; // SQLite: saves don't wait for the relay
     let mut table = Schema::new(db.get_database_backend()).create_table_from_entity(orders::Entity);
     db.execute(table.if_not_exists()).await?;
-    migrate(&db).await?; // the tables of the outbox
 
     if let Some(item) = std::env::args().nth(1) {
+        outbox_seaorm::migrate(&db).await?; // only the tables of the outbox
         let order = Order::place(&item).save(&db).await?;
         println!("saved order {} and its event", order.id);
     } else {
-        let relay = Relay::new(SeaOrmStore::new(db), Router::builder().discover().build()?);
-        relay.run(stop_signal()).await?;
+        let relay = outbox_seaorm::start(&db).await?; // the tables, and a relay with all handlers
+        outbox_seaorm::stop_signal().await;
+        relay.shutdown().await?;
     }
     Ok(())
 }
