@@ -4,6 +4,8 @@
 #   scripts/checks.sh full [CHECK…]           all of these, or the named ones, with a table of their times and results
 #   scripts/checks.sh seeds                   20,000 further seeds of the simulation
 #   scripts/checks.sh handlers                2,000 random handlers with `Tx` on each database
+#   scripts/checks.sh saves                   5,000 random programs of saves on each database, with and without events
+#   scripts/checks.sh generated               entities that sea-orm-cli generates again keep their events, or don't compile
 #   scripts/checks.sh semver                  cargo-semver-checks finds no break since the newest release; needs jq
 #   scripts/checks.sh features [DIRECTORY…]   every feature of the published crates compiles alone
 #   scripts/checks.sh licences                the licences and sources of dependencies
@@ -20,12 +22,20 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/programs.sh
 
-checks=(seeds handlers semver features licences advisories msrv oldest newest outside packages docsrs spelling links)
+checks=(seeds handlers saves generated semver features licences advisories msrv oldest newest outside packages docsrs spelling links)
 
 # For builds with other features or versions than the tests. Nothing in them runs, or runs for long, so C libraries aren't
 # optimised. That flag would make cargo build the dependencies of the tests again, if both had the same directory.
 build_apart() {
   export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}/checks CFLAGS='-O0 -g0' CARGO_INCREMENTAL=0
+}
+
+# enter_copy NAME: for a check that changes files.
+enter_copy() {
+  rm -rf "${CARGO_TARGET_DIR:?}/$1"
+  mkdir -p "$CARGO_TARGET_DIR/$1"
+  git ls-files -z | tar --null --files-from - -cf - | tar -xf - -C "$CARGO_TARGET_DIR/$1"
+  cd "$CARGO_TARGET_DIR/$1"
 }
 
 # Sets `published` to the arguments that make cargo select the published crates.
@@ -51,6 +61,27 @@ seeds() {
 
 handlers() {
   OUTBOX_TEST_TX_SEEDS=2000 scripts/test.sh databases random_handlers
+}
+
+saves() {
+  OUTBOX_TEST_SAVE_SEEDS=5000 scripts/test.sh databases random_saves
+}
+
+generated() {
+  build_apart
+  need sea-orm-cli
+  enter_copy generated
+  local entities=examples/blog/entity/src/generated
+  local generate=(sea-orm-cli generate entity -u sqlite://blog.sqlite -o "$entities" --entity-format dense --tables post)
+  # The server creates its tables, and then prints its address.
+  cargo build --quiet --locked --package blog-api
+  read -r _ < <(exec "$CARGO_TARGET_DIR/debug/blog-api")
+  kill $!
+  cp -r "$entities" committed
+  "${generate[@]}" --impl-active-model-behavior=false
+  diff -r committed "$entities"
+  "${generate[@]}"
+  { ! cargo build --quiet --locked --package blog-api 2>&1; } | grep 'conflicting implementations of trait `.*ActiveModelBehavior`'
 }
 
 features() {
@@ -120,10 +151,7 @@ oldest() {
 newest() {
   build_apart
   select_published
-  rm -rf "$CARGO_TARGET_DIR/newest"
-  mkdir -p "$CARGO_TARGET_DIR/newest"
-  git ls-files -z | tar --null --files-from - -cf - | tar -xf - -C "$CARGO_TARGET_DIR/newest"
-  cd "$CARGO_TARGET_DIR/newest"
+  enter_copy newest
   CARGO_RESOLVER_INCOMPATIBLE_RUST_VERSIONS=allow cargo update
   cargo check --all-features "${published[@]}"
 }

@@ -71,12 +71,13 @@ from_conda() {
 
 # need PROGRAM: puts a tool on the PATH. If it is missing, it is installed into the user's cache.
 need() {
-  local version crate=$1 home
+  local version crate=$1 home features=()
   case $1 in
     cargo-nextest) version=0.9.132 ;;
     cargo-deny) version=0.19.0 ;;
     typos) version=1.47.0 crate=typos-cli ;;
     lychee) version=0.23.0 ;;
+    sea-orm-cli) version=2.0.4 features=(--no-default-features --features 'codegen,sqlx-sqlite,runtime-tokio') ;;
     # It has to read the JSON of the rustdoc in rust-toolchain.toml.
     cargo-semver-checks) version=0.51.0 ;;
   esac
@@ -86,5 +87,5 @@ need() {
   echo "building $1 $version into $home; to save some minutes, install it with your package manager instead" >&2
   # Optimising it takes far longer than it saves.
   env -u CARGO_TARGET_DIR CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
-    cargo install "$crate" --version "$version" --debug --locked --root "$home"
+    cargo install "$crate" --version "$version" --debug --locked --root "$home" ${features[@]+"${features[@]}"}
 }
