@@ -81,7 +81,11 @@ generated() {
   "${generate[@]}" --impl-active-model-behavior=false
   diff -r committed "$entities"
   "${generate[@]}"
-  { ! cargo build --quiet --locked --package blog-api 2>&1; } | grep 'conflicting implementations of trait `.*ActiveModelBehavior`'
+  if cargo build --quiet --locked --package blog-api 2>errors; then
+    echo "The blog compiles although sea-orm-cli has written its own ActiveModelBehavior." >&2
+    return 1
+  fi
+  grep 'conflicting implementations of trait .*ActiveModelBehavior' errors
 }
 
 features() {

@@ -4,7 +4,7 @@
 #   s/outbox_core::OldName/outbox_core::NewName/
 
 # `?` converts more errors. The standard library converts each error of the released bound into this box.
-s/^\(impl outbox_core::HandlerError: core::From<E> for HandlerError where\) .*/\1 E: core::Into<Source>/
+s/^\(impl outbox_core::HandlerError: core::From<E> for HandlerError where\) .*/\1 E: core::Into<alloc::Box<dyn core::Error + core::Send + core::Sync>>/
 
 # Each `ActiveModelBehavior` has this trait, which only changes the compiler's message.
 s/^\(impl outbox_seaorm::Raise: Raise for A where A:\) sea_orm::ActiveModelBehavior/\1 IsActiveModel/

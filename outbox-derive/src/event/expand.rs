@@ -25,11 +25,7 @@ pub(super) fn expand(event: &Event<'_>) -> TokenStream {
     });
     let names = std::iter::once(name).chain(&event.aliases);
     let guards = names.map(|name| duplicate_guard(name, event.version));
-    let sensitive = event.sensitive.iter().map(|ty| {
-        // Errors are reported at the field's type.
-        let span = generated_at(syn::spanned::Spanned::span(ty));
-        quote_spanned!(span=> const _: () = __o::sensitive::<#ty>();)
-    });
+    let sensitive = event.sensitive.iter().map(|ty| sensitive_check(ty));
     let line = line_of(ident);
     let warnings = event.unread.iter().map(unread_warning);
     quote! {
@@ -80,6 +76,12 @@ pub(super) fn expand(event: &Event<'_>) -> TokenStream {
             #(#guards)*
         };
     }
+}
+
+/// Errors are reported at the field's type.
+fn sensitive_check(ty: &syn::Type) -> TokenStream {
+    let span = generated_at(syn::spanned::Spanned::span(ty));
+    quote_spanned!(span=> const _: () = __o::sensitive::<#ty>();)
 }
 
 /// A macro can only warn by using something deprecated. An error would break programs that publish such a field.
