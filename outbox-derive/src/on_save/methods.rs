@@ -126,7 +126,8 @@ fn warnings(on_save: &OnSave, settings: &Settings) -> TokenStream {
     let update_many = warning("`Entity::update_with_events()`");
     let delete = warning("`model.delete(db)`");
     let delete_many = warning("`Entity::delete_with_events()`");
-    let delete_by_id = warning("`Entity::delete_with_events().filter(Column::Id.eq(id)).exec(db)`");
+    let delete_by_id =
+        warning("`Entity::delete_with_events().filter(…).exec(db)`, with a condition for the key");
     let delete_by_id = (!settings.has_unique_id).then(|| {
         quote! {
             #delete_by_id

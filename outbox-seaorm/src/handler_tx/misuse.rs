@@ -6,7 +6,11 @@ use sea_orm::{
     AccessMode, ConnectionTrait, DbBackend, DbErr, ExecResult, IsolationLevel, QueryResult, Statement,
     TransactionError, TransactionOptions, TransactionTrait, prelude::async_trait::async_trait,
 };
-use std::{fmt, future::Future, pin::Pin};
+use std::{
+    fmt,
+    future::{Future, Ready},
+    pin::Pin,
+};
 
 /// Never implemented. The bounds below name a reference: its lifetime puts the check off until someone uses a `Tx` as a
 /// connection, and for a bound on `Tx` itself, the compiler would show the message of SeaORM's trait.
@@ -18,13 +22,13 @@ use std::{fmt, future::Future, pin::Pin};
 #[allow(unreachable_pub)] // A public implementation names it.
 pub trait Begun {}
 
-/// For a call of one of the trait's methods, the compiler wouldn't show the message either.
+/// For a call of one of the trait's methods, the compiler wouldn't show the message either. For an `async fn`, it would show it
+/// three times.
 macro_rules! methods {
     ($($($name:ident)+ -> $output:ty;)+) => {
         #[doc(hidden)]
-        #[allow(clippy::unused_async)]
         impl Tx {$($(
-            pub async fn $name<S>(&self, _: S) -> Result<$output, DbErr>
+            pub fn $name<S>(&self, _: S) -> Ready<Result<$output, DbErr>>
             where
                 for<'a> &'a Self: Begun,
             {

@@ -23,7 +23,7 @@ pub enum InboxError {
     Database(DbErr),
     /// The inbox table is missing or outdated.
     #[error(
-        "the inbox table is missing or outdated; run the migrations (`outbox_seaorm::migrations()`). Nothing was recorded: {0}"
+        "the inbox table is missing or outdated; run the migrations (`outbox_seaorm::migrate`, or `outbox_seaorm::migrations()`). Nothing was recorded: {0}"
     )]
     Schema(#[source] DbErr),
 }

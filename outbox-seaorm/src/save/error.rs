@@ -18,7 +18,7 @@ pub enum SaveError {
     Database(#[from] DbErr),
     /// The outbox tables are missing or outdated.
     #[error(
-        "the outbox tables are missing or outdated; run the migrations (`outbox_seaorm::migrations()`). Nothing was saved: {0}"
+        "the outbox tables are missing or outdated; run the migrations (`outbox_seaorm::migrate`, or `outbox_seaorm::migrations()`). Nothing was saved: {0}"
     )]
     Schema(#[source] DbErr),
     /// The events are already stored: an earlier save committed, but its answer was lost. The aggregate in memory is

@@ -7,7 +7,7 @@ use super::{
     last_save,
     root::{is_changed, is_loaded, refresh, require_root},
     scope,
-    version::{advance_version, as_advanced},
+    version::{advance_version, write_advanced},
 };
 use outbox_core::{Envelope, EventBuffer, MessageId};
 use sea_orm::{ConnectionTrait, DbBackend, DbErr, IntoActiveModel, TransactionTrait};
@@ -67,8 +67,7 @@ impl<A: Aggregate, T: ConnectionTrait + TransactionTrait> Members<T> for Member<
             locks = require_root::<A>(tx, &root, operation, events.has_ordered()).await?;
         }
         let is_locked = is_changed(&root) || events.has_ordered();
-        let write = A::write_root(root, tx, operation);
-        let written = if A::VERSION_COLUMN.is_some() { as_advanced(write).await } else { write.await };
+        let written = write_advanced::<A>(tx, root, operation).await;
         let mut saved = written.map_err(|error| match error {
             SaveError::Database(DbErr::RecordNotUpdated) => {
                 SaveError::Gone { aggregate_type: A::AGGREGATE_TYPE }

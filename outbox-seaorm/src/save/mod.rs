@@ -205,10 +205,14 @@ fn is_watched<C>() -> bool {
     typeid::of::<C>() == TypeId::of::<OutboxTransaction>()
 }
 
-/// Whether the save's commit may be final. A `DatabaseExecutor` holds a pool or a transaction, and its type doesn't show
-/// which. A needless wake-up is cheaper than a late one.
+/// A `DatabaseExecutor` holds a pool or a transaction, and its type doesn't show which.
+fn is_executor<C>() -> bool {
+    typeid::of::<C>() == TypeId::of::<DatabaseExecutor<'static>>()
+}
+
+/// Whether the save's commit may be final. A needless wake-up is cheaper than a late one.
 fn may_commit<C>() -> bool {
-    is_pool::<C>() || typeid::of::<C>() == TypeId::of::<DatabaseExecutor<'static>>()
+    is_pool::<C>() || is_executor::<C>()
 }
 
 /// Writes the roots and then the events; returns whether there were any.

@@ -1,6 +1,6 @@
 //! The saves that are under way. They take turns in a transaction, and report events to the save around them.
 
-use super::{is_transaction, is_watched};
+use super::{is_executor, is_transaction, is_watched};
 use outbox_core::wake_relays;
 use std::{
     collections::BTreeMap,
@@ -54,7 +54,7 @@ pub(super) fn in_turn<C, F: Future>(db: &C, work: F) -> impl Future<Output = F::
     let (address, work) = (address(db), Box::pin(work));
     async move {
         let mut turns = TURNS.try_with(Vec::clone).unwrap_or_default();
-        if !is_transaction::<C>() || turns.contains(&address) {
+        if !(is_transaction::<C>() || is_executor::<C>()) || turns.contains(&address) {
             return work.await;
         }
         let queue = queues().entry(address).or_default().clone();

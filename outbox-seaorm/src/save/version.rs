@@ -6,9 +6,9 @@ use super::{
 };
 use sea_orm::{
     ActiveModelTrait, ActiveValue, ColumnTrait, ColumnType, ConnectionTrait, DbErr, EntityTrait, Iterable,
-    ModelTrait, QuerySelect, Value,
+    ModelTrait, QuerySelect, TransactionTrait, Value, sea_query::ValueTuple,
 };
-use std::str::FromStr;
+use std::{any::TypeId, str::FromStr};
 
 type Column<M> = <<M as ModelTrait>::Entity as EntityTrait>::Column;
 
@@ -69,13 +69,27 @@ pub(super) async fn advance_version<A: Aggregate>(
 }
 
 tokio::task_local! {
-    /// Set while an aggregate writes a root to which [`advance_version`] has given the next version.
-    static IS_ADVANCED: ();
+    /// The root that an aggregate is writing, to which [`advance_version`] has given the next version. Its hooks can save others.
+    static ADVANCED: RowId;
 }
 
-/// Writes a root whose version is the next one already.
-pub(super) async fn as_advanced<F: Future>(write: F) -> F::Output {
-    IS_ADVANCED.scope((), write).await
+/// An entity and a primary key.
+type RowId = (TypeId, Option<ValueTuple>);
+
+fn row_id<R: ActiveModelTrait>(root: &R) -> RowId {
+    (TypeId::of::<R::Entity>(), root.get_primary_key_value())
+}
+
+/// Writes a root whose version, if it has one, is the next one already.
+pub(super) async fn write_advanced<A: Aggregate>(
+    tx: &(impl ConnectionTrait + TransactionTrait),
+    root: A::Root,
+    operation: Operation,
+) -> Result<A::Model, SaveError> {
+    if A::VERSION_COLUMN.is_none() {
+        return A::write_root(root, tx, operation).await;
+    }
+    ADVANCED.scope(row_id(&root), A::write_root(root, tx, operation)).await
 }
 
 /// Checks the version of a plain model against its locked row, and returns the column with the next version.
@@ -90,7 +104,7 @@ pub(super) fn next_version<E: OutboxEntity>(
     let stored = stored_version(row, column)?;
     let is_reset = E::Column::iter().all(|column| root.get(column).is_set());
     let loaded = match root.get(column) {
-        ActiveValue::Set(next) if !is_reset || IS_ADVANCED.try_with(|()| ()).is_ok() => {
+        ActiveValue::Set(next) if !is_reset || ADVANCED.try_with(|id| *id == row_id(root)) == Ok(true) => {
             number(&next).map(|next| next.saturating_sub(1))
         }
         ActiveValue::Set(next) if number(&next) == Some(stored + 1) => {

@@ -248,7 +248,7 @@ pub(crate) fn store_error(operation: &str, error: DbErr) -> StoreError {
         }
         Fault::Unavailable => "the database is unavailable; check that it runs, and its address",
         Fault::Schema => {
-            "the outbox's tables are missing or older than this version; run the migrations (`outbox_seaorm::migrations()`)"
+            "the outbox's tables are missing or older than this version; run the migrations (`outbox_seaorm::migrate`, or `outbox_seaorm::migrations()`)"
         }
         Fault::Denied => "this login lacks a right; `docs/grants.sql` grants what each task needs",
         Fault::Pooler => {

@@ -71,6 +71,7 @@ pub async fn before_delete<E: OnSaveEntity>(
     let lock = async {
         let stored = row::lock_for_delete::<E>(db, &root).await?;
         savepoint::begin(db).await?;
+        links::before_delete::<E>(db, &stored);
         Ok(stored.into_active_model())
     };
     in_turn(db, lock).await.map_err(as_seaorm_error)
@@ -83,7 +84,7 @@ pub async fn after_delete<E: OnSaveEntity>(
     if mock::is_mock(db) {
         mock::deleted::<E>(&root)?;
     } else {
-        let model = root.clone().try_into_model()?;
+        let model = links::deleted::<E>(db, root.clone().try_into_model()?);
         savepoint::end(db, store::<E>(db, &[Change::Deleted(&model)]).await).await?;
     }
     OwnHooks::own_after_delete(root, db).await

@@ -1,61 +1,40 @@
 //! The rows that link two entities, as SeaORM's nested saves and deletes write them.
 //!
-//! Two things there would make events false:
+//! Three things there would make events false:
 //!
 //! * A save inserts each of its links unless it exists. On MySQL, SeaORM can't tell which happened, and calls `after_save` for
 //!   both. So `before_save` looks, and leaves a note for `after_save`.
+//! * On MySQL, `after_delete` gets a removed link as it was in the snapshot. So `before_delete` leaves the stored one in a note.
 //! * `cascade_delete` removes links without any hook. It does so with a hidden method of the parent's `ActiveModelEx`, which
 //!   `#[on_save]` on that parent hides with one of its own. `docs/seaorm-request.md` asks for hooks there.
 
 use super::{
     change::{Change, OnSaveEntity, events_of, store_events},
     mock::is_mock,
+    notes::Row,
 };
 use crate::{
     save::{
         SaveError,
         insert::lock_keys,
-        key::text_of,
         root::{by_key, locked_rows},
-        running::address,
-        scope,
     },
     sql::names::TableNames,
 };
 use outbox_core::{__private::inventory, Envelope};
 use sea_orm::{
-    ActiveModelTrait, ColumnTrait, Condition, ConnectionTrait, DbBackend, DbErr, DeleteResult, EntityTrait,
-    IdenStatic, IntoActiveModel, Iterable, ModelTrait, QueryFilter, Related, RelatedSelfVia, RelationDef,
+    ActiveModelTrait, ColumnTrait, Condition, ConnectionTrait, DbErr, DeleteResult, EntityTrait, IdenStatic,
+    IntoActiveModel, Iterable, ModelTrait, QueryFilter, Related, RelatedSelfVia, RelationDef,
     sea_query::{DynIden, ValueTuple},
 };
 use std::{
     any::{Any, TypeId},
-    collections::BTreeMap,
     future::Future,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
 };
 
-/// A link in a transaction: the address of the transaction, and the entity's name with the link's key.
-type Link = (usize, String);
-
-/// The links that existed before their INSERT, and when that was noted.
-static EXISTING: Mutex<BTreeMap<Link, Instant>> = Mutex::new(BTreeMap::new());
-
-/// After an error, no `after_save` takes the note. It is dropped when it is this old.
-const NOTE_LIFETIME: Duration = Duration::from_hours(1);
-
-fn existing() -> MutexGuard<'static, BTreeMap<Link, Instant>> {
-    EXISTING.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// `None` if SeaORM's hooks are right for this row. Only a key of several columns can be that of a link.
-fn link<E: OnSaveEntity>(tx: &impl ConnectionTrait, key: Option<ValueTuple>) -> Option<Link> {
-    let key = key.filter(|key| !matches!(key, ValueTuple::One(_)))?;
-    if tx.get_database_backend() != DbBackend::MySql || scope::is_without_events() {
-        return None;
-    }
-    Some((address(tx), format!("{}/{}", E::NAME, text_of(key).ok()?)))
+/// Only a key of several columns lets SeaORM insert a link that exists.
+fn may_exist<E: OnSaveEntity>(tx: &impl ConnectionTrait, key: Option<ValueTuple>) -> Option<Row> {
+    Row::of::<E>(tx, key.filter(|key| !matches!(key, ValueTuple::One(_)))?)
 }
 
 /// Notes whether the row exists, and keeps other transactions from changing that.
@@ -63,22 +42,16 @@ pub(super) async fn before_insert<E: OnSaveEntity>(
     tx: &impl ConnectionTrait,
     root: &E::ActiveModel,
 ) -> Result<(), SaveError> {
-    let Some(link) = link::<E>(tx, root.get_primary_key_value()) else { return Ok(()) };
+    let Some(given) = may_exist::<E>(tx, root.get_primary_key_value()) else { return Ok(()) };
     // The lock of a missing row would be that of a gap in the index, and saves of different links would deadlock.
     // An ordering key has at most 255 bytes. Links with the same start only share a lock.
-    let key: String = link.1.chars().take(60).collect();
+    let key: String = given.name.chars().take(60).collect();
     lock_keys(tx, E::TABLES, &[&key]).await.map_err(SaveError::of_outbox)?;
     let is_visible = E::find().filter(by_key(root)?).one(tx).await?.is_some();
     let stored = if is_visible { locked_rows::<E>(tx, by_key(root)?).await?.pop() } else { None };
-    let mut existing = existing();
-    existing.remove(&link);
     // A collation can make the stored key differ from the given one.
-    if let Some(link) = stored.and_then(|stored| self::link::<E>(tx, Some(stored.get_primary_key_value()))) {
-        if existing.len().is_power_of_two() {
-            existing.retain(|_, noted| noted.elapsed() < NOTE_LIFETIME);
-        }
-        existing.insert(link, Instant::now());
-    }
+    let row = stored.as_ref().and_then(|stored| Row::of::<E>(tx, stored.get_primary_key_value()));
+    row.unwrap_or(given).note(stored);
     Ok(())
 }
 
@@ -87,13 +60,25 @@ pub(super) async fn was_inserted<E: OnSaveEntity>(
     tx: &impl ConnectionTrait,
     model: &E::Model,
 ) -> Result<bool, DbErr> {
-    let Some(link) = link::<E>(tx, Some(model.get_primary_key_value())) else { return Ok(true) };
-    if existing().remove(&link).is_some() {
+    let Some(row) = may_exist::<E>(tx, Some(model.get_primary_key_value())) else { return Ok(true) };
+    if row.replace(Some(model.clone())).is_some() {
         return Ok(false);
     }
     // RETURNING also gives a row that is newer than the snapshot, and so not ours. Without it, SeaORM fails for such a row.
     let key = by_key(&model.clone().into_active_model())?;
     Ok(!tx.support_returning() || E::find().filter(key).one(tx).await?.is_some())
+}
+
+/// Notes the stored row.
+pub(super) fn before_delete<E: OnSaveEntity>(tx: &impl ConnectionTrait, stored: &E::Model) {
+    if let Some(row) = Row::of::<E>(tx, stored.get_primary_key_value()) {
+        row.note(Some(stored.clone()));
+    }
+}
+
+/// The row that was deleted, for the one that SeaORM gives to `after_delete`.
+pub(super) fn deleted<E: OnSaveEntity>(tx: &impl ConnectionTrait, given: E::Model) -> E::Model {
+    Row::of::<E>(tx, given.get_primary_key_value()).and_then(|row| row.replace(None)).unwrap_or(given)
 }
 
 /// An entity with `#[on_save]`, for code that has only `EntityTrait`.

@@ -8,7 +8,7 @@
 //! | `mock` | both of the first two, on a `MockDatabase` |
 //! | `bulk` | the application, for many rows |
 //!
-//! `row` writes a row for them, and `change` stores its events.
+//! `row` writes a row for them, and `change` stores its events. `notes` carries a row from one hook to the next.
 
 mod bulk;
 mod change;
@@ -16,6 +16,7 @@ pub mod hooks;
 pub mod links;
 pub mod methods;
 pub mod mock;
+mod notes;
 mod row;
 
 pub use bulk::{DeleteWithEvents, InsertWithEvents, UpdateWithEvents, WithEvents};

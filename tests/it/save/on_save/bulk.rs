@@ -1,5 +1,5 @@
-use super::{create_tables, events, invoice, ticket};
-use outbox_seaorm::WithEvents;
+use super::{create_tables, events, invoice, raise, ticket};
+use outbox_seaorm::{Change, EventBuffer, WithEvents, on_save};
 use outbox_tests::{
     database::{Backend, TestDatabase},
     for_each_database,
@@ -13,7 +13,31 @@ for_each_database! {
     two_hundred_rows_take_a_few_statements,
     a_bulk_write_with_a_bad_row_writes_nothing,
     an_upsert_raises_what_it_did,
+    an_upsert_writes_only_the_row_of_its_conflict,
     concurrent_bulk_inserts_get_their_own_rows,
+}
+
+/// Has a key that SQL can write in another form, and a unique column that can be NULL.
+mod guest {
+    use sea_orm::entity::prelude::*;
+
+    #[derive(Clone, Debug, PartialEq, DeriveEntityModel)]
+    #[sea_orm(table_name = "guests")]
+    pub(super) struct Model {
+        #[sea_orm(primary_key, auto_increment = false)]
+        pub arrival: ChronoDateTimeUtc,
+        #[sea_orm(unique)]
+        pub email: Option<String>,
+        pub name: String,
+    }
+
+    #[derive(Copy, Clone, Debug, EnumIter, DeriveRelation)]
+    pub(super) enum Relation {}
+}
+
+#[on_save(entity = guest, name = "guest")]
+fn guest_events(change: Change<'_, guest::Model>, events: &mut EventBuffer<guest::Model>) {
+    raise(change, events, |guest| guest.name.clone());
 }
 
 fn paid(code: &str) -> ticket::ActiveModel {
@@ -142,4 +166,64 @@ async fn concurrent_bulk_inserts_get_their_own_rows(database: &TestDatabase) {
     }
     writers.join_all().await;
     assert_eq!((database.count("desk_tickets").await, database.count("outbox").await), (90, 90));
+}
+
+async fn an_upsert_writes_only_the_row_of_its_conflict(database: &TestDatabase) {
+    use guest::Column::{Arrival, Email, Name};
+    let db = &database.db;
+    db.get_schema_builder().register(guest::Entity).apply(db).await.unwrap();
+    let upsert = |day: i64, email: Option<&str>, name: &str, unique, update: &[guest::Column]| {
+        let arrival = Set(ChronoDateTimeUtc::from_timestamp(day * 86_400, 0).unwrap());
+        let model = guest::ActiveModel { arrival, email: Set(email.map(Into::into)), name: Set(name.into()) };
+        guest::Entity::insert_with_events([model]).on_conflict([unique], update.to_vec()).exec(db)
+    };
+    upsert(1, None, "a", Email, &[Name]).await.unwrap();
+    upsert(2, None, "b", Email, &[Name]).await.unwrap();
+    upsert(1, Some("x"), "c", Arrival, &[Arrival, Email, Name]).await.unwrap();
+    let error = upsert(2, Some("x"), "d", Email, &[Arrival, Name]).await.unwrap_err();
+    assert!(error.to_string().contains("can't write arrival"), "{error}");
+    let events = events(database).await;
+    assert_eq!(
+        events.iter().filter_map(|event| event.rsplit(' ').next()).collect::<Vec<_>>(),
+        ["+a", "+b", "a>c"]
+    );
+    let with_version =
+        Entity::insert_with_events([ticket("a")]).on_conflict([Column::Code], [Column::Version]);
+    let error = with_version.exec(db).await.unwrap_err();
+    assert!(error.to_string().contains("can't write version"), "{error}");
+}
+
+#[tokio::test]
+async fn a_row_that_its_key_does_not_find_has_no_event() {
+    let database = TestDatabase::ready(Backend::Sqlite, "save::on_save::key_form").await;
+    let db = &database.db;
+    db.get_schema_builder().register(guest::Entity).apply(db).await.unwrap();
+    db.execute_unprepared("INSERT INTO guests VALUES (CURRENT_TIMESTAMP, NULL, 'a')").await.unwrap();
+    let update = guest::Entity::update_with_events().col_expr(guest::Column::Name, "b".into());
+    for failed in [guest::Entity::delete_with_events().exec(db).await, update.exec(db).await] {
+        let error = failed.unwrap_err();
+        assert!(error.to_string().contains("stored in another form"), "{error}");
+    }
+    assert_eq!((database.count("guests WHERE name = 'a'").await, database.count("outbox").await), (1, 0));
+    database.drop().await;
+}
+
+#[tokio::test]
+async fn the_subquery_of_a_filter_spares_a_row_although_the_snapshot_is_old() {
+    let database = TestDatabase::ready(Backend::MySql, "save::on_save::subquery").await;
+    let db = &database.db;
+    create_tables(db).await;
+    Entity::insert_with_events([ticket("a"), ticket("b")]).exec(db).await.unwrap();
+    let tx = db.begin().await.unwrap();
+    assert!(invoice::Entity::find().all(&tx).await.unwrap().is_empty());
+    invoice(1, "new").insert(db).await.unwrap();
+    let unbilled = || Expr::cust("NOT EXISTS (SELECT 1 FROM invoices WHERE invoices.id = desk_tickets.id)");
+    let update = Entity::update_with_events().col_expr(Column::Status, "old".into()).filter(unbilled());
+    for written in [update.exec(&tx).await, Entity::delete_with_events().filter(unbilled()).exec(&tx).await] {
+        assert_eq!(written.unwrap().iter().map(|row| row.id).collect::<Vec<_>>(), [2]);
+    }
+    tx.commit().await.unwrap();
+    assert_eq!(events(&database).await[3..], ["ticket/2 2 b:new>b:old", "ticket/2 3 -b:old"]);
+    assert_eq!(database.count("desk_tickets WHERE id = 1 AND status = 'new'").await, 1);
+    database.drop().await;
 }

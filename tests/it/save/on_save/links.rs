@@ -54,6 +54,7 @@ mod link {
         pub article_id: i32,
         #[sea_orm(primary_key, auto_increment = false)]
         pub label_id: i32,
+        pub note: Option<String>,
         #[sea_orm(belongs_to, from = "article_id", to = "id")]
         pub article: BelongsTo<super::article::Entity>,
         #[sea_orm(belongs_to, from = "label_id", to = "id")]
@@ -84,7 +85,7 @@ fn no_events(_: Change<'_, article::Model>, _: &mut EventBuffer<article::Model>)
 
 #[on_save(entity = link::Entity, name = "link")]
 fn link_events(change: Change<'_, link::Model>, events: &mut EventBuffer<link::Model>) {
-    raise(change, events, |_| String::new());
+    raise(change, events, |link| link.note.clone().unwrap_or_default());
 }
 
 #[on_save(entity = quote, name = "quote")]
@@ -111,7 +112,11 @@ async fn a_link_has_one_event_when_it_is_added_and_one_when_it_is_removed(databa
     let mut article = Box::pin(labelled(db).await.set_title("b").save(db)).await.unwrap();
     article.labels.replace_all([]);
     Box::pin(article.save(db)).await.unwrap();
-    Box::pin(with_label(2).save(db)).await.unwrap();
+    let again = label::ActiveModel { id: Unchanged(2), ..Default::default() };
+    // The first save names a new link twice, and the second one that exists.
+    for _ in 0..2 {
+        Box::pin(with_label(2).add_label(again.clone()).save(db)).await.unwrap();
+    }
     let expected = ["1/1 +", "1/2 +", "1/1 -", "1/2 -", "1/2 +"];
     assert_eq!(events(database).await, expected.map(|event| format!("link/{event}")));
 }
@@ -151,5 +156,20 @@ async fn a_link_that_another_transaction_changes_has_true_events() {
     };
     super::super::key_locks::assert_waits(&database, second, async || first.commit().await.unwrap()).await;
     assert_eq!(events(&database).await[2..], ["link/1/1 -", "link/1/1 +", "link/1/1 -", "link/1/1 +"]);
+    database.drop().await;
+}
+
+#[tokio::test]
+async fn a_removed_link_is_reported_as_it_was_stored() {
+    let database = TestDatabase::ready(Backend::MySql, "save::on_save::removed_link").await;
+    let db = &database.db;
+    let mut article = labelled(db).await;
+    let tx = db.begin().await.unwrap();
+    let link = link::Entity::find_by_id((1, 1)).one(&tx).await.unwrap().unwrap();
+    link::ActiveModel { note: Set(Some("late".into())), ..link.into() }.update(db).await.unwrap();
+    article.labels.replace_all([]);
+    Box::pin(article.save(&tx)).await.unwrap();
+    tx.commit().await.unwrap();
+    assert_eq!(events(&database).await[2..], ["link/1/1 >late", "link/1/1 -late", "link/1/2 -"]);
     database.drop().await;
 }

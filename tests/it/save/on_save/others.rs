@@ -12,10 +12,12 @@ use sea_orm::{
 
 for_each_database! {
     a_failed_save_undoes_no_other_write_of_its_transaction,
+    saves_through_an_executor_take_turns,
     a_refused_row_undoes_no_statement_beside_it,
     a_violation_in_the_outbox_is_not_one_of_the_row,
     an_error_of_a_hook_on_a_pool_undoes_the_save,
     of_two_requests_that_increment_the_version_one_fails,
+    a_hook_of_an_aggregate_saves_another_version_as_usual,
     a_nested_save_on_a_pool_wakes_the_relays,
     the_error_of_an_own_hook_says_what_is_stored,
 }
@@ -84,6 +86,18 @@ async fn a_failed_save_undoes_no_other_write_of_its_transaction(database: &TestD
     events.sort();
     let expected = ["01 +good", "11 +good", "21 +good", "21 raised", "22 +good", "30 +late"];
     assert_eq!(events, [1, 2].map(|first| expected.map(|event| format!("invoice/{first}{event}"))).concat());
+}
+
+async fn saves_through_an_executor_take_turns(database: &TestDatabase) {
+    create_tables(&database.db).await;
+    let tx = database.db.begin().await.unwrap();
+    let executor = sea_orm::DatabaseExecutor::from(&tx);
+    let save = |id, status| Box::pin(invoice(id, status).insert(&executor));
+    let (bad, good, also_bad) = tokio::join!(save(1, "late"), save(2, "good"), save(3, "late"));
+    assert!(bad.is_err() && good.is_ok() && also_bad.is_err(), "{bad:?} {good:?} {also_bad:?}");
+    tx.commit().await.unwrap();
+    assert_eq!((database.count("invoices WHERE id = 2").await, database.count("invoices").await), (1, 1));
+    assert_eq!(events(database).await, ["invoice/2 +good"]);
 }
 
 async fn a_refused_row_undoes_no_statement_beside_it(database: &TestDatabase) {
@@ -157,6 +171,41 @@ async fn of_two_requests_that_increment_the_version_one_fails(database: &TestDat
     let raising = next(reset, "raised", Set(4)).raising(Changed("too".into()));
     assert_eq!(raising.update(db).await.unwrap().version, 5);
     assert_eq!(next(by_id, "of a form", Unchanged(5)).update(db).await.unwrap().version, 6);
+}
+
+/// Has a version, and a hook that saves a ticket with all of its columns set.
+mod desk {
+    use sea_orm::{IntoActiveModel, entity::prelude::*};
+
+    #[sea_orm::model]
+    #[derive(Clone, Debug, PartialEq, DeriveEntityModel)]
+    #[sea_orm(table_name = "desks")]
+    pub(super) struct Model {
+        #[sea_orm(primary_key)]
+        pub id: i32,
+        pub version: i32,
+    }
+
+    #[outbox_seaorm::on_save(no_events, name = "desk", version = version)]
+    impl ActiveModelBehavior for ActiveModel {
+        async fn after_save<C: ConnectionTrait>(model: Model, db: &C, _: bool) -> Result<Model, DbErr> {
+            let ticket = super::ticket::Entity::find().one(db).await?.unwrap();
+            ActiveModelTrait::update(ticket.into_active_model().reset_all(), db).await.map(|_| model)
+        }
+    }
+
+    fn no_events(_: outbox_seaorm::Change<'_, Model>, _: &mut outbox_seaorm::EventBuffer<Model>) {}
+}
+
+async fn a_hook_of_an_aggregate_saves_another_version_as_usual(database: &TestDatabase) {
+    let db = &database.db;
+    create_tables(db).await;
+    db.get_schema_builder().register(desk::Entity).apply(db).await.unwrap();
+    ticket("a").insert(db).await.unwrap();
+    let desk = desk::ActiveModel { id: Set(1), version: NotSet }.raising(Changed("new".into()));
+    let desk = desk.insert(db).await.unwrap().into_active_model().reset_all();
+    assert_eq!(desk.raising(Changed("again".into())).update(db).await.unwrap().version, 2);
+    assert_eq!(database.count("desk_tickets WHERE version = 3").await, 1);
 }
 
 async fn a_nested_save_on_a_pool_wakes_the_relays(database: &TestDatabase) {

@@ -1,6 +1,6 @@
 //! Deletes rows with their events.
 
-use super::rows::{rows_per_statement, these};
+use super::rows::{KEY_DIFFERS, rows_per_statement, these, to_write};
 use crate::save::{
     SaveError,
     on_save::{
@@ -10,9 +10,10 @@ use crate::save::{
     root::locked_rows,
 };
 use sea_orm::{
-    Condition, ConnectionTrait, DbErr, ModelTrait, QueryFilter, TransactionTrait, sea_query::IntoCondition,
+    Condition, ConnectionTrait, DbErr, ModelTrait, QueryFilter, TransactionTrait,
+    sea_query::{IntoCondition, ValueTuple},
 };
-use std::marker::PhantomData;
+use std::{collections::HashSet, marker::PhantomData};
 
 /// A DELETE that raises the events of its rows; see [`WithEvents`](super::WithEvents).
 #[derive(Debug)]
@@ -50,16 +51,32 @@ async fn delete<E: OnSaveEntity>(
     condition: Condition,
 ) -> Result<Vec<E::Model>, SaveError> {
     let mut deleted = Vec::new();
-    for part in locked_rows::<E>(tx, condition).await?.chunks(rows_per_statement::<E>()) {
-        let result = E::delete_many().filter(these::<E>(part)).exec(tx).await?;
-        let mut kept = Vec::new();
-        // A trigger or a policy has kept rows, or they went with a parent in the same table.
+    let mut affected = 0;
+    for part in locked_rows::<E>(tx, condition.clone()).await?.chunks(rows_per_statement::<E>()) {
+        let result = E::delete_many().filter(to_write::<E>(tx, part, &condition)).exec(tx).await?;
+        affected += result.rows_affected;
+        let mut kept = HashSet::new();
+        // The filter, a trigger or a policy has kept rows, or they went with a parent in the same table.
         if result.rows_affected != part.len() as u64 {
-            kept = locked_rows::<E>(tx, these::<E>(part)).await?;
+            kept = keys::<E>(tx, these::<E>(part)).await?;
         }
-        let key = E::Model::get_primary_key_value;
-        deleted.extend(part.iter().filter(|row| kept.iter().all(|kept| key(kept) != key(row))).cloned());
+        deleted.extend(part.iter().filter(|row| !kept.contains(&row.get_primary_key_value())).cloned());
+    }
+    if affected < deleted.len() as u64 {
+        let left = keys::<E>(tx, condition).await?;
+        if deleted.iter().any(|row| left.contains(&row.get_primary_key_value())) {
+            let problem =
+                format!("a delete of {} has missed a row: {KEY_DIFFERS}. Nothing was deleted", E::NAME);
+            return Err(DbErr::Custom(problem).into());
+        }
     }
     store::<E>(tx, &deleted.iter().map(Change::Deleted).collect::<Vec<_>>()).await?;
     Ok(deleted)
+}
+
+async fn keys<E: OnSaveEntity>(
+    tx: &impl ConnectionTrait,
+    condition: Condition,
+) -> Result<HashSet<ValueTuple>, DbErr> {
+    Ok(locked_rows::<E>(tx, condition).await?.iter().map(ModelTrait::get_primary_key_value).collect())
 }

@@ -32,7 +32,8 @@ impl<E: OnSaveEntity> InsertWithEvents<E> {
     }
 
     /// Makes it an upsert. If a row has a model's values in the columns of this unique index, the model updates the columns
-    /// `update` of that row; with none, it is left out. That takes several statements for each model.
+    /// `update` of that row; with none, it is left out. That takes several statements for each model. It can't update the
+    /// primary key or the version column, and a model with NULL in the index is always inserted.
     pub fn on_conflict(
         mut self,
         unique: impl IntoIterator<Item = E::Column>,
@@ -54,7 +55,7 @@ impl<E: OnSaveEntity> InsertWithEvents<E> {
         atomically(db, Undo::Call, |tx, _| {
             Box::pin(async move {
                 Ok(match on_conflict {
-                    Some(on_conflict) => upsert::<E>(tx, models, &on_conflict).await?,
+                    Some(on_conflict) => upsert::<E>(tx, models, on_conflict).await?,
                     None => insert::<E>(tx, models).await?,
                 })
             })

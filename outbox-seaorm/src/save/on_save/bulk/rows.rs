@@ -1,7 +1,8 @@
 //! Names many rows in one statement.
 
 use sea_orm::{
-    ColumnTrait, Condition, EntityTrait, Iterable, ModelTrait, PrimaryKeyToColumn, sea_query::ValueTuple,
+    ColumnTrait, Condition, ConnectionTrait, DbBackend, EntityTrait, Iterable, ModelTrait,
+    PrimaryKeyToColumn, sea_query::ValueTuple,
 };
 
 /// The most rows in a statement. SQLite accepts 32,766 values, and conditions that are 1,000 levels deep.
@@ -13,6 +14,25 @@ pub(super) fn rows_per_statement<E: EntityTrait>() -> usize {
 pub(super) fn these<E: EntityTrait>(models: &[E::Model]) -> Condition {
     with_keys::<E>(models.iter().map(ModelTrait::get_primary_key_value))
 }
+
+/// The condition for a write of locked rows that have met this filter.
+///
+/// On MySQL, a subquery of a locking SELECT reads the transaction's snapshot, and that of a write reads the latest rows. So
+/// the write tests the filter again.
+pub(super) fn to_write<E: EntityTrait>(
+    tx: &impl ConnectionTrait,
+    locked: &[E::Model],
+    filter: &Condition,
+) -> Condition {
+    let is_mysql = tx.get_database_backend() == DbBackend::MySql;
+    Condition::all()
+        .add(these::<E>(locked))
+        .add_option((is_mysql && !filter.is_empty()).then(|| filter.clone()))
+}
+
+/// Why a row that was just read isn't found by its key.
+pub(super) const KEY_DIFFERS: &str =
+    "a key is stored in another form than SeaORM writes, such as a time that SQL has set on SQLite";
 
 /// The condition for the rows with these keys.
 pub(super) fn with_keys<E: EntityTrait>(keys: impl Iterator<Item = ValueTuple>) -> Condition {

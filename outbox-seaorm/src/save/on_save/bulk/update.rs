@@ -1,6 +1,6 @@
 //! Updates rows with their events.
 
-use super::rows::{rows_per_statement, these};
+use super::rows::{KEY_DIFFERS, rows_per_statement, these, to_write};
 use crate::save::{
     Raising, SaveError,
     on_save::{
@@ -85,18 +85,29 @@ async fn write<E: OnSaveEntity>(
     update: UpdateMany<E>,
     condition: Condition,
 ) -> Result<Vec<E::Model>, SaveError> {
-    let before = locked_rows::<E>(tx, condition).await?;
+    let before = locked_rows::<E>(tx, condition.clone()).await?;
     let mut after = Vec::with_capacity(before.len());
+    let mut affected = 0;
     for part in before.chunks(rows_per_statement::<E>()) {
-        update.clone().filter(these::<E>(part)).exec(tx).await?;
+        affected += update.clone().filter(to_write::<E>(tx, part, &condition)).exec(tx).await?.rows_affected;
         after.extend(locked_rows::<E>(tx, these::<E>(part)).await?);
     }
     let key = E::Model::get_primary_key_value;
     if !before.iter().map(key).eq(after.iter().map(key)) {
-        let problem = "a trigger has deleted one of its rows or changed a key. Nothing was saved";
+        let problem =
+            format!("a trigger has deleted a row or changed its key, or {KEY_DIFFERS}. Nothing was saved");
         return Err(DbErr::Custom(format!("an update of {} has no true events: {problem}", E::NAME)).into());
     }
     let changes = before.iter().zip(&after).map(|(before, after)| Change::Updated { before, after });
     store::<E>(tx, &changes.collect::<Vec<_>>()).await?;
+    // The filter, a trigger or a policy has kept rows as they were.
+    if affected < before.len() as u64 {
+        let mut before = before.iter();
+        after.retain(|after| {
+            before
+                .next()
+                .is_some_and(|before| E::Column::iter().any(|column| before.get(column) != after.get(column)))
+        });
+    }
     Ok(after)
 }

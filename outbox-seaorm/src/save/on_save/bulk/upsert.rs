@@ -3,14 +3,15 @@
 //! An upsert of the database doesn't say which of the two it did, or what the row was. So each model is looked up first.
 
 use crate::save::{
-    SaveError,
+    Raising, SaveError,
     on_save::{change::OnSaveEntity, row},
     root::{begin_writing, locked_rows},
     savepoint,
+    version::version_column,
 };
 use sea_orm::{
     ActiveModelTrait, ColumnTrait, Condition, ConnectionTrait, DbErr, IdenStatic, IntoActiveModel,
-    QueryFilter, SqlErr,
+    PrimaryKeyToColumn, QueryFilter, SqlErr,
 };
 
 /// What happens to a model whose row exists.
@@ -24,14 +25,33 @@ pub(super) struct OnConflict<C> {
 pub(super) async fn upsert<E: OnSaveEntity>(
     tx: &impl ConnectionTrait,
     models: Vec<E::ActiveModel>,
-    on_conflict: &OnConflict<E::Column>,
+    mut on_conflict: OnConflict<E::Column>,
 ) -> Result<Vec<E::Model>, SaveError> {
+    let OnConflict { unique, update } = &mut on_conflict;
+    if unique.is_empty() {
+        return Err(refusal::<E>("needs the columns of a unique index").into());
+    }
+    let is_key = |column: &E::Column| E::PrimaryKey::from_column(*column).is_some();
+    // The row that is found has these values already.
+    update.retain(|column| !is_key(column) || unique.iter().all(|other| other.as_str() != column.as_str()));
+    let version = version_column::<Raising<E>>()?.map(|column| column.as_str());
+    if let Some(column) = update.iter().find(|column| is_key(column) || version == Some(column.as_str())) {
+        let name = column.as_str();
+        let problem = format!(
+            "can't write {name}, because its events are ordered by key and version; leave that column out"
+        );
+        return Err(refusal::<E>(&problem).into());
+    }
     begin_writing::<E>(tx).await?;
     let mut rows = Vec::with_capacity(models.len());
     for model in models {
-        rows.push(upsert_one::<E>(tx, model, on_conflict).await?);
+        rows.push(upsert_one::<E>(tx, model, &on_conflict).await?);
     }
     Ok(rows)
+}
+
+fn refusal<E: OnSaveEntity>(problem: &str) -> DbErr {
+    DbErr::Custom(format!("an upsert of {} {problem}. Nothing was saved", E::NAME))
 }
 
 async fn upsert_one<E: OnSaveEntity>(
@@ -39,8 +59,7 @@ async fn upsert_one<E: OnSaveEntity>(
     model: E::ActiveModel,
     OnConflict { unique, update }: &OnConflict<E::Column>,
 ) -> Result<E::Model, SaveError> {
-    let refuse =
-        |problem: &str| DbErr::Custom(format!("an upsert of {} {problem}. Nothing was saved", E::NAME));
+    let refuse = refusal::<E>;
     let value = |column: E::Column| {
         let missing =
             || refuse(&format!("names the column {}, so each model has to set it", column.as_str()));
@@ -48,13 +67,15 @@ async fn upsert_one<E: OnSaveEntity>(
     };
     let mut same = Condition::all();
     for column in unique {
-        same = same.add(column.eq(value(*column)?));
+        let value = value(*column)?;
+        // In a unique index, NULL differs from NULL.
+        if value == value.as_null() {
+            return row::insert::<E>(tx, model).await;
+        }
+        same = same.add(column.eq(value));
     }
     let values =
         update.iter().map(|column| Ok((*column, value(*column)?))).collect::<Result<Vec<_>, DbErr>>()?;
-    if unique.is_empty() {
-        return Err(refuse("needs the columns of a unique index").into());
-    }
     // Without a lock, because that of a missing row would make inserts of other rows deadlock on MySQL.
     let is_visible = E::find().filter(same.clone()).one(tx).await?.is_some();
     let mut stored = if is_visible { locked_rows::<E>(tx, same.clone()).await? } else { Vec::new() };
