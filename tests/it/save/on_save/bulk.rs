@@ -209,7 +209,7 @@ async fn a_row_that_its_key_does_not_find_has_no_event() {
 }
 
 #[tokio::test]
-async fn the_subquery_of_a_filter_spares_a_row_although_the_snapshot_is_old() {
+async fn the_subquery_of_a_filter_spares_a_row_although_the_snapshot_is_old_on_mysql() {
     let database = TestDatabase::ready(Backend::MySql, "save::on_save::subquery").await;
     let db = &database.db;
     create_tables(db).await;

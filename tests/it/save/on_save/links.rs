@@ -135,7 +135,7 @@ async fn a_cascading_delete_raises_the_events_of_its_links(database: &TestDataba
 }
 
 #[tokio::test]
-async fn a_link_that_another_transaction_changes_has_true_events() {
+async fn a_link_that_another_transaction_changes_has_true_events_on_mysql() {
     let database = TestDatabase::ready(Backend::MySql, "save::on_save::links").await;
     let db = database.db.clone();
     labelled(&db).await;
@@ -160,7 +160,7 @@ async fn a_link_that_another_transaction_changes_has_true_events() {
 }
 
 #[tokio::test]
-async fn a_removed_link_is_reported_as_it_was_stored() {
+async fn a_removed_link_is_reported_as_it_was_stored_on_mysql() {
     let database = TestDatabase::ready(Backend::MySql, "save::on_save::removed_link").await;
     let db = &database.db;
     let mut article = labelled(db).await;

@@ -7,7 +7,8 @@ use outbox_tests::{
     wait::TIMEOUT,
 };
 use sea_orm::{
-    IntoActiveModel, NotSet, Set, TransactionSession, TransactionTrait, Unchanged, entity::prelude::*,
+    IntoActiveModel, NotSet, Set, Statement, TransactionSession, TransactionTrait, Unchanged,
+    entity::prelude::*,
 };
 
 for_each_database! {
@@ -23,7 +24,7 @@ for_each_database! {
 }
 
 #[tokio::test]
-async fn events_have_the_stored_row_and_not_that_of_an_old_snapshot() {
+async fn events_have_the_stored_row_and_not_that_of_an_old_snapshot_on_mysql() {
     let database = TestDatabase::ready(Backend::MySql, "save::on_save::snapshot").await;
     let db = &database.db;
     create_tables(db).await;
@@ -123,7 +124,18 @@ async fn a_refused_row_undoes_no_statement_beside_it(database: &TestDatabase) {
             tx.execute_unprepared(&format!("INSERT INTO invoices VALUES ({id}, 'plain')")).await.unwrap();
         }
     };
+    // SeaORM's lock seldom lets a statement in between ours, so the server is asked too. Only this one counts rollbacks.
+    let rollbacks = async || {
+        if database.backend != Backend::MySql {
+            return None;
+        }
+        let sql = "SHOW SESSION STATUS LIKE 'Com_rollback_to_savepoint'";
+        let row = tx.query_one_raw(Statement::from_string(db.get_database_backend(), sql)).await;
+        Some(row.unwrap().unwrap().try_get_by_index::<String>(1).unwrap())
+    };
+    let before = rollbacks().await;
     tokio::join!(Box::pin(refused), beside);
+    assert_eq!(rollbacks().await, before);
     tx.commit().await.unwrap();
     assert_eq!((database.count("invoices").await, database.count("outbox").await), (101, 2));
 }

@@ -1,13 +1,29 @@
-//! Names many rows in one statement.
+//! The limits and conditions of statements that write many rows.
 
+use crate::save::{Raising, on_save::change::OnSaveEntity, version::version_column};
 use sea_orm::{
-    ColumnTrait, Condition, ConnectionTrait, DbBackend, EntityTrait, Iterable, ModelTrait,
+    ColumnTrait, Condition, ConnectionTrait, DbBackend, DbErr, EntityTrait, IdenStatic, Iterable, ModelTrait,
     PrimaryKeyToColumn, sea_query::ValueTuple,
 };
 
 /// The most rows in a statement. SQLite accepts 32,766 values, and conditions that are 1,000 levels deep.
 pub(super) fn rows_per_statement<E: EntityTrait>() -> usize {
     (32_000 / E::Column::iter().count().max(1)).min(500)
+}
+
+/// Refuses an operation that `writes` a column of the primary key, or the version.
+pub(super) fn refuse_key_and_version<E: OnSaveEntity>(
+    operation: &str,
+    writes: impl Fn(&str) -> bool,
+) -> Result<(), DbErr> {
+    let version = version_column::<Raising<E>>()?;
+    let mut reserved = E::PrimaryKey::iter().map(PrimaryKeyToColumn::into_column).chain(version);
+    let Some(column) = reserved.find(|column| writes(column.as_str())) else { return Ok(()) };
+    Err(DbErr::Custom(format!(
+        "an {operation} of {} with events can't write {}, because its events are ordered by key and version. Nothing was saved; leave that column out",
+        E::NAME,
+        column.as_str()
+    )))
 }
 
 /// The condition for these rows.

@@ -2,12 +2,12 @@
 //!
 //! An upsert of the database doesn't say which of the two it did, or what the row was. So each model is looked up first.
 
+use super::rows::refuse_key_and_version;
 use crate::save::{
-    Raising, SaveError,
+    SaveError,
     on_save::{change::OnSaveEntity, row},
     root::{begin_writing, locked_rows},
     savepoint,
-    version::version_column,
 };
 use sea_orm::{
     ActiveModelTrait, ColumnTrait, Condition, ConnectionTrait, DbErr, IdenStatic, IntoActiveModel,
@@ -34,14 +34,7 @@ pub(super) async fn upsert<E: OnSaveEntity>(
     let is_key = |column: &E::Column| E::PrimaryKey::from_column(*column).is_some();
     // The row that is found has these values already.
     update.retain(|column| !is_key(column) || unique.iter().all(|other| other.as_str() != column.as_str()));
-    let version = version_column::<Raising<E>>()?.map(|column| column.as_str());
-    if let Some(column) = update.iter().find(|column| is_key(column) || version == Some(column.as_str())) {
-        let name = column.as_str();
-        let problem = format!(
-            "can't write {name}, because its events are ordered by key and version; leave that column out"
-        );
-        return Err(refusal::<E>(&problem).into());
-    }
+    refuse_key_and_version::<E>("upsert", |name| update.iter().any(|column| column.as_str() == name))?;
     begin_writing::<E>(tx).await?;
     let mut rows = Vec::with_capacity(models.len());
     for model in models {
