@@ -31,7 +31,9 @@ struct Mix {
     catch_ups: u32,
 }
 
-const SAVES: u32 = 20;
+const SAVES: u32 = 17;
+/// Saves of one event many times, so that the rows of a key fill several batches.
+const RUNS: u32 = 2;
 const EVEN: Mix = Mix { deploys: 10, crashes: 5, calls: 10, marks: 5, store: 5, commands: 7, catch_ups: 2 };
 const FEW: Mix = Mix { deploys: 3, crashes: 1, calls: 4, marks: 1, store: 1, commands: 1, catch_ups: 1 };
 const MIXES: [Mix; 5] = [
@@ -108,7 +110,8 @@ fn handlers(probability: f64) -> impl Strategy<Value = BTreeSet<Handler>> {
 
 fn modes() -> impl Strategy<Value = BTreeMap<Handler, Mode>> {
     use Mode::{Batch, Rate, Tenants, TenantsAndRate};
-    let mode = select(&[Batch(100), Batch(100), Batch(2), Tenants, Tenants, Rate, TenantsAndRate][..]);
+    let mode =
+        select(&[Batch(100), Batch(2), Batch(2), Batch(3), Tenants, Tenants, Rate, TenantsAndRate][..]);
     vec(proptest::option::weighted(0.6, mode), Handler::ALL.len()).prop_map(|modes| {
         let modes = Handler::ALL.into_iter().zip(modes).filter_map(|(handler, mode)| Some((handler, mode?)));
         modes.filter(|chosen| !matches!(chosen, (Handler::Broker, Batch(_)))).collect()
@@ -195,6 +198,7 @@ fn step(mix: Mix, programs: &'static [Program]) -> impl Strategy<Value = Step> {
     ];
     prop_oneof![
         SAVES => vec(event(), 1..5).prop_map(Step::Save),
+        RUNS => (event(), 4..8_usize).prop_map(|(event, count)| Step::Save(vec![event; count])),
         mix.deploys => deploy,
         mix.crashes => crash,
         mix.calls => (side.clone(), handler(), outcome(), times)
