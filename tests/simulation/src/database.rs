@@ -20,6 +20,11 @@ pub trait Database: Send + Sync + 'static {
 
     /// The time at which the run begins, if virtual time has to replace the database's clock.
     fn epoch(&self) -> Option<DateTime<Utc>>;
+
+    /// The store of a set, if it is in memory. Only then do handlers commit their progress.
+    fn memory(&self, _side: Side) -> Option<&MemoryStore> {
+        None
+    }
 }
 
 #[derive(Default)]
@@ -42,5 +47,9 @@ impl Database for InMemory {
 
     fn epoch(&self) -> Option<DateTime<Utc>> {
         None
+    }
+
+    fn memory(&self, side: Side) -> Option<&MemoryStore> {
+        Some(self.store(side))
     }
 }

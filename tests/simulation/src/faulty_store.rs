@@ -4,16 +4,17 @@ use crate::{
     database::Database,
     events,
     history::{Entry, Process},
-    scenario::{Fault, StoreCall},
+    scenario::{Fault, Handler, StoreCall},
     tables::{Answer, Tables},
 };
 use chrono::{DateTime, Utc};
 use outbox_core::{
-    Envelope, EventName, MessageId, OutboxRow, OutboxStore, StoreError, StoreErrorKind,
+    Envelope, EventName, HandlerError, MessageId, OutboxRow, OutboxStore, StoreError, StoreErrorKind,
     consume::{InboundStore, PositionChange, Positions},
     spi::{
-        Announcement, ClaimRequest, Claimed, Control, Mark, MarkReport, PermitRequest, Permits, Purge,
-        PurgeReport, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
+        Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, HandledRow, Mark, MarkReport,
+        PermitRequest, Permits, Purge, PurgeReport, Recovery, RegistryUpdate, Renewal, RenewalReport,
+        RetryFailing, RetryReport,
     },
 };
 use std::collections::BTreeSet;
@@ -28,6 +29,14 @@ impl<D> Clone for FaultyStore<D> {
     fn clone(&self) -> Self {
         Self { tables: self.tables.clone(), process: self.process }
     }
+}
+
+/// The transaction of a call with `Tx`.
+#[derive(Clone)]
+pub(crate) struct Commit {
+    pub(crate) handler: Handler,
+    pub(crate) events: Vec<usize>,
+    pub(crate) rows: HandledRow,
 }
 
 #[derive(Clone, Copy)]
@@ -133,6 +142,26 @@ impl<D: Database> FaultyStore<D> {
             stage.record(Entry::Started(self.process));
             stage.changed.notify_waiters();
         }
+    }
+
+    /// Commits the transaction of a call with `Tx`.
+    pub(crate) async fn commit(&self, commit: Commit) -> Result<(), HandlerError> {
+        self.tables.stage.travel().await;
+        self.unless_late(StoreCall::Commit, |store| {
+            let commit = commit.clone();
+            async move { store.write_progress(&commit) }
+        })?;
+        self.call(StoreCall::Commit, async { Ok(self.write_progress(&commit)) }).await?
+    }
+
+    fn write_progress(&self, Commit { handler, events, rows }: &Commit) -> Result<(), HandlerError> {
+        let Tables { database, stage, side } = &self.tables;
+        if database.memory(*side).expect("other tables get no handler with `Tx`").commit_progress(rows)? {
+            for event in events {
+                stage.record(Entry::Committed(self.process, *handler, *event));
+            }
+        }
+        Ok(())
     }
 
     async fn write(&self, marks: &[Mark]) -> Answer<MarkReport> {
@@ -243,6 +272,20 @@ impl<D: Database> OutboxStore for FaultyStore<D> {
 
     async fn take_permits(&self, request: &PermitRequest<'_>) -> Answer<Permits> {
         self.call(StoreCall::Permits, self.tables.take_permits(request)).await
+    }
+
+    async fn change_effect(&self, change: &EffectChange<'_>) -> Answer<Option<Effect>> {
+        self.tables.stage.travel().await;
+        self.unless_late(StoreCall::Effect, |Self { tables, .. }| {
+            let EffectChange { message_id, handler, from, to } = *change;
+            let (handler, to) = (handler.to_owned(), to.cloned());
+            async move {
+                tables
+                    .change_effect(&EffectChange { message_id, handler: &handler, from, to: to.as_ref() })
+                    .await
+            }
+        })?;
+        self.call(StoreCall::Effect, self.tables.change_effect(change)).await
     }
 
     async fn unfinished_events(&self) -> Answer<BTreeSet<EventName>> {

@@ -1,8 +1,8 @@
 //! Turns a seed into a scenario. Each choice lists its simplest value first, because shrinking moves towards it.
 
 use crate::scenario::{
-    Build, Command, Event, Fault, Handler, Kind, Mode, Outcome, Paused, Program, Rollout, Scenario, Settings,
-    Side, Step, StoreCall,
+    Build, Command, Event, Fault, Guard, Handler, Kind, Mode, Outcome, Paused, Program, Rollout, Scenario,
+    Settings, Side, Step, StoreCall,
 };
 use proptest::{
     bool::weighted,
@@ -63,8 +63,19 @@ pub(crate) fn tree(seed: u64) -> impl ValueTree<Value = Scenario> {
 
 fn scenario() -> impl Strategy<Value = Scenario> {
     let steps = Union::new(MIXES.map(|mix| prop_oneof![3 => steps(mix, false), 1 => steps(mix, true)]));
-    (steps, vec(build(), BUILDS), settings(), any::<u64>().no_shrink())
-        .prop_map(|(steps, builds, settings, noise)| Scenario { settings, builds, steps, noise })
+    (steps, vec(build(), BUILDS), settings(), any::<u64>().no_shrink()).prop_map(assemble)
+}
+
+fn assemble(
+    (steps, mut builds, settings, noise): (Vec<(Duration, Step)>, Vec<Build>, Settings, u64),
+) -> Scenario {
+    // The handler of a batch can't take `AtMostOnce`.
+    for build in &mut builds {
+        build.modes.retain(|handler, mode| {
+            !matches!((settings.guard(*handler), mode), (Some(Guard::AtMostOnce), Mode::Batch(_)))
+        });
+    }
+    Scenario { settings, builds, steps, noise }
 }
 
 fn millis(choices: &'static [u64]) -> impl Strategy<Value = Duration> + Clone {
@@ -78,7 +89,7 @@ fn settings() -> impl Strategy<Value = Settings> {
     let times =
         (millis(&[30_000, 10_000, 10_000, 4_000]), millis(&[0, 20, 20, 400, 3_000]), millis(&[1, 4, 40]));
     let waits = prop_oneof![Just(None), millis(&[0, 40_000]).prop_map(Some)];
-    (sizes, limits, times, retention, any::<bool>(), waits).prop_map(
+    (sizes, limits, times, retention, any::<bool>(), waits, guards()).prop_map(
         |(
             sizes,
             limits,
@@ -86,6 +97,7 @@ fn settings() -> impl Strategy<Value = Settings> {
             retention,
             parallel_claims,
             wait_for_programs,
+            guards,
         )| Settings {
             lease,
             batch_size: sizes.0,
@@ -97,8 +109,18 @@ fn settings() -> impl Strategy<Value = Settings> {
             store_time,
             parallel_claims,
             wait_for_programs,
+            guards,
         },
     )
+}
+
+fn guards() -> impl Strategy<Value = [Option<Guard>; Handler::ALL.len()]> {
+    let guard = select(&[None, Some(Guard::Tx), Some(Guard::Tx), Some(Guard::AtMostOnce)][..]);
+    let guards = proptest::array::uniform(guard).prop_map(|mut guards: [_; Handler::ALL.len()]| {
+        guards[Handler::Broker as usize] = None;
+        guards
+    });
+    prop_oneof![Just([None; Handler::ALL.len()]), guards]
 }
 
 /// Each handler with the same probability.
@@ -203,7 +225,7 @@ fn step(mix: Mix, programs: &'static [Program]) -> impl Strategy<Value = Step> {
         mix.crashes => crash,
         mix.calls => (side.clone(), handler(), outcome(), times)
             .prop_map(|(side, handler, outcome, times)| Step::Calls { side, handler, outcome, times }),
-        mix.marks => store_fault(side.clone(), Just(StoreCall::Mark)),
+        mix.marks => store_fault(side.clone(), result_call()),
         mix.store => store,
         mix.commands => (side.clone(), command()).prop_map(|(side, command)| Step::Operate(side, command)),
         mix.catch_ups => (side, catch_up).prop_map(|(side, command)| Step::Operate(side, command)),
@@ -232,6 +254,12 @@ fn outcome() -> impl Strategy<Value = Outcome> {
         2 => millis(&[100, 1_500, 6_000, 12_000]).prop_map(Outcome::Slow),
         1 => millis(&[100, 3_000, 20_000]).prop_map(Outcome::Delayed),
     ]
+}
+
+/// The calls that store the result of a handler.
+fn result_call() -> impl Strategy<Value = StoreCall> {
+    use StoreCall::{Commit, Effect, Mark};
+    select(&[Mark, Mark, Mark, Mark, Mark, Mark, Commit, Effect][..])
 }
 
 fn other_call() -> impl Strategy<Value = StoreCall> {

@@ -1,13 +1,16 @@
 //! The router of a build. Its handlers end as the scenario says, and record their calls.
 
 use crate::{
+    database::Database,
     events::{self, PlacedV1, PlacedV2, Reserved, Shipped, Stock, VisitedV1, VisitedV2},
+    faulty_store::{Commit, FaultyStore},
     history::{Entry, Process},
-    scenario::{Build, Handler, Kind, Mode, Outcome, RATE},
+    scenario::{Build, Guard, Handler, Kind, Mode, Outcome, RATE},
     stage::Stage,
+    transaction::Tx,
 };
 use outbox_core::{
-    Batch, EventSet, HandlerError, MessageContext, Router, RouterBuilder,
+    AtMostOnce, Batch, EventSet, HandlerError, MessageContext, Router, RouterBuilder,
     publish::{DestinationProblem, Outgoing, PUBLISH_TIMEOUT, Publication, PublishError, Publisher},
 };
 use std::{future::pending, sync::Arc};
@@ -16,20 +19,26 @@ use tokio::time::sleep;
 pub(crate) const TOPIC: &str = "orders";
 
 /// A handler in one process.
-#[derive(Clone)]
-struct Actor {
+struct Actor<D> {
     stage: Arc<Stage>,
-    process: Process,
+    store: FaultyStore<D>,
     handler: Handler,
 }
 
-pub(crate) fn router(stage: &Arc<Stage>, process: Process, build: &Build) -> Router {
+impl<D> Clone for Actor<D> {
+    fn clone(&self) -> Self {
+        Self { stage: self.stage.clone(), store: self.store.clone(), handler: self.handler }
+    }
+}
+
+pub(crate) fn router<D: Database>(store: &FaultyStore<D>, build: &Build) -> Router {
+    let (stage, process) = (&store.tables.stage, store.process);
     let mut router = Router::builder().discover_only([]);
     let independent_only = build.independent == build.handlers;
     for handler in build.handlers.iter().copied() {
         let is_renamed = build.renamed.contains(&handler) && has_run(stage, process, handler);
         let id = format!("{}{}", handler.id(), if is_renamed { "-renamed" } else { "" });
-        router = Actor { stage: stage.clone(), process, handler }.register(router, &id, build);
+        router = Actor { stage: stage.clone(), store: store.clone(), handler }.register(router, &id, build);
         if is_renamed {
             router = router.formerly(&id, handler.id());
         }
@@ -67,13 +76,17 @@ fn has_run(stage: &Stage, process: Process, handler: Handler) -> bool {
     })
 }
 
-impl Actor {
+fn numbers(messages: &[MessageContext]) -> Vec<usize> {
+    messages.iter().map(|cx| events::number(cx.payload())).collect()
+}
+
+impl<D: Database> Actor<D> {
     fn register(self, router: RouterBuilder, id: &str, build: &Build) -> RouterBuilder {
         match (self.handler, build.reads_v2) {
             (Handler::Mail | Handler::Sms, false) => self.on::<PlacedV1>(router, id, build),
             (Handler::Mail | Handler::Sms, true) => self.on::<PlacedV2>(router, id, build),
             (Handler::Search, _) if build.drops_shipped => self.on::<Reserved>(router, id, build),
-            (Handler::Search, false) if build.modes.is_empty() => {
+            (Handler::Search, false) if build.modes.is_empty() && self.guard().is_none() => {
                 router.on_events(id, "sim-stock.*", move |cx| self.clone().handle(vec![cx]))
             }
             (Handler::Search, _) => self.on::<Stock>(router, id, build),
@@ -93,16 +106,39 @@ impl Actor {
     }
 
     fn on<E: EventSet>(self, router: RouterBuilder, id: &str, build: &Build) -> RouterBuilder {
-        let Some(Mode::Batch(size)) = build.modes.get(&self.handler) else {
-            return router.on_set(id, move |_: E, cx: MessageContext| self.clone().handle(vec![cx]));
-        };
-        router.on_batch(id, *size, move |batch: Batch<E>| {
-            self.clone().handle(batch.into_iter().map(|(_, cx)| cx).collect())
-        })
+        let messages = |batch: Batch<E>| batch.into_iter().map(|(_, cx)| cx).collect();
+        match (build.modes.get(&self.handler), self.guard()) {
+            (Some(Mode::Batch(size)), Some(Guard::Tx)) => {
+                router.on_batch(id, *size, move |batch: Batch<E>, tx: Tx| {
+                    self.clone().handle_in(tx, messages(batch))
+                })
+            }
+            (Some(Mode::Batch(size)), _) => {
+                router.on_batch(id, *size, move |batch: Batch<E>| self.clone().handle(messages(batch)))
+            }
+            (_, Some(Guard::Tx)) => router
+                .on_set(id, move |_: E, cx: MessageContext, tx: Tx| self.clone().handle_in(tx, vec![cx])),
+            (_, Some(Guard::AtMostOnce)) => router
+                .on_set(id, move |_: E, cx: MessageContext, _: AtMostOnce| self.clone().handle(vec![cx])),
+            (_, None) => router.on_set(id, move |_: E, cx: MessageContext| self.clone().handle(vec![cx])),
+        }
+    }
+
+    fn guard(&self) -> Option<Guard> {
+        self.stage.settings.guard(self.handler)
+    }
+
+    async fn handle_in(self, tx: Tx, messages: Vec<MessageContext>) -> Result<(), HandlerError> {
+        let (store, handler, events) = (self.store.clone(), self.handler, numbers(&messages));
+        tx.begin(move |rows| {
+            let (store, events) = (store.clone(), events.clone());
+            Box::pin(async move { store.commit(Commit { handler, events, rows }).await })
+        });
+        self.handle(messages).await
     }
 
     async fn handle(self, messages: Vec<MessageContext>) -> Result<(), HandlerError> {
-        match self.act(messages.iter().map(|cx| events::number(cx.payload())).collect()).await {
+        match self.act(numbers(&messages)).await {
             Outcome::Ok | Outcome::Slow(_) => Ok(()),
             Outcome::Delayed(delay) => Err(HandlerError::transient("busy").retry_after(delay)),
             Outcome::Terminal => Err(HandlerError::terminal("refused")),
@@ -114,7 +150,7 @@ impl Actor {
 
     /// Takes the time of a call. A call that is cancelled meanwhile has no effect.
     async fn act(&self, events: Vec<usize>) -> Outcome {
-        let Self { stage, process, handler } = self;
+        let Self { stage, store: FaultyStore { process, .. }, handler } = self;
         stage.record(Entry::Called(*process, *handler, events.clone()));
         let outcome = stage.outcome(process.program.side(), *handler);
         let time = match outcome {
@@ -142,7 +178,7 @@ impl Actor {
     }
 }
 
-impl Publisher for Actor {
+impl<D: Database> Publisher for Actor<D> {
     async fn publish(&self, message: Outgoing) -> Result<(), PublishError> {
         match self.act(vec![events::number(&message.text())]).await {
             Outcome::Ok | Outcome::Slow(_) => self.stage.broker.publish(message).await,

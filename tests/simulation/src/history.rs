@@ -25,6 +25,10 @@ pub(crate) enum Entry {
     /// With one event, or with those of a batch.
     Called(Process, Handler, Vec<usize>),
     Returned(Process, Handler, usize, Outcome),
+    /// The transaction of a call with `Tx` is committed for this event.
+    Committed(Process, Handler, usize),
+    /// An operator has replayed a dead letter.
+    Replayed(OpenRow),
     /// An operator has skipped the event for these handlers.
     Skipped(Side, usize, Vec<Handler>),
     Retired(Side, Handler),
@@ -42,7 +46,7 @@ pub(crate) enum Entry {
 }
 
 /// A row that an operator sees as unfinished, or as an unresolved dead letter.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct OpenRow {
     pub(crate) side: Side,
     pub(crate) id: i64,
@@ -50,10 +54,13 @@ pub(crate) struct OpenRow {
     /// The handler, if it is a delivery.
     pub(crate) handler: Option<Handler>,
     pub(crate) status: String,
+    /// Whether its error has the class `uncertain`.
+    pub(crate) is_uncertain: bool,
 }
 
 impl fmt::Display for OpenRow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.is_uncertain { "uncertain " } else { "" })?;
         write!(f, "{} row {} of {:?} with event {}", self.status, self.id, self.side, self.event)?;
         self.handler.map_or(Ok(()), |handler| write!(f, " for {handler:?}"))
     }
@@ -80,6 +87,10 @@ impl fmt::Display for Entry {
             Self::Returned(process, handler, event, outcome) => {
                 write!(f, "{process}: {handler:?} ends event {event}: {outcome:?}")
             }
+            Self::Committed(process, handler, event) => {
+                write!(f, "{process}: {handler:?} commits event {event}")
+            }
+            Self::Replayed(row) => write!(f, "an operator replays {row}"),
             Self::Skipped(side, event, handlers) => {
                 write!(f, "{side:?}: an operator skips event {event} for {handlers:?}")
             }

@@ -19,6 +19,7 @@ mod stage;
 mod tables;
 #[cfg(test)]
 mod tests;
+mod transaction;
 
 pub use checker::{Broken, Violation};
 pub use database::Database;

@@ -54,7 +54,7 @@ impl<D: Database> Tables<D> {
         let Some(row) = nth.checked_rem(rows.len()).map(|nth| &rows[nth]) else { return Ok(()) };
         self.stage.note(|| format!("an operator selects {}", self.open_row(row)));
         match command {
-            Command::Replay(_) => self.replay(row.id, BY, None).await.map(drop),
+            Command::Replay(_) => self.replay_row(row).await,
             Command::RetryNow(_) => self.retry_now(row.id).await,
             Command::Release(_) => self.release(row.id).await,
             _ => {
@@ -123,9 +123,14 @@ impl<D: Database> Tables<D> {
     /// Replays all dead letters.
     pub(crate) async fn replay_all(&self) {
         for row in self.rows(&[StateFilter::Replayable]).await {
-            self.stage.note(|| format!("an operator selects {}", self.open_row(&row)));
-            self.report(Command::Replay(0), self.replay(row.id, BY, None).await.map(drop));
+            self.report(Command::Replay(0), self.replay_row(&row).await);
         }
+    }
+
+    async fn replay_row(&self, row: &ListedRow) -> Result<(), OperateError> {
+        self.replay(row.id, BY, None).await?;
+        self.stage.record(Entry::Replayed(self.open_row(row)));
+        Ok(())
     }
 
     /// The rows that are unfinished, or unresolved dead letters.
@@ -137,7 +142,8 @@ impl<D: Database> Tables<D> {
     fn open_row(&self, row: &ListedRow) -> OpenRow {
         let handler = |id: &str| Handler::ALL.into_iter().find(|handler| handler.id() == id);
         let handler = row.handler.as_deref().map(|id| handler(id).expect("the first id is the stored one"));
-        OpenRow { side: self.side, id: row.id.0, event: event(row), handler, status: row.status.clone() }
+        let (status, is_uncertain) = (row.status.clone(), row.error_class.as_deref() == Some("uncertain"));
+        OpenRow { side: self.side, id: row.id.0, event: event(row), handler, status, is_uncertain }
     }
 
     async fn rows(&self, states: &[StateFilter]) -> Vec<ListedRow> {

@@ -198,8 +198,8 @@ async fn work<D: Database>(
     process: Process,
 ) -> Result<(), ConsumerError> {
     let stage = tables.stage.clone();
-    let (router, config) = (router(&stage, process, &instance.build), config(&stage.settings, process));
     let (store, stop) = (FaultyStore { tables, process }, instance.stop.opened());
+    let (router, config) = (router(&store, &instance.build), config(&stage.settings, process));
     match process.program.side() {
         Side::Outbox => Ok(Relay::new(store, router).with_config(config).run(stop).await?),
         Side::Inbound => {

@@ -6,7 +6,7 @@ use crate::{
     events,
     history::{Entry, OpenRow},
     processes::Processes,
-    scenario::{Build, Handler, Outcome, Program, Rollout, Scenario, Side, Step},
+    scenario::{Build, Guard, Handler, Outcome, Program, Rollout, Scenario, Side, Step},
     stage::{Detail, Stage},
     tables::Tables,
 };
@@ -60,13 +60,16 @@ fn runtime() -> Runtime {
 
 async fn play<D: Database>(scenario: &Scenario, detail: Detail, database: D) -> Report {
     fastrand::seed(scenario.noise);
-    let (database, stage) =
-        (Arc::new(database), Arc::new(Stage::new(scenario.settings, scenario.noise, detail)));
+    let mut settings = scenario.settings;
+    if database.memory(Side::Outbox).is_none() {
+        settings.guards = settings.guards.map(|guard| guard.filter(|guard| *guard != Guard::Tx));
+    }
+    let (database, stage) = (Arc::new(database), Arc::new(Stage::new(settings, scenario.noise, detail)));
     let mut run = Run {
         tables: Side::ALL.map(|side| Tables { database: database.clone(), stage: stage.clone(), side }),
         processes: Processes::new(database, stage.clone()),
         stage: stage.clone(),
-        checker: Checker::default(),
+        checker: Checker::new(settings),
         saved: 0,
     };
     let violation = run.all(scenario).await.err();

@@ -32,6 +32,22 @@ pub(crate) struct Settings {
     pub(crate) store_time: Duration,
     pub(crate) parallel_claims: bool,
     pub(crate) wait_for_programs: Option<Duration>,
+    /// For each handler. It is the same in all builds, because a build without the argument promises nothing.
+    pub(crate) guards: [Option<Guard>; Handler::ALL.len()],
+}
+
+impl Settings {
+    pub(crate) fn guard(&self, handler: Handler) -> Option<Guard> {
+        self.guards[handler as usize]
+    }
+}
+
+/// An argument that keeps a handler's effect from repeating.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Guard {
+    /// The effect is committed with the handler's progress.
+    Tx,
+    AtMostOnce,
 }
 
 /// A set of tables.
@@ -266,6 +282,10 @@ pub(crate) enum StoreCall {
     QueueKeys,
     Permits,
     Receive,
+    /// The commit of a handler with `Tx`.
+    Commit,
+    /// The record of a call with `AtMostOnce`.
+    Effect,
     Other,
 }
 

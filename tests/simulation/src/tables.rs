@@ -10,8 +10,9 @@ use outbox_core::{
         Signals,
     },
     spi::{
-        Announcement, ClaimRequest, Claimed, Control, Mark, MarkReport, PermitRequest, Permits, Purge,
-        PurgeReport, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
+        Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, Mark, MarkReport, PermitRequest,
+        Permits, Purge, PurgeReport, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
+        RetryReport,
     },
 };
 use std::{collections::BTreeSet, sync::Arc};
@@ -100,6 +101,10 @@ impl<D: Database> OutboxStore for Tables<D> {
 
     async fn take_permits(&self, request: &PermitRequest<'_>) -> Answer<Permits> {
         forward!(self.take_permits(&PermitRequest { now: self.now(), ..*request }))
+    }
+
+    async fn change_effect(&self, change: &EffectChange<'_>) -> Answer<Option<Effect>> {
+        forward!(self.change_effect(change))
     }
 
     async fn unfinished_events(&self) -> Answer<BTreeSet<EventName>> {

@@ -8,6 +8,7 @@ mod list;
 mod mark;
 mod operate;
 mod ordered;
+mod progress;
 mod signals;
 
 pub use history::HistoryEntry;

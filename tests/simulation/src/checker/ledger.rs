@@ -6,12 +6,13 @@ use super::{
 };
 use crate::{
     history::Process,
-    scenario::{Event, Handler, Kind, Side},
+    scenario::{Event, Guard, Handler, Kind, Settings, Side},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) struct Ledger {
     pub(super) side: Side,
+    settings: Settings,
     /// In the order of their commits.
     pub(super) events: Vec<Account>,
     pub(super) subscriptions: Subscriptions,
@@ -67,9 +68,9 @@ impl Account {
 }
 
 impl Ledger {
-    pub(super) fn new(side: Side) -> Self {
+    pub(super) fn new(side: Side, settings: Settings) -> Self {
         let (events, subscriptions, disturbed, repeating, last) = Default::default();
-        Self { side, events, subscriptions, disturbed, repeating, last }
+        Self { side, settings, events, subscriptions, disturbed, repeating, last }
     }
 
     /// Adds a committed event, or notes a copy.
@@ -184,13 +185,15 @@ impl Ledger {
         }
     }
 
-    /// The handler is owed these events again, unless it has got them since the command began.
+    /// The handler is owed these events again, unless it has got them since the command began. With `AtMostOnce`, it
+    /// is owed only those that it has never got.
     pub(super) fn end_repeat(&mut self, began: usize, events: &[usize]) {
         let (handler, read) = self.repeating.remove(&began).expect("it has begun");
+        let repeats = self.settings.guard(handler) != Some(Guard::AtMostOnce);
         for account in self.events.iter_mut().filter(|account| events.contains(&account.number)) {
             if read.contains(&account.number)
                 && !account.ended.contains(&handler)
-                && account.effects.get(&handler).is_none_or(|effect| effect.entry < began)
+                && account.effects.get(&handler).is_none_or(|effect| repeats && effect.entry < began)
             {
                 account.owed.insert(handler);
             }

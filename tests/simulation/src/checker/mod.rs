@@ -1,5 +1,6 @@
 //! Judges a history by the promises to users. It uses no code of the product.
 
+mod guards;
 mod ledger;
 mod progress;
 mod subscriptions;
@@ -8,8 +9,9 @@ pub(crate) use progress::Calm;
 
 use crate::{
     history::{Entry, OpenRow, Process},
-    scenario::{Build, Event, Handler, Kind, Outcome, RATE, Side},
+    scenario::{Build, Event, Guard, Handler, Kind, Outcome, RATE, Settings, Side},
 };
+use guards::Guards;
 use ledger::{Effect, Ledger};
 use std::{collections::BTreeMap, fmt, time::Duration};
 use subscriptions::{Scope, rules};
@@ -35,6 +37,8 @@ pub enum Broken {
     EndsOnOldEvent,
     /// A handler runs again after a success, without a crash, a fault or a command.
     Repeated,
+    /// A handler with `Tx` or `AtMostOnce` repeats its effect, although no operator has asked for that.
+    NotOnce,
     /// A handler is called more often than its rate allows.
     TooOften,
     /// A healthy handler of a running relay doesn't get its events.
@@ -58,32 +62,35 @@ impl fmt::Display for Violation {
 }
 
 pub(crate) struct Checker {
+    settings: Settings,
     /// How many entries it has read.
     read: usize,
     events: BTreeMap<usize, Event>,
     builds: BTreeMap<Process, Build>,
     ledgers: [Ledger; 2],
+    guards: Guards,
     /// The last call of each handler with a rate.
     rated: BTreeMap<(Side, Handler), Duration>,
 }
 
-impl Default for Checker {
-    fn default() -> Self {
+impl Checker {
+    pub(crate) fn new(settings: Settings) -> Self {
         Self {
+            settings,
+            guards: Guards::new(settings),
             read: 0,
             events: BTreeMap::new(),
             builds: BTreeMap::new(),
-            ledgers: Side::ALL.map(Ledger::new),
+            ledgers: Side::ALL.map(|side| Ledger::new(side, settings)),
             rated: BTreeMap::new(),
         }
     }
-}
 
-impl Checker {
     /// Reads the new entries of the history.
     pub(crate) fn read(&mut self, history: &[(Duration, Entry)]) -> Result<(), Violation> {
         while let Some((time, entry)) = history.get(self.read) {
             self.check_rate(*time, entry)?;
+            self.guards.apply(entry)?;
             self.apply(entry)?;
             self.read += 1;
         }
@@ -139,25 +146,37 @@ impl Checker {
                     self.ledger_of(process).call(handler, *number, &numbers[..place])?;
                 }
             }
-            Entry::Returned(process, handler, number, outcome) if outcome.takes_effect() => {
-                let kinds =
-                    Kind::ALL.map(|kind| self.builds[&process].handlers_of(kind).any(|own| own == handler));
-                let effect =
-                    Effect { entry: self.read, process, is_certain: outcome != Outcome::Uncertain, kinds };
-                self.ledger_of(process).deliver(handler, number, effect)?;
-                // For a consumer, an event is committed when the broker first has it.
-                if handler == Handler::Broker {
-                    let event = self.events[&number];
-                    self.ledger(Side::Inbound).add(number, event);
-                }
+            Entry::Returned(process, handler, number, outcome)
+                if outcome.takes_effect() && self.settings.guard(handler) != Some(Guard::Tx) =>
+            {
+                self.deliver(process, handler, number, outcome != Outcome::Uncertain)?;
             }
+            Entry::Committed(process, handler, number) => self.deliver(process, handler, number, true)?,
             Entry::Skipped(side, number, ref handlers) => self.ledger(side).skip(number, handlers),
             Entry::Retired(side, handler) => self.ledger(side).end(handler, Scope::All),
             Entry::RepeatBegins(side, handler) => {
                 self.ledgers[side as usize].begin_repeat(handler, self.read);
             }
             Entry::RepeatEnds { side, began, ref events, .. } => self.ledger(side).end_repeat(began, events),
-            Entry::Returned(..) | Entry::Note(_) => {}
+            Entry::Returned(..) | Entry::Replayed(_) | Entry::Note(_) => {}
+        }
+        Ok(())
+    }
+
+    fn deliver(
+        &mut self,
+        process: Process,
+        handler: Handler,
+        number: usize,
+        is_certain: bool,
+    ) -> Result<(), Violation> {
+        let kinds = Kind::ALL.map(|kind| self.builds[&process].handlers_of(kind).any(|own| own == handler));
+        let effect = Effect { entry: self.read, process, is_certain, kinds };
+        self.ledger_of(process).deliver(handler, number, effect)?;
+        // For a consumer, an event is committed when the broker first has it.
+        if handler == Handler::Broker {
+            let event = self.events[&number];
+            self.ledger(Side::Inbound).add(number, event);
         }
         Ok(())
     }

@@ -1,0 +1,36 @@
+//! Stores the progress of a handler, as the commit of a `Tx` does.
+
+use super::MemoryStore;
+use crate::{
+    handler::{HandledRow, HandlerError},
+    row::HandlerState,
+    store::delivery::Table,
+};
+
+impl MemoryStore {
+    /// Marks the handler as done for all rows of a call, or for none. Returns `false` if an earlier commit has done that.
+    ///
+    /// # Errors
+    ///
+    /// A row no longer has the token of the call, or only some rows were done.
+    #[doc(hidden)]
+    pub fn commit_progress(&self, handled: &HandledRow) -> Result<bool, HandlerError> {
+        let HandledRow { row, others, token, handler } = handled;
+        let table = Table::of(*row);
+        let ids: Vec<_> = [row].into_iter().chain(others).map(|id| table.id(*id)).collect();
+        let mut tables = self.table(table);
+        let rows = ids.iter().filter_map(|id| tables.rows.get(id));
+        let leased = rows.filter(|row| row.lease.as_ref().is_some_and(|lease| lease.token == *token));
+        let (done, open): (Vec<_>, Vec<_>) = leased.partition(|row| row.progress.contains_key(&**handler));
+        if done.len() == ids.len() {
+            return Ok(false);
+        }
+        if open.len() < ids.len() {
+            return Err(HandlerError::lease_lost("the lease was lost, so the transaction was rolled back"));
+        }
+        for row in tables.rows.values_mut().filter(|row| ids.contains(&row.id)) {
+            row.progress.insert(handler.to_string(), HandlerState::Done);
+        }
+        Ok(true)
+    }
+}
