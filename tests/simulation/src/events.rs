@@ -1,9 +1,10 @@
 //! The events of the simulated service. Each payload has the event's number.
 
-use crate::scenario::{Event, Kind};
-use outbox_core::{Envelope, EventSet, OutboxEvent};
+use crate::scenario::{Event, GIVE_UP_AFTER, Kind};
+use outbox_core::{DecodeError, Envelope, EventSet, OrderingPolicy, OutboxEvent};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 macro_rules! event {
     ($name:ident, $($attribute:tt)*) => {
@@ -19,6 +20,7 @@ event!(PlacedV1, name = "sim-orders.placed", version = 1);
 event!(PlacedV2, name = "sim-orders.placed", version = 2, upcast_from = PlacedV1);
 event!(Reserved, name = "sim-stock.reserved", version = 1);
 event!(Shipped, name = "sim-stock.shipped", version = 1);
+event!(Counted, name = "sim-stock.counted", version = 1, on_dead = proceed);
 event!(VisitedV1, name = "sim-pages.visited", version = 1, ordering = none);
 event!(VisitedV2, name = "sim-pages.visited", version = 2, ordering = none, upcast_from = VisitedV1);
 
@@ -27,6 +29,23 @@ event!(VisitedV2, name = "sim-pages.visited", version = 2, ordering = none, upca
 pub(crate) enum Stock {
     Reserved(Reserved),
     Shipped(Shipped),
+    Counted(Counted),
+}
+
+/// An event as a build with `give_up_after` saves it. The row stores the time, so handlers need no such type.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(transparent)]
+struct Expiring<E>(E);
+
+impl<E: OutboxEvent> OutboxEvent for Expiring<E> {
+    const EVENT_TYPE: &'static str = E::EVENT_TYPE;
+    const EVENT_VERSION: u16 = E::EVENT_VERSION;
+    const ORDERING: OrderingPolicy = E::ORDERING;
+    const GIVE_UP_AFTER: Option<Duration> = Some(GIVE_UP_AFTER);
+
+    fn decode(version: u16, payload: &str) -> Result<Self, DecodeError> {
+        E::decode(version, payload).map(Self)
+    }
 }
 
 impl From<PlacedV1> for PlacedV2 {
@@ -46,24 +65,30 @@ pub(crate) fn name(kind: Kind) -> &'static str {
         Kind::Placed => "sim-orders.placed",
         Kind::Reserved => "sim-stock.reserved",
         Kind::Shipped => "sim-stock.shipped",
+        Kind::Counted => "sim-stock.counted",
         Kind::Visited => "sim-pages.visited",
     }
 }
 
 pub(crate) fn envelope(number: usize, event: Event) -> Envelope {
     let envelope = match (event.kind, event.is_v2) {
-        (Kind::Placed, false) => Envelope::new(&PlacedV1 { number }),
-        (Kind::Placed, true) => Envelope::new(&PlacedV2 { number }),
-        (Kind::Reserved, _) => Envelope::new(&Reserved { number }),
-        (Kind::Shipped, _) => Envelope::new(&Shipped { number }),
-        (Kind::Visited, false) => Envelope::new(&VisitedV1 { number }),
-        (Kind::Visited, true) => Envelope::new(&VisitedV2 { number }),
+        (Kind::Placed, false) => wrap(PlacedV1 { number }, event.expires),
+        (Kind::Placed, true) => wrap(PlacedV2 { number }, event.expires),
+        (Kind::Reserved, _) => wrap(Reserved { number }, event.expires),
+        (Kind::Shipped, _) => wrap(Shipped { number }, event.expires),
+        (Kind::Counted, _) => wrap(Counted { number }, event.expires),
+        (Kind::Visited, false) => wrap(VisitedV1 { number }, event.expires),
+        (Kind::Visited, true) => wrap(VisitedV2 { number }, event.expires),
     };
-    let envelope = envelope.expect("a number can be serialized");
     match event.key {
         Some(key) => envelope.with_ordering_key(&key.to_string()),
         None => envelope,
     }
+}
+
+fn wrap(payload: impl OutboxEvent, expires: bool) -> Envelope {
+    let envelope = if expires { Envelope::new(&Expiring(payload)) } else { Envelope::new(&payload) };
+    envelope.expect("a number can be serialized")
 }
 
 /// The number of the event with this payload.

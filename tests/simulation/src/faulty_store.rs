@@ -14,7 +14,7 @@ use outbox_core::{
     spi::{
         Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, HandledRow, Mark, MarkReport,
         PermitRequest, Permits, Purge, PurgeReport, Recovery, RegistryUpdate, Renewal, RenewalReport,
-        RetryFailing, RetryReport,
+        RetryFailing, RetryReport, Transition, delivery::split_queue_name,
     },
 };
 use std::collections::BTreeSet;
@@ -105,8 +105,16 @@ impl<D: Database> FaultyStore<D> {
         self.report_start();
         self.unless_late(StoreCall::Claim, |store| {
             let (name, routes) = (request.claimed_by.to_owned(), request.routes.to_vec());
+            let proceed = request.proceed.to_vec();
             let rest = ClaimRequest { claimed_by: "", routes: &[], proceed: &[], ..*request };
-            async move { store.take(claim, &ClaimRequest { claimed_by: &name, routes: &routes, ..rest }).await }
+            async move {
+                store
+                    .take(
+                        claim,
+                        &ClaimRequest { claimed_by: &name, routes: &routes, proceed: &proceed, ..rest },
+                    )
+                    .await
+            }
         })?;
         self.before(StoreCall::Claim).await?;
         let claimed = self.take(claim, request).await?;
@@ -126,11 +134,14 @@ impl<D: Database> FaultyStore<D> {
             Claim::Recover(recovery) => self.tables.recover(request, recovery).await,
         }?;
         for row in &claimed.rows {
-            let event = || events::number(&row.envelope.payload);
-            self.tables
-                .stage
-                .note(|| format!("{} claims row {} (event {})", self.process, row.id.0, event()));
+            let (stage, event) = (&self.tables.stage, events::number(&row.envelope.payload));
+            stage.note(|| format!("{} claims row {} (event {event})", self.process, row.id.0));
+            if stage.event(event).expires {
+                let handler = split_queue_name(&row.envelope.event_type).map(|(id, _)| Handler::of(id));
+                stage.record(Entry::Claimed(self.process, handler, event));
+            }
         }
+        self.tables.record_dead(&claimed.dead.iter().map(|letter| letter.id).collect::<Vec<_>>()).await;
         Ok(claimed)
     }
 
@@ -170,6 +181,9 @@ impl<D: Database> FaultyStore<D> {
             let marks: Vec<_> = marks.iter().map(describe).collect();
             format!("{} marks {}; {} lost", self.process, marks.join(", "), report.lost)
         });
+        let is_final =
+            |mark: &&Mark| matches!(mark.transition.of_row(), Transition::Dead(_) | Transition::TooLate);
+        self.tables.record_dead(&marks.iter().filter(is_final).map(|mark| mark.id).collect::<Vec<_>>()).await;
         Ok(report)
     }
 }
@@ -239,9 +253,10 @@ impl<D: Database> OutboxStore for FaultyStore<D> {
             let Announcement { relay, program, handlers, publications, lasts, is_new, now, .. } =
                 *announcement;
             let publications: Vec<_> = publications.iter().map(|id| (*id).to_owned()).collect();
-            let owned = (relay.to_owned(), program.to_owned(), handlers.clone());
+            let owned =
+                (relay.to_owned(), program.to_owned(), handlers.clone(), announcement.proceed.to_vec());
             async move {
-                let ((relay, program, handlers), proceed) = (&owned, &[]);
+                let (relay, program, handlers, proceed) = &owned;
                 let publications: &Vec<_> = &publications.iter().map(String::as_str).collect();
                 let late =
                     Announcement { relay, program, handlers, publications, proceed, lasts, is_new, now };

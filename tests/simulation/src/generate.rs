@@ -233,18 +233,27 @@ fn step(mix: Mix, programs: &'static [Program]) -> impl Strategy<Value = Step> {
 }
 
 fn event() -> impl Strategy<Value = Event> {
-    use Kind::{Placed, Reserved, Shipped, Visited};
-    let kind = select(&[Placed, Placed, Placed, Placed, Reserved, Reserved, Shipped, Shipped, Visited][..]);
-    (kind, weighted(0.2), select(&[0, 0, 0, 0, 1, 1, 2][..])).prop_map(|(kind, is_v2, key)| Event {
-        kind,
-        is_v2: is_v2 && kind.has_v2(),
-        key: (kind != Visited).then_some(key),
-    })
+    use Kind::{Counted, Placed, Reserved, Shipped, Visited};
+    let kind = prop_oneof![
+        8 => Just(Placed),
+        9 => select(&[Reserved, Shipped, Counted][..]),
+        3 => Just(Visited),
+    ];
+    let delay = proptest::option::weighted(0.4, millis(&[100, 1_500, 1_500, 8_000, 40_000]));
+    (kind, weighted(0.2), select(&[0, 0, 0, 0, 1, 1, 2][..]), delay, weighted(0.1)).prop_map(
+        |(kind, is_v2, key, delay, expires)| Event {
+            kind,
+            is_v2: is_v2 && kind.has_v2(),
+            key: (kind != Visited).then_some(key),
+            delay: delay.filter(|_| kind == Visited),
+            expires,
+        },
+    )
 }
 
 fn handler() -> impl Strategy<Value = Handler> {
     use Handler::{Broker, Ledger, Mail, Search, Sms, Stats};
-    select(&[Mail, Mail, Sms, Sms, Search, Ledger, Stats, Broker, Broker][..])
+    select(&[Mail, Mail, Sms, Sms, Search, Search, Ledger, Stats, Broker, Broker][..])
 }
 
 fn outcome() -> impl Strategy<Value = Outcome> {

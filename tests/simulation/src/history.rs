@@ -29,6 +29,14 @@ pub(crate) enum Entry {
     Committed(Process, Handler, usize),
     /// An operator has replayed a dead letter.
     Replayed(OpenRow),
+    /// An operator has made the event due at once.
+    RetriedNow(Side, usize),
+    /// A relay has claimed an event that expires, or its delivery for a handler.
+    Claimed(Process, Option<Handler>, usize),
+    /// The event has become a dead letter for these handlers.
+    Died(Side, usize, Vec<Handler>),
+    /// The event has become a dead letter of class `too-late` for these handlers.
+    GivenUp(Side, usize, Vec<Handler>),
     /// An operator has skipped the event for these handlers.
     Skipped(Side, usize, Vec<Handler>),
     Retired(Side, Handler),
@@ -91,6 +99,16 @@ impl fmt::Display for Entry {
                 write!(f, "{process}: {handler:?} commits event {event}")
             }
             Self::Replayed(row) => write!(f, "an operator replays {row}"),
+            Self::RetriedNow(side, event) => write!(f, "{side:?}: an operator retries event {event} now"),
+            Self::Claimed(process, _, event) => {
+                write!(f, "{process} has claimed event {event}, which expires")
+            }
+            Self::Died(side, event, handlers) => {
+                write!(f, "{side:?}: event {event} is dead for {handlers:?}")
+            }
+            Self::GivenUp(side, event, handlers) => {
+                write!(f, "{side:?}: event {event} is too late for {handlers:?}")
+            }
             Self::Skipped(side, event, handlers) => {
                 write!(f, "{side:?}: an operator skips event {event} for {handlers:?}")
             }

@@ -9,7 +9,7 @@ use crate::{
 };
 use chrono::DateTime;
 use outbox_core::{
-    OutboxOperator, Status,
+    OutboxOperator, RowId, Status,
     operate::{CatchUp, ListFilter, ListRequest, ListedRow, OperateError, Pause, PublishAgain, StateFilter},
 };
 
@@ -55,22 +55,41 @@ impl<D: Database> Tables<D> {
         self.stage.note(|| format!("an operator selects {}", self.open_row(row)));
         match command {
             Command::Replay(_) => self.replay_row(row).await,
-            Command::RetryNow(_) => self.retry_now(row.id).await,
+            Command::RetryNow(_) => self
+                .retry_now(row.id)
+                .await
+                .map(|()| self.stage.record(Entry::RetriedNow(self.side, event(row)))),
             Command::Release(_) => self.release(row.id).await,
             _ => {
                 self.skip(row.id, BY, None).await?;
-                let (skipped, left) = (self.open_row(row), self.open_rows().await);
-                // A handler that has a delivery of the event isn't affected by its row in the outbox.
-                let has_delivery = |handler| {
-                    left.iter().any(|row| row.event == skipped.event && row.handler == Some(handler))
-                };
-                let is_affected = |handler: &Handler| {
-                    skipped.handler.map_or(!has_delivery(*handler), |only| only == *handler)
-                };
-                let handlers = Handler::ALL.into_iter().filter(is_affected).collect();
-                self.stage.record(Entry::Skipped(self.side, skipped.event, handlers));
+                self.stage.record(Entry::Skipped(self.side, event(row), self.handlers_of(row).await));
                 Ok(())
             }
+        }
+    }
+
+    /// The handlers that a row stands for. One that has a delivery of the event isn't affected by its row in the outbox.
+    async fn handlers_of(&self, row: &ListedRow) -> Vec<Handler> {
+        if let Some(id) = &row.handler {
+            return vec![Handler::of(id)];
+        }
+        let (event, open) = (event(row), self.open_rows().await);
+        let has_delivery =
+            |handler| open.iter().any(|row| (row.event, row.handler) == (event, Some(handler)));
+        Handler::ALL.into_iter().filter(|handler| !has_delivery(*handler)).collect()
+    }
+
+    /// Records those of the rows that an operator now sees as dead letters.
+    pub(crate) async fn record_dead(&self, ids: &[RowId]) {
+        if ids.is_empty() {
+            return;
+        }
+        for row in
+            self.rows(&[StateFilter::Status(Status::Dead)]).await.iter().filter(|row| ids.contains(&row.id))
+        {
+            let entry =
+                if row.error_class.as_deref() == Some("too-late") { Entry::GivenUp } else { Entry::Died };
+            self.stage.record(entry(self.side, event(row), self.handlers_of(row).await));
         }
     }
 
@@ -120,10 +139,12 @@ impl<D: Database> Tables<D> {
         is_complete.map(drop)
     }
 
-    /// Replays all dead letters.
-    pub(crate) async fn replay_all(&self) {
+    /// Replays all dead letters that are chosen.
+    pub(crate) async fn replay_all(&self, is_chosen: impl Fn(&OpenRow) -> bool) {
         for row in self.rows(&[StateFilter::Replayable]).await {
-            self.report(Command::Replay(0), self.replay_row(&row).await);
+            if is_chosen(&self.open_row(&row)) {
+                self.report(Command::Replay(0), self.replay_row(&row).await);
+            }
         }
     }
 
@@ -140,8 +161,7 @@ impl<D: Database> Tables<D> {
     }
 
     fn open_row(&self, row: &ListedRow) -> OpenRow {
-        let handler = |id: &str| Handler::ALL.into_iter().find(|handler| handler.id() == id);
-        let handler = row.handler.as_deref().map(|id| handler(id).expect("the first id is the stored one"));
+        let handler = row.handler.as_deref().map(Handler::of);
         let (status, is_uncertain) = (row.status.clone(), row.error_class.as_deref() == Some("uncertain"));
         OpenRow { side: self.side, id: row.id.0, event: event(row), handler, status, is_uncertain }
     }

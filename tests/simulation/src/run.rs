@@ -3,7 +3,6 @@
 use crate::{
     checker::{Broken, Calm, Checker, Violation},
     database::{Database, InMemory},
-    events,
     history::{Entry, OpenRow},
     processes::Processes,
     scenario::{Build, Guard, Handler, Outcome, Program, Rollout, Scenario, Side, Step},
@@ -70,7 +69,6 @@ async fn play<D: Database>(scenario: &Scenario, detail: Detail, database: D) -> 
         processes: Processes::new(database, stage.clone()),
         stage: stage.clone(),
         checker: Checker::new(settings),
-        saved: 0,
     };
     let violation = run.all(scenario).await.err();
     Report { violation, took: stage.elapsed(), history: std::mem::take(&mut stage.state().history) }
@@ -81,7 +79,6 @@ struct Run<D> {
     tables: [Tables<D>; 2],
     processes: Processes<D>,
     checker: Checker,
-    saved: usize,
 }
 
 impl<D: Database> Run<D> {
@@ -99,15 +96,7 @@ impl<D: Database> Run<D> {
     async fn step(&mut self, step: &Step, builds: &[Build]) {
         match *step {
             Step::Save(ref events) => {
-                let numbered: Vec<_> = (self.saved + 1..).zip(events.iter().copied()).collect();
-                self.saved += events.len();
-                let envelopes: Vec<_> =
-                    numbered.iter().map(|(n, event)| events::envelope(*n, *event)).collect();
-                let database = &self.tables[0].database;
-                database.complete(database.save(&envelopes)).await;
-                for (number, event) in numbered {
-                    self.stage.record(Entry::Saved(number, event));
-                }
+                self.tables[0].save(events).await;
                 wake_relays();
             }
             Step::Deploy(program, build, rollout) => {
@@ -145,7 +134,9 @@ impl<D: Database> Run<D> {
         self.stage.note(|| format!("the faults stop, except those of {down:?}"));
         let calm =
             Calm { running, down, waits_for_programs: self.stage.settings.wait_for_programs.is_none() };
-        self.settle(|run, open| run.checker.check_running(&calm, open)).await
+        // The keys of dead letters that proceed have to go on without a replay.
+        let replays = |run: &Self, row: &OpenRow| !run.checker.proceeds(row);
+        self.settle(replays, |run, open| run.checker.check_running(&calm, open)).await
     }
 
     /// Returns those of the spared handlers that are still failing or paused.
@@ -180,25 +171,35 @@ impl<D: Database> Run<D> {
         if self.processes.has_deployed(Program::Consumer) {
             self.processes.deploy(Program::Consumer, Build::complete(), Rollout::Beside);
         }
-        self.settle(|run, open| {
-            run.checker.check_end(open)?;
-            if run.processes.is_steady() && run.stage.state().background.iter().all(JoinHandle::is_finished) {
-                return Ok(());
-            }
-            Err(Violation::new(Broken::Fails, "a relay doesn't stop, or a command doesn't end".to_owned()))
-        })
+        self.settle(
+            |_, _| true,
+            |run, open| {
+                run.checker.check_end(open)?;
+                if run.processes.is_steady()
+                    && run.stage.state().background.iter().all(JoinHandle::is_finished)
+                {
+                    return Ok(());
+                }
+                Err(Violation::new(
+                    Broken::Fails,
+                    "a relay doesn't stop, or a command doesn't end".to_owned(),
+                ))
+            },
+        )
         .await
     }
 
-    /// Replays dead letters until a check passes.
+    /// Replays the chosen dead letters until a check passes.
     async fn settle(
         &mut self,
+        replays: impl Fn(&Self, &OpenRow) -> bool,
         check: impl Fn(&Self, &[OpenRow]) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
         let (deadline, mut pause) = (self.stage.elapsed() + PATIENCE, Duration::from_millis(250));
         loop {
+            self.checker.read(&self.stage.state().history)?;
             for tables in &self.tables {
-                tables.replay_all().await;
+                tables.replay_all(|row| replays(self, row)).await;
             }
             sleep(pause).await;
             pause = (pause * 2).min(Duration::from_secs(4));

@@ -82,11 +82,14 @@ pub(crate) enum Kind {
     Placed,
     Reserved,
     Shipped,
+    /// It has `on_dead = proceed`.
+    Counted,
     Visited,
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 4] = [Self::Placed, Self::Reserved, Self::Shipped, Self::Visited];
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Placed, Self::Reserved, Self::Shipped, Self::Counted, Self::Visited];
 
     pub(crate) fn has_v2(self) -> bool {
         matches!(self, Self::Placed | Self::Visited)
@@ -99,7 +102,13 @@ pub(crate) struct Event {
     pub(crate) kind: Kind,
     pub(crate) is_v2: bool,
     pub(crate) key: Option<u8>,
+    /// How long after its save a scheduled event is due.
+    pub(crate) delay: Option<Duration>,
+    /// Whether it is given up after [`GIVE_UP_AFTER`].
+    pub(crate) expires: bool,
 }
+
+pub(crate) const GIVE_UP_AFTER: Duration = Duration::from_secs(6);
 
 /// A handler, under any of its ids. `Broker` is a publication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -128,10 +137,14 @@ impl Handler {
         }
     }
 
+    pub(crate) fn of(id: &str) -> Self {
+        Self::ALL.into_iter().find(|handler| handler.id() == id).expect("the first id is the stored one")
+    }
+
     fn handles(self, kind: Kind) -> bool {
         match self {
             Self::Mail | Self::Sms => kind == Kind::Placed,
-            Self::Search => matches!(kind, Kind::Reserved | Kind::Shipped),
+            Self::Search => matches!(kind, Kind::Reserved | Kind::Shipped | Kind::Counted),
             Self::Ledger => kind == Kind::Shipped,
             Self::Stats => kind == Kind::Visited,
             Self::Broker => true,
@@ -149,7 +162,7 @@ pub(crate) struct Build {
     pub(crate) ignores_others: bool,
     /// Whether it ignores v2, which it doesn't read.
     pub(crate) ignores_v2: bool,
-    /// Whether its handlers of several events lack `Shipped`.
+    /// Whether its handlers of several events lack `Shipped` and `Counted`.
     pub(crate) drops_shipped: bool,
     pub(crate) independent: BTreeSet<Handler>,
     /// Handlers with a new id, and `formerly`.
@@ -198,7 +211,8 @@ impl Build {
     }
 
     pub(crate) fn handlers_of(&self, kind: Kind) -> impl Iterator<Item = Handler> {
-        let drops = move |handler| self.drops_shipped && kind == Kind::Shipped && handler != Handler::Ledger;
+        let is_dropped = self.drops_shipped && matches!(kind, Kind::Shipped | Kind::Counted);
+        let drops = move |handler| is_dropped && handler != Handler::Ledger;
         self.handlers.iter().copied().filter(move |handler| handler.handles(kind) && !drops(*handler))
     }
 }
@@ -331,7 +345,9 @@ pub(crate) enum Paused {
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}.v{}", self.kind, 1 + u8::from(self.is_v2))?;
-        self.key.map_or(Ok(()), |key| write!(f, " of key {key}"))
+        self.key.map_or(Ok(()), |key| write!(f, " of key {key}"))?;
+        self.delay.map_or(Ok(()), |delay| write!(f, " in {delay:?}"))?;
+        f.write_str(if self.expires { " that expires" } else { "" })
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::{
     history::{Entry, Process},
-    scenario::{Fault, Handler, Outcome, Settings, Side, StoreCall},
+    scenario::{Event, Fault, Handler, Outcome, Settings, Side, StoreCall},
 };
 use outbox_core::testing::MemoryBroker;
 use std::{
@@ -38,6 +38,8 @@ pub(crate) struct Stage {
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) history: Vec<(Duration, Entry)>,
+    /// The saved events. Their numbers begin with 1.
+    pub(crate) events: Vec<Event>,
     /// How the next calls end, and how many; `None`: all.
     pub(crate) outcomes: BTreeMap<(Side, Handler), (Outcome, Option<u32>)>,
     pub(crate) faults: BTreeMap<(Side, StoreCall), (Fault, u32)>,
@@ -65,6 +67,10 @@ impl Stage {
     /// The virtual time since the run began.
     pub(crate) fn elapsed(&self) -> Duration {
         self.began.elapsed()
+    }
+
+    pub(crate) fn event(&self, number: usize) -> Event {
+        self.state().events[number - 1]
     }
 
     pub(crate) fn record(&self, entry: Entry) {

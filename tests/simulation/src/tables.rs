@@ -1,9 +1,15 @@
 //! One set of tables, with virtual time instead of the database's clock.
 
-use crate::{database::Database, scenario::Side, stage::Stage};
+use crate::{
+    database::Database,
+    events,
+    history::Entry,
+    scenario::{Event, Side},
+    stage::Stage,
+};
 use chrono::{DateTime, Utc};
 use outbox_core::{
-    Envelope, EventName, MessageId, OutboxOperator, OutboxRow, OutboxStore, RowId, StoreError,
+    DueTime, Envelope, EventName, MessageId, OutboxOperator, OutboxRow, OutboxStore, RowId, StoreError,
     consume::{InboundStore, PositionChange, Positions},
     operate::{
         BlockedKey, CatchUpStep, ListPage, ListRequest, OperateError, Pause, PublishAgain, RowDetails,
@@ -36,6 +42,26 @@ impl<D> Clone for Tables<D> {
 impl<D: Database> Tables<D> {
     fn now(&self) -> Now {
         self.database.epoch().map(|epoch| epoch + self.stage.elapsed())
+    }
+
+    /// Saves events in one transaction, and gives them the next numbers.
+    pub(crate) async fn save(&self, events: &[Event]) {
+        let mut envelopes = Vec::new();
+        let first = self.stage.state().events.len() + 1;
+        for (number, mut event) in (first..).zip(events.iter().copied()) {
+            // A real database saves by its own clock. Only a scheduled event can name a virtual time.
+            event.expires &= self.now().is_none() || event.delay.is_some();
+            let mut envelope = events::envelope(number, event);
+            envelope.due = event
+                .delay
+                .map(|delay| self.now().map_or(DueTime::After(delay), |now| DueTime::At(now + delay)));
+            envelopes.push(envelope);
+            self.stage.state().events.push(event);
+        }
+        self.database.complete(self.database.save(&envelopes)).await;
+        for number in first..first + events.len() {
+            self.stage.record(Entry::Saved(number, self.stage.event(number)));
+        }
     }
 }
 

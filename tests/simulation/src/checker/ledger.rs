@@ -37,6 +37,10 @@ pub(super) struct Account {
     ended: BTreeSet<Handler>,
     /// Handlers for which an operator has asked for it, so it may come again, and after later events.
     repeated: BTreeSet<Handler>,
+    /// Handlers for which it is a dead letter that proceeds, or was one. Its replay has no place in the order.
+    pub(super) passed: BTreeSet<Handler>,
+    /// Its rows that were claimed after their `give_up_after`, as the handler of a delivery. Later events needn't wait for the mark.
+    expired: BTreeSet<Option<Handler>>,
     /// Whether it was owed to no handler before one got it. A consumer skips such an event.
     is_unwanted: bool,
     /// Whether the broker also has a copy of it then, which the consumer can store at any place in the order.
@@ -58,6 +62,12 @@ pub(super) struct Effect {
 impl Account {
     fn key(&self) -> Option<u8> {
         self.event.key.filter(|_| !self.is_displaced)
+    }
+
+    /// Whether later events of the key have to wait for it.
+    fn holds_up(&self, handler: Handler) -> bool {
+        let is_expired = self.expired.contains(&None) || self.expired.contains(&Some(handler));
+        self.owed.contains(&handler) && !self.passed.contains(&handler) && !is_expired
     }
 
     fn end(&mut self, handler: Handler) {
@@ -91,6 +101,8 @@ impl Ledger {
                 .filter(|handler| self.subscriptions.ignores(*handler, event))
                 .collect(),
             repeated: self.repeating.values().map(|(handler, _)| *handler).collect(),
+            passed: BTreeSet::new(),
+            expired: BTreeSet::new(),
             is_unwanted: owed.is_empty(),
             is_displaced: false,
             owed,
@@ -124,7 +136,7 @@ impl Ledger {
         self.events[place].called.insert(handler);
         let [mut earlier, _] = self.neighbours(place);
         if let Some(Account { number: earlier, .. }) =
-            earlier.find(|earlier| earlier.owed.contains(&handler) && !before.contains(&earlier.number))
+            earlier.find(|earlier| earlier.holds_up(handler) && !before.contains(&earlier.number))
         {
             let text = format!("is called with event {number} before it got event {earlier}");
             return Err(self.violation(Broken::OutOfOrder, handler, &text));
@@ -149,7 +161,11 @@ impl Ledger {
         account.owed.remove(&handler);
         let is_in_turn = !account.repeated.contains(&handler) && !account.ended.contains(&handler);
         let is_first = account.effects.insert(handler, effect).is_none() && is_in_turn;
-        self.last.extend(account.key().map(|key| ((handler, key), place)));
+        let Some(key) = account.key().filter(|_| !account.passed.contains(&handler)) else { return Ok(()) };
+        // If an operator asks for an old event, `AtMostOnce` keeps the later ones from coming again.
+        let is_alone = !is_first && self.settings.guard(handler) == Some(Guard::AtMostOnce);
+        let last = self.last.entry((handler, key)).or_default();
+        *last = if is_alone { place.max(*last) } else { place };
         let [_, mut later] = self.neighbours(place);
         // A build without this event has passed it rightly. If its mark is lost, a build with the event repeats both.
         let overtook = |effect: &Effect| effect.kinds[self.events[place].event.kind as usize];
@@ -167,6 +183,17 @@ impl Ledger {
         for handler in handlers {
             self.events[place].end(*handler);
         }
+    }
+
+    pub(super) fn die(&mut self, number: usize, handlers: &[Handler]) {
+        let place = self.place(number);
+        let account = &mut self.events[place];
+        account.passed.extend(handlers.iter().filter(|_| account.event.kind == Kind::Counted));
+    }
+
+    pub(super) fn expire(&mut self, number: usize, delivery: Option<Handler>) {
+        let place = self.place(number);
+        self.events[place].expired.insert(delivery);
     }
 
     /// Applies a command or a rule that ends a subscription.
@@ -214,8 +241,11 @@ impl Ledger {
         }
         for ((handler, _), place) in &self.last {
             let [_, mut later] = self.neighbours(*place);
-            let is_due =
-                |later: &&Account| later.effects.contains_key(handler) && !later.ended.contains(handler);
+            let is_due = |later: &&Account| {
+                later.effects.contains_key(handler)
+                    && !later.ended.contains(handler)
+                    && !later.passed.contains(handler)
+            };
             if let Some(Account { number: later, .. }) = later.find(is_due) {
                 let text = format!("ends on event {}, after event {later}", self.events[*place].number);
                 return Err(self.violation(Broken::EndsOnOldEvent, *handler, &text));

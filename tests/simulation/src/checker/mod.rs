@@ -4,6 +4,7 @@ mod guards;
 mod ledger;
 mod progress;
 mod subscriptions;
+mod times;
 
 pub(crate) use progress::Calm;
 
@@ -15,6 +16,7 @@ use guards::Guards;
 use ledger::{Effect, Ledger};
 use std::{collections::BTreeMap, fmt, time::Duration};
 use subscriptions::{Scope, rules};
+use times::Times;
 
 /// A broken promise.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +41,8 @@ pub enum Broken {
     Repeated,
     /// A handler with `Tx` or `AtMostOnce` repeats its effect, although no operator has asked for that.
     NotOnce,
+    /// An event is delivered before it is due or after its `give_up_after`, or is given up too early.
+    WrongTime,
     /// A handler is called more often than its rate allows.
     TooOften,
     /// A healthy handler of a running relay doesn't get its events.
@@ -69,6 +73,7 @@ pub(crate) struct Checker {
     builds: BTreeMap<Process, Build>,
     ledgers: [Ledger; 2],
     guards: Guards,
+    times: Times,
     /// The last call of each handler with a rate.
     rated: BTreeMap<(Side, Handler), Duration>,
 }
@@ -78,6 +83,7 @@ impl Checker {
         Self {
             settings,
             guards: Guards::new(settings),
+            times: Times::default(),
             read: 0,
             events: BTreeMap::new(),
             builds: BTreeMap::new(),
@@ -91,7 +97,8 @@ impl Checker {
         while let Some((time, entry)) = history.get(self.read) {
             self.check_rate(*time, entry)?;
             self.guards.apply(entry)?;
-            self.apply(entry)?;
+            self.times.apply(*time, entry)?;
+            self.apply(*time, entry)?;
             self.read += 1;
         }
         Ok(())
@@ -121,7 +128,7 @@ impl Checker {
         self.ledger(process.program.side())
     }
 
-    fn apply(&mut self, entry: &Entry) -> Result<(), Violation> {
+    fn apply(&mut self, time: Duration, entry: &Entry) -> Result<(), Violation> {
         match *entry {
             Entry::Saved(number, event) => {
                 self.events.insert(number, event);
@@ -152,13 +159,25 @@ impl Checker {
                 self.deliver(process, handler, number, outcome != Outcome::Uncertain)?;
             }
             Entry::Committed(process, handler, number) => self.deliver(process, handler, number, true)?,
-            Entry::Skipped(side, number, ref handlers) => self.ledger(side).skip(number, handlers),
+            Entry::Skipped(side, number, ref handlers) | Entry::GivenUp(side, number, ref handlers) => {
+                self.ledger(side).skip(number, handlers);
+            }
+            Entry::Died(side, number, ref handlers) => self.ledger(side).die(number, handlers),
+            Entry::Claimed(process, handler, number)
+                if self.times.is_over(time, process.program.side(), number) =>
+            {
+                self.ledger_of(process).expire(number, handler);
+            }
             Entry::Retired(side, handler) => self.ledger(side).end(handler, Scope::All),
             Entry::RepeatBegins(side, handler) => {
                 self.ledgers[side as usize].begin_repeat(handler, self.read);
             }
             Entry::RepeatEnds { side, began, ref events, .. } => self.ledger(side).end_repeat(began, events),
-            Entry::Returned(..) | Entry::Replayed(_) | Entry::Note(_) => {}
+            Entry::Returned(..)
+            | Entry::Replayed(_)
+            | Entry::RetriedNow(..)
+            | Entry::Claimed(..)
+            | Entry::Note(_) => {}
         }
         Ok(())
     }
@@ -179,6 +198,13 @@ impl Checker {
             self.ledger(Side::Inbound).add(number, event);
         }
         Ok(())
+    }
+
+    /// Whether the key of a dead letter has to go on. A relay learns `on_dead` from its handlers, so all builds need one.
+    pub(crate) fn proceeds(&self, row: &OpenRow) -> bool {
+        let mut builds = self.builds.iter().filter(|(process, _)| process.program.side() == row.side);
+        self.events[&row.event].kind == Kind::Counted
+            && builds.all(|(_, build)| build.handlers_of(Kind::Counted).next().is_some())
     }
 
     /// Checks that the running handlers have all events that they can get without the others.
