@@ -165,7 +165,10 @@ impl<D: Database> FaultyStore<D> {
         self.call(StoreCall::Commit, async { Ok(self.write_progress(&commit)) }).await?
     }
 
-    fn write_progress(&self, Commit { handler, events, rows }: &Commit) -> Result<(), HandlerError> {
+    pub(crate) fn write_progress(
+        &self,
+        Commit { handler, events, rows }: &Commit,
+    ) -> Result<(), HandlerError> {
         let Tables { database, stage, side } = &self.tables;
         if database.memory(*side).expect("other tables get no handler with `Tx`").commit_progress(rows)? {
             for event in events {
@@ -232,6 +235,11 @@ impl<D: Database> OutboxStore for FaultyStore<D> {
     }
 
     async fn renew(&self, renewal: &Renewal<'_>) -> Answer<RenewalReport> {
+        let stage = &self.tables.stage;
+        if stage.state().stalls.get(&self.process).is_some_and(|end| stage.elapsed() < *end) {
+            stage.record(Entry::Disturbed(self.process, StoreCall::Renew, Fault::Fails));
+            return Err(error(StoreErrorKind::Unavailable));
+        }
         self.unless_late(StoreCall::Renew, |Self { tables, .. }| {
             let (rows, lease) = (renewal.rows.to_vec(), renewal.lease);
             async move { tables.renew(&Renewal { rows: &rows, lease, now: None }).await }

@@ -262,6 +262,7 @@ fn outcome() -> impl Strategy<Value = Outcome> {
         6 => select(&[Outcome::Ok, Transient, Transient, Unavailable, Terminal, Uncertain, Panic, Timeout, Kill][..]),
         2 => millis(&[100, 1_500, 6_000, 12_000]).prop_map(Outcome::Slow),
         1 => millis(&[100, 3_000, 20_000]).prop_map(Outcome::Delayed),
+        1 => millis(&[100, 3_000, 8_000]).prop_map(Outcome::OutlivesLease),
     ]
 }
 

@@ -24,6 +24,10 @@ pub(crate) enum Entry {
     Failed(String),
     /// With one event, or with those of a batch.
     Called(Process, Handler, Vec<usize>),
+    /// The fencing token of an event in the call that has just begun. A publication gets none.
+    Fenced(Process, Handler, usize, i64),
+    /// A call with this fencing token has its effect, although it was cancelled at the end of its lease.
+    Outlived(Process, Handler, usize, i64),
     Returned(Process, Handler, usize, Outcome),
     /// The transaction of a call with `Tx` is committed for this event.
     Committed(Process, Handler, usize),
@@ -94,6 +98,10 @@ impl fmt::Display for Entry {
             }
             Self::Returned(process, handler, event, outcome) => {
                 write!(f, "{process}: {handler:?} ends event {event}: {outcome:?}")
+            }
+            Self::Fenced(_, _, event, token) => write!(f, "  event {event} has the fencing token {token}"),
+            Self::Outlived(process, handler, event, token) => {
+                write!(f, "{process}: {handler:?} ends event {event} after its lease, with token {token}")
             }
             Self::Committed(process, handler, event) => {
                 write!(f, "{process}: {handler:?} commits event {event}")

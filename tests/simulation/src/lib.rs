@@ -3,6 +3,7 @@
 //! A seed chooses a [`Scenario`]. [`run`] plays it with the product's own code and records a history, which a checker
 //! judges. [`shrink`] reduces a scenario that fails.
 
+mod actor;
 mod checker;
 mod database;
 mod events;
@@ -16,6 +17,7 @@ mod run;
 mod scenario;
 mod shrink;
 mod stage;
+mod stall;
 mod tables;
 #[cfg(test)]
 mod tests;

@@ -151,8 +151,8 @@ impl<D: Database> Run<D> {
             down.extend(paused.into_iter().map(|handler| (tables.side, handler)));
         }
         let mut state = self.stage.state();
-        // A handler that kills its process takes the others with it.
-        let stays = |outcome| !matches!(outcome, Outcome::Ok | Outcome::Kill);
+        // A handler that kills or stalls its process takes the others with it.
+        let stays = |outcome| !matches!(outcome, Outcome::Ok | Outcome::Kill | Outcome::OutlivesLease(_));
         state.outcomes.retain(|handler, (outcome, times)| {
             spared.contains(handler) && times.is_none() && stays(*outcome)
         });

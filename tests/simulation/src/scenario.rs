@@ -274,13 +274,15 @@ pub(crate) enum Outcome {
     Unavailable,
     Panic,
     Timeout,
+    /// The process can't renew its leases. The effect happens this long after the lease of the call has ended.
+    OutlivesLease(Duration),
     /// The handler kills its process.
     Kill,
 }
 
 impl Outcome {
     pub(crate) fn takes_effect(self) -> bool {
-        matches!(self, Self::Ok | Self::Slow(_) | Self::Uncertain)
+        matches!(self, Self::Ok | Self::Slow(_) | Self::Uncertain | Self::OutlivesLease(_))
     }
 }
 

@@ -45,6 +45,8 @@ pub(crate) struct State {
     pub(crate) faults: BTreeMap<(Side, StoreCall), (Fault, u32)>,
     /// When the outage of a store ends.
     pub(crate) outages: BTreeMap<Side, Duration>,
+    /// Until when the renewals of a process fail.
+    pub(crate) stalls: BTreeMap<Process, Duration>,
     /// Late calls and commands that run beside the scenario.
     pub(crate) background: Vec<JoinHandle<()>>,
     /// Processes that a handler has killed.

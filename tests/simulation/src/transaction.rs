@@ -31,6 +31,6 @@ impl BatchArgument for Tx {}
 
 impl Finish for Transaction {
     fn finish(self: Arc<Self>, handled: HandledRow) -> HandlerFuture {
-        self.0.get().expect("each handler begins its transaction")(handled)
+        self.0.get().expect("a handler that succeeds has begun its transaction")(handled)
     }
 }

@@ -66,8 +66,11 @@ impl Account {
 
     /// Whether later events of the key have to wait for it.
     fn holds_up(&self, handler: Handler) -> bool {
-        let is_expired = self.expired.contains(&None) || self.expired.contains(&Some(handler));
-        self.owed.contains(&handler) && !self.passed.contains(&handler) && !is_expired
+        self.owed.contains(&handler) && !self.passed.contains(&handler) && !self.is_expired(handler)
+    }
+
+    fn is_expired(&self, handler: Handler) -> bool {
+        self.expired.contains(&None) || self.expired.contains(&Some(handler))
     }
 
     fn end(&mut self, handler: Handler) {
@@ -123,6 +126,18 @@ impl Ledger {
         let key = self.events[place].key();
         [&self.events[..place], &self.events[place + 1..]]
             .map(|events| events.iter().filter(move |other| key.is_some() && other.key() == key))
+    }
+
+    /// Whether an operator has asked for the event again.
+    pub(super) fn is_repeated(&self, handler: Handler, number: usize) -> bool {
+        self.events[self.place(number)].repeated.contains(&handler)
+    }
+
+    /// Whether the event still has its first place in the handler's order.
+    pub(super) fn has_place(&self, handler: Handler, number: usize) -> bool {
+        let account = &self.events[self.place(number)];
+        let sets = [&account.repeated, &account.ended, &account.passed];
+        !account.is_expired(handler) && sets.iter().all(|handlers| !handlers.contains(&handler))
     }
 
     /// `before` are the earlier events of the same batch.

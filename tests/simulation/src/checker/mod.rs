@@ -1,5 +1,6 @@
 //! Judges a history by the promises to users. It uses no code of the product.
 
+mod fencing;
 mod guards;
 mod ledger;
 mod progress;
@@ -12,6 +13,7 @@ use crate::{
     history::{Entry, OpenRow, Process},
     scenario::{Build, Event, Guard, Handler, Kind, Outcome, RATE, Settings, Side},
 };
+use fencing::Fencing;
 use guards::Guards;
 use ledger::{Effect, Ledger};
 use std::{collections::BTreeMap, fmt, time::Duration};
@@ -43,6 +45,8 @@ pub enum Broken {
     NotOnce,
     /// An event is delivered before it is due or after its `give_up_after`, or is given up too early.
     WrongTime,
+    /// A later call with an event has no larger fencing token.
+    NotFenced,
     /// A handler is called more often than its rate allows.
     TooOften,
     /// A healthy handler of a running relay doesn't get its events.
@@ -74,6 +78,7 @@ pub(crate) struct Checker {
     ledgers: [Ledger; 2],
     guards: Guards,
     times: Times,
+    fencing: Fencing,
     /// The last call of each handler with a rate.
     rated: BTreeMap<(Side, Handler), Duration>,
 }
@@ -84,6 +89,7 @@ impl Checker {
             settings,
             guards: Guards::new(settings),
             times: Times::default(),
+            fencing: Fencing::default(),
             read: 0,
             events: BTreeMap::new(),
             builds: BTreeMap::new(),
@@ -158,6 +164,15 @@ impl Checker {
             {
                 self.deliver(process, handler, number, outcome != Outcome::Uncertain)?;
             }
+            // The tokens of a catch-up can be lower.
+            Entry::Fenced(process, handler, number, token) => {
+                if !self.ledger_of(process).is_repeated(handler, number) {
+                    self.fencing.call(process, handler, number, token)?;
+                }
+            }
+            Entry::Outlived(process, handler, number, token) => {
+                self.outlive(process, handler, number, token)?
+            }
             Entry::Committed(process, handler, number) => self.deliver(process, handler, number, true)?,
             Entry::Skipped(side, number, ref handlers) | Entry::GivenUp(side, number, ref handlers) => {
                 self.ledger(side).skip(number, handlers);
@@ -180,6 +195,22 @@ impl Checker {
             | Entry::Note(_) => {}
         }
         Ok(())
+    }
+
+    /// The exception of promise 3. A late effect has to keep the order, unless its token reveals it or the event has lost its place.
+    fn outlive(
+        &mut self,
+        process: Process,
+        handler: Handler,
+        number: usize,
+        token: i64,
+    ) -> Result<(), Violation> {
+        let side = process.program.side();
+        if self.fencing.rejects(side, handler, number, token) || !self.ledger(side).has_place(handler, number)
+        {
+            return Ok(());
+        }
+        self.deliver(process, handler, number, false)
     }
 
     fn deliver(
