@@ -80,7 +80,7 @@ impl<D: Database> Actor<D> {
 
     fn begin(&self, events: &[usize]) -> Outcome {
         self.stage.record(Entry::Called(self.store.process, self.handler, events.to_vec()));
-        self.stage.outcome(self.store.tables.side, self.handler)
+        self.stage.outcome(self.store.tables.side, self.handler, events)
     }
 
     /// Takes the time of a call. A call that is cancelled meanwhile has no effect.

@@ -223,8 +223,9 @@ fn step(mix: Mix, programs: &'static [Program]) -> impl Strategy<Value = Step> {
         RUNS => (event(), 4..8_usize).prop_map(|(event, count)| Step::Save(vec![event; count])),
         mix.deploys => deploy,
         mix.crashes => crash,
-        mix.calls => (side.clone(), handler(), outcome(), times)
-            .prop_map(|(side, handler, outcome, times)| Step::Calls { side, handler, outcome, times }),
+        mix.calls => (side.clone(), handler(), proptest::option::weighted(0.3, tenant()), outcome(), times).prop_map(
+            |(side, handler, tenant, outcome, times)| Step::Calls { side, handler, tenant, outcome, times }
+        ),
         mix.marks => store_fault(side.clone(), result_call()),
         mix.store => store,
         mix.commands => (side.clone(), command()).prop_map(|(side, command)| Step::Operate(side, command)),
@@ -240,15 +241,21 @@ fn event() -> impl Strategy<Value = Event> {
         3 => Just(Visited),
     ];
     let delay = proptest::option::weighted(0.4, millis(&[100, 1_500, 1_500, 8_000, 40_000]));
-    (kind, weighted(0.2), select(&[0, 0, 0, 0, 1, 1, 2][..]), delay, weighted(0.1)).prop_map(
-        |(kind, is_v2, key, delay, expires)| Event {
+    (kind, weighted(0.2), tenant(), delay, weighted(0.1)).prop_map(|(kind, is_v2, tenant, delay, expires)| {
+        Event {
             kind,
             is_v2: is_v2 && kind.has_v2(),
-            key: (kind != Visited).then_some(key),
+            key: (kind != Visited).then_some(tenant),
+            tenant,
             delay: delay.filter(|_| kind == Visited),
             expires,
-        },
-    )
+        }
+    })
+}
+
+/// Each tenant has one ordering key.
+fn tenant() -> impl Strategy<Value = u8> {
+    select(&[0, 0, 0, 0, 1, 1, 2][..])
 }
 
 fn handler() -> impl Strategy<Value = Handler> {

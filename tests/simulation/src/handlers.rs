@@ -30,7 +30,10 @@ pub(crate) fn router<D: Database>(store: &FaultyStore<D>, build: &Build) -> Rout
             router = router.rate(&id, 1, RATE);
         }
         if matches!(mode, Some(Mode::Tenants | Mode::TenantsAndRate)) {
-            router = router.circuit_by(&id, |cx| cx.ordering_key().map(str::to_owned));
+            let stage = stage.clone();
+            router = router.circuit_by(&id, move |cx| {
+                Some(stage.event(events::number(cx.payload())).tenant.to_string())
+            });
         }
         if build.independent.contains(&handler) && !mode.is_some_and(Mode::implies_independent) {
             router = router.independent(if independent_only { "*" } else { &id });

@@ -105,8 +105,8 @@ impl<D: Database> Run<D> {
             Step::RollBack(program, rollout) => self.processes.roll_back(program, rollout),
             Step::Stop(nth) => self.processes.stop(nth),
             Step::Crash { nth, restarts } => self.processes.crash(nth, restarts),
-            Step::Calls { side, handler, outcome, times } => {
-                self.stage.state().outcomes.insert((side, handler), (outcome, times));
+            Step::Calls { side, handler, tenant, outcome, times } => {
+                self.stage.state().outcomes.insert((side, handler, tenant), (outcome, times));
             }
             Step::Store { side, call, fault, times } => {
                 self.stage.state().faults.insert((side, call), (fault, times));
@@ -153,12 +153,12 @@ impl<D: Database> Run<D> {
         let mut state = self.stage.state();
         // A handler that kills or stalls its process takes the others with it.
         let stays = |outcome| !matches!(outcome, Outcome::Ok | Outcome::Kill | Outcome::OutlivesLease(_));
-        state.outcomes.retain(|handler, (outcome, times)| {
-            spared.contains(handler) && times.is_none() && stays(*outcome)
+        state.outcomes.retain(|(side, handler, _), (outcome, times)| {
+            spared.contains(&(*side, *handler)) && times.is_none() && stays(*outcome)
         });
         state.faults.clear();
         state.outages.clear();
-        down.extend(state.outcomes.keys());
+        down.extend(state.outcomes.keys().map(|(side, handler, _)| (*side, *handler)));
         down
     }
 

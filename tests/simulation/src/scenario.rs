@@ -102,6 +102,8 @@ pub(crate) struct Event {
     pub(crate) kind: Kind,
     pub(crate) is_v2: bool,
     pub(crate) key: Option<u8>,
+    /// The customer that it belongs to.
+    pub(crate) tenant: u8,
     /// How long after its save a scheduled event is due.
     pub(crate) delay: Option<Duration>,
     /// Whether it is given up after [`GIVE_UP_AFTER`].
@@ -177,7 +179,7 @@ pub(crate) struct Build {
 pub(crate) enum Mode {
     /// With up to so many events.
     Batch(usize),
-    /// Each ordering key is a tenant.
+    /// Each tenant has its own circuit.
     Tenants,
     /// Once in [`RATE`].
     Rate,
@@ -235,6 +237,8 @@ pub(crate) enum Step {
     Calls {
         side: Side,
         handler: Handler,
+        /// Only the calls with an event of this tenant.
+        tenant: Option<u8>,
         outcome: Outcome,
         times: Option<u32>,
     },
@@ -347,7 +351,8 @@ pub(crate) enum Paused {
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}.v{}", self.kind, 1 + u8::from(self.is_v2))?;
-        self.key.map_or(Ok(()), |key| write!(f, " of key {key}"))?;
+        self.key.map_or(Ok(()), |key| write!(f, " with key {key}"))?;
+        write!(f, " of tenant {}", self.tenant)?;
         self.delay.map_or(Ok(()), |delay| write!(f, " in {delay:?}"))?;
         f.write_str(if self.expires { " that expires" } else { "" })
     }

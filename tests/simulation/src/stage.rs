@@ -40,8 +40,8 @@ pub(crate) struct State {
     pub(crate) history: Vec<(Duration, Entry)>,
     /// The saved events. Their numbers begin with 1.
     pub(crate) events: Vec<Event>,
-    /// How the next calls end, and how many; `None`: all.
-    pub(crate) outcomes: BTreeMap<(Side, Handler), (Outcome, Option<u32>)>,
+    /// How the next calls end, and how many; `None`: all. The key has the tenant, if it is only one.
+    pub(crate) outcomes: BTreeMap<(Side, Handler, Option<u8>), (Outcome, Option<u32>)>,
     pub(crate) faults: BTreeMap<(Side, StoreCall), (Fault, u32)>,
     /// When the outage of a store ends.
     pub(crate) outages: BTreeMap<Side, Duration>,
@@ -111,15 +111,17 @@ impl Stage {
         }
     }
 
-    /// Takes the outcome of a handler's next call.
-    pub(crate) fn outcome(&self, side: Side, handler: Handler) -> Outcome {
-        match self.state().outcomes.get_mut(&(side, handler)) {
-            None | Some((_, Some(0))) => Outcome::Ok,
+    /// Takes the outcome of a handler's next call. That of a tenant comes first.
+    pub(crate) fn outcome(&self, side: Side, handler: Handler, events: &[usize]) -> Outcome {
+        let tenants = events.iter().map(|event| Some(self.event(*event).tenant));
+        let take = |tenant| match self.state().outcomes.get_mut(&(side, handler, tenant)) {
+            None | Some((_, Some(0))) => None,
             Some((outcome, times)) => {
                 *times = times.map(|times| times - 1);
-                *outcome
+                Some(*outcome)
             }
-        }
+        };
+        tenants.chain([None]).find_map(take).unwrap_or(Outcome::Ok)
     }
 
     /// Takes the fault of a store's next call, if there is one that applies.
