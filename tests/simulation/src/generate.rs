@@ -1,8 +1,11 @@
 //! Turns a seed into a scenario. Each choice lists its simplest value first, because shrinking moves towards it.
 
-use crate::scenario::{
-    Build, Command, Event, Fault, Guard, Handler, Kind, Mode, Outcome, Paused, Program, Rollout, Scenario,
-    Settings, Side, Step, StoreCall,
+use crate::{
+    one_trouble,
+    scenario::{
+        Build, Command, Event, Fault, Guard, Handler, Kind, Mode, Outcome, Paused, Program, Rollout,
+        Scenario, Settings, Side, Step, StoreCall,
+    },
 };
 use proptest::{
     bool::weighted,
@@ -63,7 +66,13 @@ pub(crate) fn tree(seed: u64) -> impl ValueTree<Value = Scenario> {
 
 fn scenario() -> impl Strategy<Value = Scenario> {
     let steps = Union::new(MIXES.map(|mix| prop_oneof![3 => steps(mix, false), 1 => steps(mix, true)]));
-    (steps, vec(build(), BUILDS), settings(), any::<u64>().no_shrink()).prop_map(assemble)
+    let mixed = (steps, vec(build(), BUILDS), settings(), any::<u64>().no_shrink()).prop_map(assemble);
+    let one_trouble = (one_trouble::steps(), settings(), any::<bool>(), any::<u64>().no_shrink()).prop_map(
+        |((steps, build), settings, has_default_backoff, noise)| {
+            assemble((steps, vec![build], one_trouble::settings(settings, has_default_backoff), noise))
+        },
+    );
+    prop_oneof![92 => mixed, 8 => one_trouble]
 }
 
 fn assemble(
@@ -78,7 +87,7 @@ fn assemble(
     Scenario { settings, builds, steps, noise }
 }
 
-fn millis(choices: &'static [u64]) -> impl Strategy<Value = Duration> + Clone {
+pub(crate) fn millis(choices: &'static [u64]) -> impl Strategy<Value = Duration> + Clone {
     select(choices).prop_map(Duration::from_millis)
 }
 
@@ -109,6 +118,8 @@ fn settings() -> impl Strategy<Value = Settings> {
             store_time,
             parallel_claims,
             wait_for_programs,
+            has_default_backoff: false,
+            has_one_trouble: false,
             guards,
         },
     )

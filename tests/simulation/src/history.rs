@@ -31,6 +31,8 @@ pub(crate) enum Entry {
     Returned(Process, Handler, usize, Outcome),
     /// The transaction of a call with `Tx` is committed for this event.
     Committed(Process, Handler, usize),
+    /// From now on a handler fails, for one tenant or for all. Nothing else goes wrong in this run.
+    Troubled(Handler, Option<u8>),
     /// An operator has replayed a dead letter.
     Replayed(OpenRow),
     /// An operator has made the event due at once.
@@ -105,6 +107,10 @@ impl fmt::Display for Entry {
             }
             Self::Committed(process, handler, event) => {
                 write!(f, "{process}: {handler:?} commits event {event}")
+            }
+            Self::Troubled(handler, None) => write!(f, "{handler:?} begins to fail"),
+            Self::Troubled(handler, Some(tenant)) => {
+                write!(f, "{handler:?} begins to fail for tenant {tenant}")
             }
             Self::Replayed(row) => write!(f, "an operator replays {row}"),
             Self::RetriedNow(side, event) => write!(f, "{side:?}: an operator retries event {event} now"),

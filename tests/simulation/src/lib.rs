@@ -11,6 +11,7 @@ mod faulty_store;
 mod generate;
 mod handlers;
 mod history;
+mod one_trouble;
 mod operator;
 mod processes;
 mod run;

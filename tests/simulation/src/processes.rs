@@ -210,7 +210,14 @@ async fn work<D: Database>(
 }
 
 fn config(settings: &Settings, process: Process) -> RelayConfig {
-    let cap = Duration::from_secs(4);
+    let (mut retry, mut circuit) = (
+        RetryPolicy { max_attempts: settings.max_attempts, ..RetryPolicy::default() },
+        CircuitPolicy::default(),
+    );
+    if !settings.has_default_backoff {
+        let cap = Duration::from_secs(4);
+        (retry.cap, circuit.cap, circuit.failures) = (cap, cap, 3);
+    }
     // A consumer recognises the copy of a message only while it keeps the row.
     let dispatched = settings.retention.filter(|_| process.program.side() == Side::Outbox);
     RelayConfig {
@@ -225,8 +232,8 @@ fn config(settings: &Settings, process: Process) -> RelayConfig {
         poll_min: Duration::from_millis(200),
         poll_max: Duration::from_secs(2),
         shutdown_timeout: Duration::from_secs(5),
-        retry: RetryPolicy { max_attempts: settings.max_attempts, cap, ..RetryPolicy::default() },
-        circuit: CircuitPolicy { failures: 3, cap, ..CircuitPolicy::default() },
+        retry,
+        circuit,
         retention: Retention { dispatched, ..Retention::default() },
         ..RelayConfig::default()
     }

@@ -1,4 +1,4 @@
-//! Plays a scenario: its steps, then a calm time with the relays that are left, then a complete build.
+//! Plays a scenario: its steps, then any lasting trouble, then a calm time with the relays that are left, then a complete build.
 
 use crate::{
     checker::{Broken, Calm, Checker, Violation},
@@ -89,6 +89,11 @@ impl<D: Database> Run<D> {
             }
             self.step(step, &scenario.builds).await;
         }
+        // The trouble lasts until the healthy events are delivered. Its dead letters stay.
+        if self.stage.settings.has_one_trouble {
+            let replays = |run: &Self, row: &OpenRow| !run.checker.is_in_trouble(row.event);
+            self.settle(replays, |run, _| run.checker.check_healthy(run.stage.elapsed())).await?;
+        }
         self.calm().await?;
         self.finish().await
     }
@@ -107,6 +112,9 @@ impl<D: Database> Run<D> {
             Step::Crash { nth, restarts } => self.processes.crash(nth, restarts),
             Step::Calls { side, handler, tenant, outcome, times } => {
                 self.stage.state().outcomes.insert((side, handler, tenant), (outcome, times));
+                if self.stage.settings.has_one_trouble {
+                    self.stage.record(Entry::Troubled(handler, tenant));
+                }
             }
             Step::Store { side, call, fault, times } => {
                 self.stage.state().faults.insert((side, call), (fault, times));

@@ -128,6 +128,11 @@ impl Ledger {
             .map(|events| events.iter().filter(move |other| key.is_some() && other.key() == key))
     }
 
+    /// The handlers that still have to get an event.
+    pub(super) fn owed(&self, number: usize) -> &BTreeSet<Handler> {
+        &self.events[self.place(number)].owed
+    }
+
     /// Whether an operator has asked for the event again.
     pub(super) fn is_repeated(&self, handler: Handler, number: usize) -> bool {
         self.events[self.place(number)].repeated.contains(&handler)

@@ -1,5 +1,6 @@
 //! Judges a history by the promises to users. It uses no code of the product.
 
+mod fairness;
 mod fencing;
 mod guards;
 mod ledger;
@@ -13,6 +14,7 @@ use crate::{
     history::{Entry, OpenRow, Process},
     scenario::{Build, Event, Guard, Handler, Kind, Outcome, RATE, Settings, Side},
 };
+use fairness::{Fairness, Trouble};
 use fencing::Fencing;
 use guards::Guards;
 use ledger::{Effect, Ledger};
@@ -51,6 +53,8 @@ pub enum Broken {
     TooOften,
     /// A healthy handler of a running relay doesn't get its events.
     HeldUp,
+    /// A healthy event waits more than a minute, while only another tenant or an independent handler fails.
+    WaitsForOthers,
     /// A row is still open after all faults have stopped.
     LeftOpen,
     /// A relay panics, doesn't start or doesn't stop, or a command fails.
@@ -79,6 +83,7 @@ pub(crate) struct Checker {
     guards: Guards,
     times: Times,
     fencing: Fencing,
+    fairness: Fairness,
     /// The last call of each handler with a rate.
     rated: BTreeMap<(Side, Handler), Duration>,
 }
@@ -90,6 +95,7 @@ impl Checker {
             guards: Guards::new(settings),
             times: Times::default(),
             fencing: Fencing::default(),
+            fairness: Fairness::default(),
             read: 0,
             events: BTreeMap::new(),
             builds: BTreeMap::new(),
@@ -105,6 +111,7 @@ impl Checker {
             self.guards.apply(entry)?;
             self.times.apply(*time, entry)?;
             self.apply(*time, entry)?;
+            self.check_wait(*time, entry)?;
             self.read += 1;
         }
         Ok(())
@@ -124,6 +131,25 @@ impl Checker {
             )),
             _ => Ok(()),
         }
+    }
+
+    fn check_wait(&mut self, time: Duration, entry: &Entry) -> Result<(), Violation> {
+        match *entry {
+            Entry::Troubled(handler, tenant) => {
+                let is_independent = self.builds.values().all(|build| build.independent.contains(&handler));
+                self.fairness.trouble = Some(Trouble { handler, tenant, is_independent });
+            }
+            Entry::Saved(number, event) => {
+                self.fairness.save(time, number, event, self.ledgers[Side::Outbox as usize].owed(number));
+            }
+            Entry::Returned(_, handler, number, _) | Entry::Committed(_, handler, number)
+                if !self.ledgers[Side::Outbox as usize].owed(number).contains(&handler) =>
+            {
+                return self.fairness.deliver(time, handler, number);
+            }
+            _ => {}
+        }
+        Ok(())
     }
 
     fn ledger(&mut self, side: Side) -> &mut Ledger {
@@ -192,6 +218,7 @@ impl Checker {
             | Entry::Replayed(_)
             | Entry::RetriedNow(..)
             | Entry::Claimed(..)
+            | Entry::Troubled(..)
             | Entry::Note(_) => {}
         }
         Ok(())
@@ -236,6 +263,16 @@ impl Checker {
         let mut builds = self.builds.iter().filter(|(process, _)| process.program.side() == row.side);
         self.events[&row.event].kind == Kind::Counted
             && builds.all(|(_, build)| build.handlers_of(Kind::Counted).next().is_some())
+    }
+
+    /// Whether the event belongs to the one trouble of the run.
+    pub(crate) fn is_in_trouble(&self, event: usize) -> bool {
+        self.fairness.is_in_trouble(self.events[&event])
+    }
+
+    /// Checks that the healthy events are delivered.
+    pub(crate) fn check_healthy(&self, now: Duration) -> Result<(), Violation> {
+        self.fairness.check_end(now)
     }
 
     /// Checks that the running handlers have all events that they can get without the others.
