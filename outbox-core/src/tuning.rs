@@ -59,7 +59,7 @@ pub const MAX_RUN: usize = 500;
 
 /// With more rows in flight, the loop pauses for [`ROW_PAUSE`] instead of waking up for each that ends. That would cost more in
 /// the kernel than handlers that do nothing.
-pub(crate) const FEW_ROWS: usize = 8;
+pub(crate) const ROWS_WITHOUT_PAUSE: usize = 8;
 pub(crate) const ROW_PAUSE: Duration = Duration::from_millis(1);
 /// How long a mark waits for others of its batch.
 pub(crate) const MARK_DELAY: Duration = ROW_PAUSE.saturating_mul(5);
@@ -97,6 +97,16 @@ pub(crate) const PAUSED_WAIT: Duration = HEARTBEAT_INTERVAL;
 pub(crate) const COMEBACK_INTERVAL: Duration = Duration::from_millis(10);
 /// The longest wait of such a row.
 pub(crate) const MAX_WAIT: Duration = LINGER;
+/// The longest wait of a row that a circuit has turned away. Relays of all releases make such a row due early, unless their
+/// retries have a lower `cap` than the default.
+pub(crate) const MAX_CIRCUIT_WAIT: Duration = Duration::from_hours(1);
+/// How many new events an open circuit tries at once, and how many rows of a claim share one such probe, at least.
+pub(crate) const EARLY_PROBES: u32 = 100;
+pub(crate) const ROWS_OF_A_PROBE: usize = 10;
+/// So many rows that have come back can fail right after a success, before the circuit opens again.
+pub(crate) const MAX_FAILED_AGAIN: usize = 1_000;
+/// The shortest time between two early retries of a handler whose rows would mostly have to wait again.
+pub(crate) const COSTLY_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 // ---- Batches, rates and tenants
 
@@ -104,17 +114,17 @@ pub(crate) const MAX_WAIT: Duration = LINGER;
 pub(crate) const MIN_PUBLISHED_RUN: usize = 8;
 /// How long the messages of such a run are encoded, at most. The others are published one by one.
 pub(crate) const RUN_ENCODING: Duration = SECOND;
-/// How many rows of failed batches are remembered.
-pub(crate) const MAX_SPOILED: usize = 10_000;
+/// How many rows of failed batches a gate remembers, and how many tenants in trouble.
+pub(crate) const MAX_REMEMBERED: usize = 10_000;
 /// Unused permits are kept for this part of a rate's period, and at least this long. So many more calls can fall into a period.
 pub(crate) const RATE_SLACK_PARTS: u32 = 25;
 pub(crate) const RATE_SLACK: Duration = Duration::from_millis(40);
 /// The calls of one tenant get this part of the slots, and so do the probes of all tenants together.
 pub(crate) const TENANT_PARTS: usize = 4;
-/// How long a claimed row waits for other calls of its tenant, before it makes room for other tenants.
-pub(crate) const TENANT_PATIENCE: Duration = SECOND;
-/// How many failing tenants of a handler are remembered.
-pub(crate) const MAX_TENANTS: usize = 10_000;
+/// A handler with a rate counts as idle when claims have found no row of it for this long.
+pub(crate) const RATE_IDLE: Duration = Duration::from_secs(5);
+/// How long a claimed row waits for other calls of its tenant or for a probe, before it makes room for other rows.
+pub(crate) const PATIENCE: Duration = SECOND;
 
 // ---- Maintenance
 

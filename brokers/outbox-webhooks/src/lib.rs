@@ -75,7 +75,7 @@ impl<S: InboundStore, E: Endpoints> Webhooks<S, E> {
         self
     }
 
-    /// A request that fails when it is older than this becomes a dead letter; default three days.
+    /// A request that fails, or waits for an endpoint that is down, when it is older than this becomes a dead letter; default three days.
     pub fn give_up_after(self, age: Duration) -> Self {
         Self { give_up_after: age, ..self }
     }
@@ -108,13 +108,14 @@ impl<S: InboundStore, E: Endpoints> Webhooks<S, E> {
     pub fn add_to(self, router: RouterBuilder) -> Result<RouterBuilder, WebhookError> {
         let Self { publication, endpoints, settings, give_up_after } = self;
         let limit = settings.timeout.saturating_add(LOOKUP_TIME);
-        let sender = Arc::new(Sender { client: settings.client()?, endpoints, give_up_after });
+        let sender = Arc::new(Sender { client: settings.client()?, endpoints });
         let send = move |_: WebhookRequest, message: MessageContext| sender.clone().send(message);
         Ok(router
             .publish(publication)
             .on(SEND, send)
             .circuit_by(SEND, |message| message.header(request::ENDPOINT).map(str::to_owned))
             .without_slot(SEND)
+            .fail_at_most(SEND, give_up_after, request::age)
             .timeout(SEND, limit))
     }
 }

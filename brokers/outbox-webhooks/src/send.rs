@@ -12,7 +12,6 @@ use std::{sync::Arc, time::Duration};
 pub(crate) struct Sender<E> {
     pub(crate) client: Client,
     pub(crate) endpoints: Arc<Lookups<E>>,
-    pub(crate) give_up_after: Duration,
 }
 
 impl<E: Endpoints> Sender<E> {
@@ -24,9 +23,6 @@ impl<E: Endpoints> Sender<E> {
         let text = format!("endpoint {endpoint:?}: {error}");
         let named = match error.class() {
             class if class.is_final() => HandlerError::terminal(text),
-            _ if request::age(&row) >= self.give_up_after => {
-                HandlerError::terminal(format!("{text}; given up after {:?}", self.give_up_after))
-            }
             ErrorClass::Unavailable => HandlerError::unavailable(text),
             _ => HandlerError::transient(text),
         };

@@ -1,39 +1,43 @@
-//! The relay claims committed rows, passes them to the router and writes the results.
+//! The relay claims committed rows, calls their handlers and writes the results. Any number of relays can work on one table.
 //!
-//! Any number of relays can work on one table, in any number of processes. A *pass* claims a batch, runs its handlers
-//! and writes the marks. [`Relay::run`] overlaps passes: it claims again while handlers run. [`Relay::pass`] makes a
-//! single one.
+//! A row goes through these steps. One loop (`pump`) takes all but the fourth and fifth, which run in tasks:
+//!
+//! 1. `wake`: a commit, a mark or a timer makes a claim due;
+//! 2. `claim`: take as many rows as there is room for, of the events that the gates allow;
+//! 3. `start`: split them into *runs*, each with the rows of one ordering key, and spawn their tasks (`running`);
+//! 4. `run`: handle the rows of a run one after the other, until one isn't dispatched;
+//! 5. `call`: take the row through the `gate` of each of its handlers, and call that handler;
+//! 6. `mark`: write the results, in the order of each run.
+//!
+//! [`Relay::run`] claims again while handlers run. [`Relay::pass`] makes one claim, and finishes it. Beside the loop, `upkeep`
+//! renews leases and purges, and `peers` agrees with other relays on who gets an event.
 
-mod batches;
+mod call;
+mod claim;
 mod claim_sizer;
-mod claims;
 mod config;
-mod context;
-mod control;
 mod destinations;
-mod engine;
-mod feed;
-mod hand_over;
+mod gate;
 mod health;
-mod in_flight;
 mod leases;
 mod log;
-mod maintenance;
-mod marks;
+mod mark;
+mod once;
 mod outage;
-mod permits;
-mod plan;
-mod poll_timer;
-mod rates;
+mod pace;
+mod peers;
+mod pump;
 mod recovery;
-mod registration;
 mod report;
-mod row_run;
-mod run_order;
+mod row;
+mod run;
+mod running;
+mod shared;
 mod shutdown;
 mod spawned;
-mod take;
-mod unhandled;
+mod start;
+mod upkeep;
+mod wake;
 
 pub(crate) use config::is_of_this_process;
 pub use config::{ConfigError, RelayConfig, Retention};
@@ -44,31 +48,24 @@ pub use spawned::RelayHandle;
 
 use crate::{
     observe::{AttemptResult, Observed, Observers},
-    router::{HandlerGates, Router},
+    router::Router,
     row::DeadLetter,
-    store::{
-        Control, LOCK_TIMEOUT, OutboxStore, StoreError, StoreErrorKind, delivery::Table, with_time_limit,
-    },
+    store::{Control, LOCK_TIMEOUT, OutboxStore, StoreError, StoreErrorKind, with_time_limit},
     tuning::LAST_WRITE,
-    wake::Commits,
 };
 use chrono::{DateTime, Utc};
-use context::RelayContext;
-use engine::{Engine, Wakeup};
+use gate::Gates;
 use leases::Leases;
 use log::log_start;
-use maintenance::{CHECK_SETUP, Maintenance};
 use outage::Outage;
-use poll_timer::{PollTimer, next_claim};
+use peers::Peers;
+use pump::Pump;
 use recovery::RecoverySchedule;
+use shared::Shared;
 use shutdown::Shutdown;
-use std::{
-    fmt,
-    future::Future,
-    pin::pin,
-    sync::{Arc, Mutex},
-};
+use std::{fmt, future::Future, pin::pin, sync::Arc};
 use tokio::sync::watch;
+use upkeep::{CHECK_SETUP, Upkeep};
 
 /// Delivers rows of the outbox to their handlers.
 ///
@@ -234,14 +231,14 @@ impl<S: OutboxStore> Relay<S> {
         let signal = pin!(shutdown);
         let mut shutdown = Shutdown::new(signal, self.config.shutdown_timeout);
         let starting = async {
-            let (maintenance, _) = self.start(None).await?;
+            let (peers, _) = self.start(None).await?;
             destinations::check(&self.router).await?;
-            maintenance.context.check_tables().await?;
+            peers.check_tables().await?;
             // The announcement replaces what is remembered of the program, so that is registered first.
-            maintenance.context.register(true).await?;
-            maintenance.context.announce().await?;
-            maintenance.context.read_control().await?;
-            Ok::<_, RelayError>(maintenance)
+            peers.register(true).await?;
+            peers.announce().await?;
+            peers.read_control().await?;
+            Ok::<_, RelayError>(peers)
         };
         let result = tokio::select! {
             biased;
@@ -249,52 +246,27 @@ impl<S: OutboxStore> Relay<S> {
             () = shutdown.overdue() => return Ok(()),
         };
         // A caller that spawns the relay may never look at its result.
-        let maintenance = result.inspect_err(|error| {
+        let peers = result.inspect_err(|error| {
             tracing::error!(relay = self.config.name, %error, "the relay can't start, so it delivers nothing");
         })?;
-        log_start(&maintenance.context.name, &self.router);
+        log_start(&peers.shared().name, &self.router);
         let _running = self.health.started();
         started();
         let (stop, stopped) = watch::channel(false);
+        let upkeep = Upkeep::new(&peers);
         let work = async {
-            self.work(&maintenance, shutdown).await;
+            Pump::new(&peers, RecoverySchedule::on_probation(self.config.lease)).serve(&mut shutdown).await;
             stop.send_replace(true);
-            // The maintenance finishes what it is writing, unless the database doesn't respond.
+            // The upkeep finishes what it is writing, unless the database doesn't respond.
             tokio::time::sleep(LAST_WRITE).await;
         };
         tokio::select! {
             biased;
             // Boxed to keep the caller's future small.
-            () = Box::pin(maintenance.run(stopped)) => {}
+            () = Box::pin(upkeep.run(stopped)) => {}
             () = Box::pin(work) => {}
         }
         Ok(())
-    }
-
-    async fn work<F: Future<Output = ()>>(
-        &self,
-        maintenance: &Maintenance<S>,
-        mut shutdown: Shutdown<'_, F>,
-    ) {
-        let mut engine = Engine::new(&maintenance.context, RecoverySchedule::on_probation(self.config.lease));
-        let mut poll = Table::ALL.map(|_| PollTimer::new(&self.config));
-        let mut commits = Commits::subscribe();
-        loop {
-            let wakeup = tokio::select! {
-                biased;
-                _ = shutdown.signalled() => break,
-                wakeup = engine.next_wakeup(|wanted| next_claim(&poll, &mut commits, wanted)) => wakeup,
-            };
-            self.health.busy(true);
-            tokio::select! {
-                biased;
-                () = handle(&mut engine, &mut poll, wakeup) => {}
-                // A database that doesn't respond must not delay the stop.
-                () = shutdown.overdue() => break,
-            }
-            self.health.busy(false);
-        }
-        engine.stop(shutdown.signalled().await).await;
     }
 
     /// Makes a single pass: recovers rows of crashed relays, then claims one batch, runs its handlers and writes the
@@ -317,20 +289,21 @@ impl<S: OutboxStore> Relay<S> {
     /// As [`pass`](Self::pass).
     #[doc(hidden)]
     pub async fn pass_at(&self, now: Option<DateTime<Utc>>) -> Result<PassReport, RelayError> {
-        let (maintenance, control) = self.start(now).await?;
-        maintenance.context.register_for_pass(control).await?;
-        let mut engine = Engine::new(&maintenance.context, RecoverySchedule::new(self.config.lease));
+        let (peers, control) = self.start(now).await?;
+        peers.register_for_pass(control).await?;
+        let mut pump = Pump::new(&peers, RecoverySchedule::new(self.config.lease));
+        let upkeep = Upkeep::new(&peers);
         let (_stop, stopped) = watch::channel(false);
         tokio::select! {
             biased;
             // Boxed to keep the caller's future small.
-            report = Box::pin(engine.one_pass()) => Ok(report?),
-            () = maintenance.renew_leases(stopped) => unreachable!("the sender lives as long as this pass"),
+            report = Box::pin(pump.pass()) => Ok(report?),
+            () = upkeep.renew_leases(stopped) => unreachable!("the sender lives as long as this pass"),
         }
     }
 
     /// Checks the configuration, the router and the store.
-    async fn start(&self, now: Option<DateTime<Utc>>) -> Result<(Maintenance<S>, Control), RelayError> {
+    async fn start(&self, now: Option<DateTime<Utc>>) -> Result<(Arc<Peers<S>>, Control), RelayError> {
         self.config.validate()?;
         with_time_limit(LOCK_TIMEOUT, self.store.check()).await?;
         let forgotten = self.router.forgotten_handlers();
@@ -343,51 +316,27 @@ impl<S: OutboxStore> Relay<S> {
                 "the router has no handlers, so this relay claims nothing; call .discover(), .on(...) or .publish(...)"
             );
         }
-        let maintenance = Maintenance::new(Arc::new(RelayContext {
+        let shared = Arc::new(Shared {
             store: self.store.clone(),
             router: self.router.clone(),
-            delivery_router: self.router.of_deliveries(),
             config: self.config.clone(),
             name: self.config.unique_name(),
             leases: Leases::new(self.config.lease),
-            gates: HandlerGates::new(self.config.circuit, self.config.concurrency),
-            rates: rates::Rates::of(&self.router),
+            gates: Gates::new(&self.router, &self.config),
             outage: Outage::default(),
             health: self.health.clone(),
             observers: self.observers.clone(),
-            known: Mutex::default(),
             now,
-        }));
+        });
         match with_time_limit(LOCK_TIMEOUT, Box::pin(self.store.check_setup())).await {
             Err(error) if error.kind() == StoreErrorKind::Setup => return Err(error.into()),
-            checked => drop(maintenance.context.record(CHECK_SETUP, checked)),
+            checked => drop(shared.record(CHECK_SETUP, checked)),
         }
-        maintenance.context.check_rates().await?;
-        let control = maintenance.context.control().await?;
-        let problems = registration::rename_problems(&control, &self.router, &self.config.program);
-        if problems.is_empty() { Ok((maintenance, control)) } else { Err(RelayError::Renamed(problems)) }
-    }
-}
-
-async fn handle<S: OutboxStore>(engine: &mut Engine<S>, poll: &mut [PollTimer; 2], wakeup: Wakeup) {
-    match wakeup {
-        Wakeup::Finished(finished) => engine.finish(finished),
-        Wakeup::Written(written) => {
-            let freed = poll.iter_mut().zip(engine.written(written));
-            freed.filter(|(_, is_freed)| *is_freed).for_each(|(poll, _)| poll.claim_now());
-        }
-        Wakeup::FlushDue => engine.flush(),
-        Wakeup::RecoveryDue => {
-            engine.count_slow_calls();
-            engine.recover_lost_rows().await;
-        }
-        Wakeup::ClaimDue(table) => {
-            poll[table as usize].claimed(engine.claim(table).await);
-            poll[table as usize].claim_by(engine.feed(table).next_permit());
-        }
-    }
-    if engine.must_flush() {
-        engine.flush();
+        pace::check_rates(&shared).await?;
+        let peers = Arc::new(Peers::new(shared));
+        let control = peers.control().await?;
+        let problems = peers::rename_problems(&control, &self.router, &self.config.program);
+        if problems.is_empty() { Ok((peers, control)) } else { Err(RelayError::Renamed(problems)) }
     }
 }
 

@@ -60,7 +60,6 @@ impl PassReport {
         self.taken_over = self.recovered;
     }
 
-    #[cfg(feature = "testing")]
     pub(crate) fn add(&mut self, other: &Self) {
         let [claimed, recovered, dispatched, retried, waiting, dead, too_late, released, lost] =
             other.counts();

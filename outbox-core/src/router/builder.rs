@@ -1,7 +1,8 @@
 //! Builds a router and reports all its errors at once.
 
 use super::{
-    Entry, Router, RouterError, RouterErrors, handler_id::check_id, names, subscriptions::Subscriptions,
+    Entry, Router, RouterError, RouterErrors, Routes, handler_id::check_id, names,
+    subscriptions::Subscriptions,
 };
 use crate::{
     event::{EventInfo, EventName, OutboxEvent, registered_events},
@@ -226,16 +227,8 @@ impl RouterBuilder {
         }
         entries.sort_by_key(|entry| entry.publication.is_none());
         let ignored: BTreeSet<_> = ignored.into_keys().collect();
-        let mut readers: BTreeMap<EventName, BTreeSet<usize>> = BTreeMap::new();
-        for (index, entry) in entries.iter().enumerate() {
-            for event in entry.readable() {
-                readers.entry(event).or_default().insert(index);
-            }
-        }
-        for event in &ignored {
-            readers.entry(event.clone()).or_default();
-        }
-        names::warn_of_unhandled_versions(&events, &readers.keys().cloned().collect());
+        let routes = Routes::of_both_tables(&entries, &ignored);
+        names::warn_of_unhandled_versions(&events, &routes[0].names().iter().cloned().collect());
         let proceeding = entries.iter().flat_map(|entry| &entry.events).filter(|event| event.proceeds);
         let proceed: BTreeSet<_> = proceeding.flat_map(|event| event.names()).collect();
         let retries = retries.iter().flat_map(|(event, policy, _)| event.names().map(|name| (name, *policy)));
@@ -243,8 +236,7 @@ impl RouterBuilder {
             entries: entries.into(),
             retries: Arc::new(retries.collect()),
             states: Arc::new(states),
-            routes: readers.keys().cloned().collect(),
-            readers: readers.into_values().map(|indexes| indexes.into_iter().collect()).collect(),
+            routes: Arc::new(routes),
             ignored: Arc::new(ignored),
             has_discovered,
             inherited: inherited.into(),

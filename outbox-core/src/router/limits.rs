@@ -3,11 +3,40 @@
 use super::{CodeLocation, Entry, RouterError};
 use crate::{
     handler::{ErasedHandler, MessageContext},
+    row::{ErrorClass, Failure},
     store::{Rate, suggestion},
 };
 use std::{fmt, sync::Arc, time::Duration};
 
-pub(super) type TenantOf = dyn Fn(&MessageContext) -> Option<String> + Send + Sync;
+pub(crate) type TenantOf = dyn Fn(&MessageContext) -> Option<String> + Send + Sync;
+
+/// How long the events of a handler may fail or wait for its circuit.
+#[derive(Clone, Copy)]
+pub(crate) struct Patience {
+    pub(super) limit: Duration,
+    pub(super) age: fn(&MessageContext) -> Duration,
+}
+
+impl Patience {
+    /// Makes the failure of an event final if the event is too old. Otherwise a wait ends in time.
+    pub(crate) fn apply(&self, message: &MessageContext, failure: Failure) -> Failure {
+        if failure.class.is_final() || matches!(failure.class, ErrorClass::Paused | ErrorClass::LeaseExpired)
+        {
+            return failure;
+        }
+        let left = self.limit.saturating_sub((self.age)(message));
+        if left.is_zero() {
+            return Failure::new(
+                ErrorClass::Terminal,
+                &format!("{}; given up after {:?}", failure.error, self.limit),
+            );
+        }
+        if failure.class != ErrorClass::Unavailable {
+            return failure;
+        }
+        Failure { retry_after: failure.retry_after.map(|wait| wait.min(left)), ..failure }
+    }
+}
 
 /// A limit of a handler, with the place where it was given.
 #[derive(Debug)]
@@ -21,6 +50,7 @@ pub(super) enum Kind {
     Rate(u32, Duration),
     CircuitBy(Arc<TenantOf>),
     WithoutSlot,
+    Patience(Patience),
     Ask(Arc<ErasedHandler>),
 }
 
@@ -52,6 +82,10 @@ impl Limit {
                 entry.takes_slot = false;
                 return Ok(());
             }
+            Kind::Patience(patience) => {
+                entry.patience = Some(patience);
+                return Ok(());
+            }
             Kind::Ask(_) if !entry.is_once => {
                 "`ask_provider` is for a handler with the argument `AtMostOnce`; add that".to_owned()
             }
@@ -70,6 +104,7 @@ impl fmt::Debug for Kind {
             Self::Rate(..) => "rate",
             Self::CircuitBy(_) => "circuit_by",
             Self::WithoutSlot => "without_slot",
+            Self::Patience(_) => "fail_at_most",
             Self::Ask(_) => "ask_provider",
         })
     }

@@ -1,14 +1,9 @@
-//! The router: maps stored events to their handlers and calls them.
+//! The router: maps stored events to their handlers. It never changes after it is built.
 
 mod builder;
-mod caller;
-mod calls;
 mod circuit;
-mod dispatch;
-mod effects;
 mod errors;
 mod forgotten;
-mod gates;
 mod handler_id;
 #[cfg(feature = "tower")]
 mod layers;
@@ -16,30 +11,20 @@ mod limits;
 mod location;
 mod names;
 mod options;
-mod queues;
 mod register;
-mod reports;
-mod runs;
-mod start_limit;
+mod routes;
+mod subscribers;
 mod subscriptions;
-mod tenants;
-mod waits;
-
-pub(crate) use caller::Caller;
-pub use circuit::CircuitPolicy;
-pub(crate) use dispatch::{BatchEnd, Dispatch};
-pub(crate) use gates::{ClaimableRoutes, HandlerGates, WaitingEvents};
-pub(crate) use reports::Reports;
-pub(crate) use waits::Wait;
 
 pub use builder::{HandlerDescriptor, RouterBuilder};
+pub use circuit::CircuitPolicy;
 pub use errors::{RouterError, RouterErrors};
 #[cfg(feature = "tower")]
 pub use layers::{CallError, HandlerService};
 pub use location::CodeLocation;
 
 pub(crate) use builder::discovered;
-pub(crate) use start_limit::StartLimit;
+pub(crate) use routes::Routes;
 
 use crate::{
     event::{EventInfo, EventName},
@@ -47,7 +32,7 @@ use crate::{
     publish::{AnyPublication, PublicationDescriptor},
     raise::Envelope,
     row::{ClaimedRow, HandlerState, RetryPolicy},
-    store::{HandlerSets, Rate, delivery::split_queue_name},
+    store::{HandlerSets, Rate, delivery::Table},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -63,9 +48,8 @@ pub struct Router {
     /// Publications, then handlers, in registration order.
     entries: Arc<[Entry]>,
     states: Arc<States>,
-    routes: Arc<[EventName]>,
-    /// Indexes of the `entries` that read each of the `routes`.
-    readers: Arc<[Vec<usize>]>,
+    /// The routes of the outbox, and those of the deliveries.
+    routes: Arc<[Routes; 2]>,
     ignored: Arc<BTreeSet<EventName>>,
     /// Whether the functions with `#[handler]` were chosen, so that none can be forgotten.
     has_discovered: bool,
@@ -83,7 +67,7 @@ pub struct Router {
 #[expect(clippy::struct_excessive_bools, reason = "they are settings that don't depend on each other")]
 pub(crate) struct Entry {
     /// The stored id.
-    id: Arc<str>,
+    pub(crate) id: Arc<str>,
     /// The id in the code, if it isn't the stored one.
     name: Option<Arc<str>>,
     is_independent: bool,
@@ -91,24 +75,25 @@ pub(crate) struct Entry {
     events: Vec<EventInfo>,
     /// Whether it gets its events as Rust types, and not as they are stored.
     is_typed: bool,
-    run: Arc<ErasedHandler>,
+    pub(crate) run: Arc<ErasedHandler>,
     /// How many calls may run at once, and a permit for each.
-    running: Option<(usize, Arc<Semaphore>)>,
+    pub(crate) running: Option<(usize, Arc<Semaphore>)>,
     /// The time limit of a call, if it isn't the relay's.
-    timeout: Option<Duration>,
-    rate: Option<Rate>,
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) rate: Option<Rate>,
     /// The function of `circuit_by`.
-    tenant_of: Option<Arc<limits::TenantOf>>,
+    pub(crate) tenant_of: Option<Arc<limits::TenantOf>>,
+    pub(crate) patience: Option<limits::Patience>,
     /// The most events of a call, if it takes batches.
-    batch_size: Option<usize>,
+    pub(crate) batch_size: Option<usize>,
     /// Whether it takes `AtMostOnce`.
-    is_once: bool,
+    pub(crate) is_once: bool,
     /// The function of `ask_provider`. It gives its answer to the `AtMostOnce` of its call.
-    ask: Option<Arc<ErasedHandler>>,
+    pub(crate) ask: Option<Arc<ErasedHandler>>,
     /// Whether a call counts for the relay's `concurrency`.
-    takes_slot: bool,
+    pub(crate) takes_slot: bool,
     /// `None` for handlers.
-    publication: Option<Arc<dyn AnyPublication>>,
+    pub(crate) publication: Option<Arc<dyn AnyPublication>>,
 }
 
 impl Entry {
@@ -125,6 +110,7 @@ impl Entry {
             timeout: None,
             rate: None,
             tenant_of: None,
+            patience: None,
             batch_size: None,
             is_once: false,
             ask: None,
@@ -144,7 +130,7 @@ impl Entry {
     }
 
     /// The event that a call receives.
-    fn event(&self, row: &ClaimedRow) -> EventName {
+    pub(crate) fn event(&self, row: &ClaimedRow) -> EventName {
         let Envelope { event_type, event_version, .. } = &row.envelope;
         let reads = |event: &&EventInfo| {
             event.names().any(|name| name == event_type)
@@ -171,13 +157,24 @@ impl Router {
     /// The events that this router handles or ignores, sorted. A relay claims only these. Other rows wait for a build
     /// that handles them.
     pub fn routes(&self) -> &[EventName] {
-        &self.routes
+        self.routes_in(Table::Outbox).names()
     }
 
-    /// The place of a message's event in [`routes`](Self::routes).
-    pub(crate) fn route_of(&self, envelope: &Envelope) -> Option<usize> {
-        let name = (&*envelope.event_type, envelope.event_version);
-        self.routes.binary_search_by(|route| (&*route.name, route.version).cmp(&name)).ok()
+    pub(crate) fn routes_in(&self, table: Table) -> &Routes {
+        &self.routes[table as usize]
+    }
+
+    /// The publications and handlers. Relays know each one by its place here.
+    pub(crate) fn entries(&self) -> &[Entry] {
+        &self.entries
+    }
+
+    pub(crate) fn entry(&self, handler: usize) -> &Entry {
+        &self.entries[handler]
+    }
+
+    pub(crate) fn inherited(&self) -> &[String] {
+        &self.inherited
     }
 
     /// The ids of all handlers, by event.
@@ -201,14 +198,13 @@ impl Router {
 
     /// Adds a handler for an event that has no Rust type.
     pub(crate) fn with_untyped(self, id: &str, event: EventInfo, run: Box<ErasedHandler>) -> Self {
-        let (mut entries, mut routes, mut readers) =
-            (self.entries.to_vec(), self.routes.to_vec(), self.readers.to_vec());
-        let name = event.event_name();
-        let place = routes.partition_point(|route| *route < name);
-        routes.insert(place, name);
-        readers.insert(place, vec![entries.len()]);
+        let mut entries = self.entries.to_vec();
         entries.push(Entry::new(id, CodeLocation::new(file!(), line!()), vec![event], run));
-        Self { entries: entries.into(), routes: routes.into(), readers: readers.into(), ..self }
+        Self {
+            routes: Arc::new(Routes::of_both_tables(&entries, &self.ignored)),
+            entries: entries.into(),
+            ..self
+        }
     }
 
     /// The names of events that don't block their ordering key when they are dead letters.
@@ -216,7 +212,7 @@ impl Router {
         &self.proceed
     }
 
-    pub(crate) fn states(&self) -> &States {
+    pub(crate) fn states(&self) -> &Arc<States> {
         &self.states
     }
 
@@ -227,44 +223,42 @@ impl Router {
 
     /// The ids of the publications and handlers that read this event.
     pub(crate) fn readers(&self, route: &EventName) -> impl Iterator<Item = &str> {
-        let route = self.routes.binary_search(route).ok();
         self.entries_for(route).map(|entry| &*entry.id)
     }
 
-    /// How many rows of the event at this place in [`routes`](Self::routes) can be handled at once.
-    pub(crate) fn max_running(&self, route: usize) -> usize {
-        let is_queue = split_queue_name(&self.routes[route].name).is_some();
-        let called = self.entries_for(Some(route)).filter(|entry| is_queue || !entry.is_independent);
-        let limits = called.filter_map(|entry| entry.running.as_ref());
-        limits.map(|(limit, _)| *limit).min().unwrap_or(usize::MAX)
+    fn entries_for(&self, event: &EventName) -> impl Iterator<Item = &Entry> + use<'_> {
+        let routes = self.routes_in(Table::Outbox);
+        let readers = routes.of_event(event).map(|route| routes.readers(route)).unwrap_or_default();
+        readers.iter().map(|handler| self.entry(*handler))
     }
 
-    /// Whether a handler that takes no slot reads the event at this place in [`routes`](Self::routes).
-    pub(crate) fn has_calls_without_slot(&self, route: usize) -> bool {
-        self.entries_for(Some(route)).any(|entry| !entry.takes_slot && entry.publication.is_none())
-    }
-
-    /// The publications and handlers that read the event at this place in [`routes`](Self::routes).
-    fn entries_for(&self, route: Option<usize>) -> impl Iterator<Item = &Entry> {
-        let indexes = route.map(|route| &*self.readers[route]).unwrap_or_default();
-        indexes.iter().map(|index| &self.entries[*index])
+    /// Returns the [group](Routes::groups) of each route, and how many rows of each group can be handled at once.
+    pub(crate) fn groups(&self, table: Table) -> (Vec<usize>, Vec<usize>) {
+        let routes = self.routes_in(table);
+        let groups = routes.groups();
+        let max_running = |route: usize| {
+            let entries = routes.readers(route).iter().map(|handler| self.entry(*handler));
+            let called = entries.filter(|entry| table == Table::Deliveries || !entry.is_independent);
+            called.filter_map(|entry| Some(entry.running.as_ref()?.0)).min().unwrap_or(usize::MAX)
+        };
+        let count = groups.last().map_or(0, |last| last + 1);
+        let limits =
+            (0..count).map(|group| max_running(groups.partition_point(|other| *other < group))).collect();
+        (groups, limits)
     }
 
     /// The publications and handlers that a row still needs. Publications come first.
-    fn pending<'a>(&'a self, route: Option<usize>, row: &'a ClaimedRow) -> impl Iterator<Item = &'a Entry> {
+    pub(crate) fn pending(&self, table: Table, route: Option<usize>, row: &ClaimedRow) -> Vec<usize> {
         let is_again = |state: &HandlerState| *state == HandlerState::Again;
         let only_again = row.progress.values().any(is_again);
-        let is_pending = move |entry: &&Entry| match row.progress.get(&*entry.id) {
-            Some(state) => is_again(state) && entry.publication.is_some(),
-            None => !only_again,
+        let is_pending = |handler: &usize| {
+            let entry = self.entry(*handler);
+            row.progress
+                .get(&*entry.id)
+                .map_or(!only_again, |state| is_again(state) && entry.publication.is_some())
         };
-        self.entries_for(route).filter(is_pending)
-    }
-
-    /// The handlers with a rate that read the event at this place in [`routes`](Self::routes), and whether they have tenants.
-    pub(crate) fn rates(&self, route: usize) -> impl Iterator<Item = (&str, Rate, bool)> {
-        self.entries_for(Some(route))
-            .filter_map(|entry| Some((&*entry.id, entry.rate?, entry.tenant_of.is_some())))
+        let readers = route.map(|route| self.routes_in(table).readers(route)).unwrap_or_default();
+        readers.iter().copied().filter(is_pending).collect()
     }
 
     /// What is published, and where to.
@@ -280,6 +274,6 @@ impl Router {
     /// The handlers of each event. Relays compare them with those of other relays.
     pub(crate) fn handler_sets(&self) -> HandlerSets {
         let ids = |route: &EventName| self.readers(route).map(str::to_owned).collect();
-        self.routes.iter().map(|route| (route.clone(), ids(route))).collect()
+        self.routes().iter().map(|route| (route.clone(), ids(route))).collect()
     }
 }

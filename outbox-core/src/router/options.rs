@@ -4,7 +4,7 @@
 use super::layers::{HandlerService, wrap};
 use super::{
     CodeLocation, RouterBuilder,
-    limits::{Kind, Limit},
+    limits::{Kind, Limit, Patience},
 };
 #[cfg(feature = "tower")]
 use crate::handler::Call;
@@ -117,6 +117,15 @@ impl RouterBuilder {
             location: CodeLocation::caller(),
             kind: Kind::WithoutSlot,
         });
+        self
+    }
+
+    /// Makes an event a dead letter if it fails, or waits for the handler's circuit, when its `age` has reached the limit.
+    #[doc(hidden)]
+    #[track_caller]
+    pub fn fail_at_most(mut self, id: &str, limit: Duration, age: fn(&MessageContext) -> Duration) -> Self {
+        let kind = Kind::Patience(Patience { limit, age });
+        self.of_calls.push(Limit { id: id.to_owned(), location: CodeLocation::caller(), kind });
         self
     }
 

@@ -66,5 +66,8 @@ mod rates;
 /// Tenants that are down or slow, with and without `circuit_by`.
 mod tenants;
 
+/// Events that fail beside healthy ones, and what waiting rows and idle handlers cost.
+mod fairness;
+
 /// The start of tables and relay in one call.
 mod start;

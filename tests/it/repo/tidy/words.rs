@@ -109,7 +109,7 @@ fn the_application_clock_is_read_in_few_places() {
             "outbox-core/src/observe/mod.rs",
             "outbox-core/src/raise/envelope.rs",
             // When a call began, for an operator who looks for it at the provider.
-            "outbox-core/src/router/effects.rs",
+            "outbox-core/src/relay/once.rs",
             // Compares it with the database's clock.
             "outbox-seaorm/src/doctor/server.rs",
             // The age of a message id, which has the time of this clock.

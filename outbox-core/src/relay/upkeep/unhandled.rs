@@ -1,8 +1,8 @@
 //! Logs the events and handlers that no running relay has. A forgotten or deleted handler would otherwise go unnoticed.
 
-use super::context::RelayContext;
 use crate::{
     event::EventName,
+    relay::peers::Peers,
     store::{
         Control, OutboxStore, Registered, STORE_TIMEOUT, StoreError, delivery::split_queue_name,
         with_time_limit,
@@ -22,17 +22,14 @@ pub(super) struct Unhandled {
 }
 
 impl Unhandled {
-    pub(super) async fn report<S: OutboxStore>(
-        &mut self,
-        context: &RelayContext<S>,
-    ) -> Result<(), StoreError> {
-        let mut waiting = with_time_limit(STORE_TIMEOUT, context.store.unfinished_events()).await?;
-        waiting.retain(|event| !context.router.routes().contains(event));
-        if waiting.is_empty() && context.plan().needed.is_empty() {
+    pub(super) async fn report<S: OutboxStore>(&mut self, peers: &Peers<S>) -> Result<(), StoreError> {
+        let mut waiting = with_time_limit(STORE_TIMEOUT, peers.shared().store.unfinished_events()).await?;
+        waiting.retain(|event| !peers.shared().router.routes().contains(event));
+        if waiting.is_empty() && peers.plan().needed.is_empty() {
             *self = Self::default();
             return Ok(());
         }
-        let control = context.control().await?;
+        let control = peers.control().await?;
         waiting.retain(|event| control.is_read(event) != Some(true));
         let (deliveries, events): (BTreeSet<_>, _) =
             waiting.into_iter().partition(|event| split_queue_name(&event.name).is_some());
@@ -43,7 +40,7 @@ impl Unhandled {
             );
         }
         self.events = events;
-        let problems = problems(&control, &context.plan().needed, &deliveries);
+        let problems = problems(&control, &peers.plan().needed, &deliveries);
         self.handlers.retain(|id, at| problems.contains_key(id) && at.elapsed() < LINGER);
         for (handler, problem) in problems {
             self.handlers.entry(handler.clone()).or_insert_with(|| {

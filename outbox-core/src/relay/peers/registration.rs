@@ -1,7 +1,7 @@
 //! Registers the handlers of a relay, and applies the rules with which its router ends subscriptions.
 
-use super::config::RelayConfig;
 use crate::{
+    relay::config::RelayConfig,
     router::Router,
     store::{Control, Evidence, Registered, suggestion},
     tuning::LINGER,
@@ -53,7 +53,7 @@ fn decline_ignored(control: &mut Control, router: &Router) {
 }
 
 /// Describes the renames of a router that contradict the registry. Each would give a handler its events twice, or not at all.
-pub(super) fn rename_problems(control: &Control, router: &Router, program: &str) -> Vec<String> {
+pub(in crate::relay) fn rename_problems(control: &Control, router: &Router, program: &str) -> Vec<String> {
     let is_owed = |id: &str, handler: &Registered| {
         handler.subscriptions().next().is_some() && !router.retired().contains(id)
     };

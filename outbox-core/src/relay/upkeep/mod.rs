@@ -2,10 +2,10 @@
 //!
 //! It doesn't share the loop of claims, so that leases are renewed even if a claim hangs.
 
-use super::{config::Retention, context::RelayContext, leases::LeaseKey, unhandled::Unhandled};
+mod unhandled;
+
+use super::{config::Retention, gate::EarlyRetry, leases::LeaseKey, peers::Peers, shared::Shared};
 use crate::{
-    event::EventName,
-    router::WaitingEvents,
     store::{
         LOCK_TIMEOUT, OutboxStore, Purge, PurgeTarget, Renewal, RenewalReport, RetryFailing, STORE_TIMEOUT,
         StoreError,
@@ -13,8 +13,8 @@ use crate::{
         with_time_limit,
     },
     tuning::{
-        CHUNK, CONTROL_INTERVAL, FIRST_PURGE, HEARTBEAT_INTERVAL, KEY_RETENTION, LAST_COURTESY, MAX_WAIT,
-        PURGE_INTERVAL,
+        CHUNK, CONTROL_INTERVAL, FIRST_PURGE, HEARTBEAT_INTERVAL, KEY_RETENTION, LAST_COURTESY,
+        MAX_CIRCUIT_WAIT, PURGE_INTERVAL,
     },
 };
 use std::{future::Future, sync::Arc, time::Duration};
@@ -22,16 +22,18 @@ use tokio::{
     sync::watch,
     time::{Instant, timeout},
 };
+use unhandled::Unhandled;
 
 pub(super) const CHECK_SETUP: &str = "check the setup";
 
-pub(crate) struct Maintenance<S> {
-    pub(crate) context: Arc<RelayContext<S>>,
+pub(super) struct Upkeep<S> {
+    shared: Arc<Shared<S>>,
+    peers: Arc<Peers<S>>,
 }
 
-impl<S: OutboxStore> Maintenance<S> {
-    pub(crate) fn new(context: Arc<RelayContext<S>>) -> Self {
-        Self { context }
+impl<S: OutboxStore> Upkeep<S> {
+    pub(super) fn new(peers: &Arc<Peers<S>>) -> Self {
+        Self { shared: peers.shared().clone(), peers: peers.clone() }
     }
 
     /// Runs until `stop` is true, and finishes what it is writing then.
@@ -44,18 +46,18 @@ impl<S: OutboxStore> Maintenance<S> {
             self.retry_waiting(stop.clone()),
             self.purge_and_report(stop)
         );
-        let withdrawn = timeout(LAST_COURTESY, self.context.store.withdraw(&self.context.name)).await;
+        let withdrawn = timeout(LAST_COURTESY, self.shared.store.withdraw(&self.shared.name)).await;
         if !matches!(withdrawn, Ok(Ok(()))) {
             tracing::debug!(
-                relay = self.context.name,
+                relay = self.shared.name,
                 "the relay could not withdraw its announcement, which expires soon"
             );
         }
     }
 
     pub(crate) async fn renew_leases(&self, mut stop: watch::Receiver<bool>) {
-        while sleep_unless_stopped(self.context.leases.interval(), &mut stop).await {
-            let due = self.context.leases.due();
+        while sleep_unless_stopped(self.shared.leases.interval(), &mut stop).await {
+            let due = self.shared.leases.due();
             if due.is_empty() {
                 self.skip("renew leases");
             } else {
@@ -66,11 +68,11 @@ impl<S: OutboxStore> Maintenance<S> {
 
     async fn renew(&self, due: &[LeaseKey]) -> Result<(), StoreError> {
         let requested_at = crate::clock::now();
-        let renewal = Renewal { rows: due, lease: self.context.config.lease, now: self.context.now };
+        let renewal = Renewal { rows: due, lease: self.shared.config.lease, now: self.shared.now };
         let RenewalReport { lost, skipped } =
-            with_time_limit(renewal.lease.min(STORE_TIMEOUT), self.context.store.renew(&renewal)).await?;
+            with_time_limit(renewal.lease.min(STORE_TIMEOUT), self.shared.store.renew(&renewal)).await?;
         let renewed: Vec<_> = due.iter().filter(|key| !skipped.contains(key)).copied().collect();
-        self.context.leases.renewed(&renewed, &lost, requested_at);
+        self.shared.leases.renewed(&renewed, &lost, requested_at);
         Ok(())
     }
 
@@ -78,13 +80,11 @@ impl<S: OutboxStore> Maintenance<S> {
         let mut announced = Instant::now();
         while sleep_unless_stopped(CONTROL_INTERVAL, &mut stop).await {
             if announced.elapsed() >= HEARTBEAT_INTERVAL {
-                self.attempt("announce the relay", self.context.announce()).await;
+                self.attempt("announce the relay", self.peers.announce()).await;
                 announced = Instant::now();
             }
-            self.attempt("read pauses and other relays", async {
-                self.context.read_control().await.map(drop)
-            })
-            .await;
+            self.attempt("read pauses and other relays", async { self.peers.read_control().await.map(drop) })
+                .await;
         }
     }
 
@@ -92,7 +92,7 @@ impl<S: OutboxStore> Maintenance<S> {
     async fn register(&self, mut stop: watch::Receiver<bool>) {
         while sleep_unless_stopped(HEARTBEAT_INTERVAL, &mut stop).await {
             let until_deleted = async {
-                while self.context.register(false).await? && !*stop.borrow() {}
+                while self.peers.register(false).await? && !*stop.borrow() {}
                 Ok(())
             };
             self.attempt("register the handlers", until_deleted).await;
@@ -101,13 +101,15 @@ impl<S: OutboxStore> Maintenance<S> {
 
     async fn check_setup(&self, mut stop: watch::Receiver<bool>) {
         while sleep_unless_stopped(HEARTBEAT_INTERVAL, &mut stop).await {
-            self.attempt(CHECK_SETUP, with_time_limit(LOCK_TIMEOUT, self.context.store.check_setup())).await;
+            self.attempt(CHECK_SETUP, with_time_limit(LOCK_TIMEOUT, self.shared.store.check_setup())).await;
         }
     }
 
     async fn retry_waiting(&self, mut stop: watch::Receiver<bool>) {
         while sleep_unless_stopped(CONTROL_INTERVAL, &mut stop).await {
-            if self.context.gates.has_waiting() {
+            if (0..self.shared.router.entries().len())
+                .any(|handler| self.shared.gates.get(handler).has_early_retry())
+            {
                 self.attempt("retry failing rows", self.retry_failing(&stop)).await;
             } else {
                 self.skip("retry failing rows");
@@ -117,14 +119,15 @@ impl<S: OutboxStore> Maintenance<S> {
 
     /// Makes the events due that wait for handlers which can be called again.
     async fn retry_failing(&self, stop: &watch::Receiver<bool>) -> Result<(), StoreError> {
-        let gates = &self.context.gates;
-        while let Some(events) = gates.take_waiting() {
-            let mut retried = self.retry_failing_of(Table::Outbox, &events, stop).await;
-            if retried.is_ok() && self.context.plan().queues.contains(&events.handler) {
-                retried = self.retry_failing_of(Table::Deliveries, &events, stop).await;
+        for (handler, entry) in self.shared.router.entries().iter().enumerate() {
+            let gate = self.shared.gates.get(handler);
+            let Some(retry) = gate.take_early_retry() else { continue };
+            let mut retried = self.retry_failing_of(Table::Outbox, handler, retry, stop).await;
+            if retried.is_ok() && self.peers.plan().queues.contains(&*entry.id) {
+                retried = self.retry_failing_of(Table::Deliveries, handler, retry, stop).await;
             }
-            if !gates.is_callable(&events.handler) || retried.is_err() {
-                gates.put_back(&events);
+            if !gate.is_callable() || retried.is_err() {
+                gate.put_back(retry);
             }
             retried?;
         }
@@ -134,16 +137,17 @@ impl<S: OutboxStore> Maintenance<S> {
     async fn retry_failing_of(
         &self,
         table: Table,
-        WaitingEvents { handler, failing_since }: &WaitingEvents,
+        place: usize,
+        EarlyRetry { failing_since }: EarlyRetry,
         stop: &watch::Receiver<bool>,
     ) -> Result<(), StoreError> {
-        let RelayContext { store, config, gates, now, .. } = &*self.context;
-        let router = self.context.router_of(table);
-        let reads = |route: &&EventName| router.readers(route).any(|id| id == handler);
-        let events: Vec<_> = router.routes().iter().filter(reads).cloned().collect();
+        let Shared { store, router, config, gates, now, .. } = &*self.shared;
+        let (handler, routes) = (&*router.entry(place).id, router.routes_in(table));
+        let events = routes
+            .names_of((0..routes.names().len()).filter(|route| routes.readers(*route).contains(&place)));
         let delays =
             events.iter().map(|event| router.retry(event_type_of(&event.name)).unwrap_or(&config.retry).cap);
-        let longest_delay = delays.fold(MAX_WAIT, Duration::max);
+        let longest_delay = delays.fold(MAX_CIRCUIT_WAIT, Duration::max);
         let (mut rows, started) = (0, Instant::now());
         loop {
             let failing_for = failing_since.map_or(Duration::MAX, |since| since.elapsed());
@@ -157,7 +161,7 @@ impl<S: OutboxStore> Maintenance<S> {
             };
             let report = with_time_limit(STORE_TIMEOUT, store.retry_failing(&request)).await?;
             rows += report.rows;
-            if report.is_complete || !gates.is_callable(handler) || *stop.borrow() {
+            if report.is_complete || !gates.get(place).is_callable() || *stop.borrow() {
                 break;
             }
         }
@@ -172,10 +176,10 @@ impl<S: OutboxStore> Maintenance<S> {
         let mut pause = FIRST_PURGE.mul_f64(fastrand::f64());
         while sleep_unless_stopped(pause, &mut stop).await {
             pause = PURGE_INTERVAL.mul_f64(1.0 - 0.25 * fastrand::f64());
-            for (operation, target, older_than) in due_purges(&self.context.config.retention) {
+            for (operation, target, older_than) in due_purges(&self.shared.config.retention) {
                 self.attempt(operation, self.purge(target, older_than, &stop)).await;
             }
-            self.attempt("look for unhandled events", unhandled.report(&self.context)).await;
+            self.attempt("look for unhandled events", unhandled.report(&self.peers)).await;
         }
     }
 
@@ -186,10 +190,10 @@ impl<S: OutboxStore> Maintenance<S> {
         older_than: Duration,
         stop: &watch::Receiver<bool>,
     ) -> Result<(), StoreError> {
-        let purge = Purge { target, older_than, limit: CHUNK, now: self.context.now };
+        let purge = Purge { target, older_than, limit: CHUNK, now: self.shared.now };
         let mut deleted = 0;
         loop {
-            let purged = with_time_limit(STORE_TIMEOUT, self.context.store.purge(&purge)).await?;
+            let purged = with_time_limit(STORE_TIMEOUT, self.shared.store.purge(&purge)).await?;
             deleted += purged.rows;
             if purged.busy || purged.rows < u64::from(CHUNK) || *stop.borrow() {
                 break;
@@ -203,15 +207,15 @@ impl<S: OutboxStore> Maintenance<S> {
 
     /// Runs an operation and records its result, unless an outage postpones it.
     async fn attempt(&self, operation: &'static str, work: impl Future<Output = Result<(), StoreError>>) {
-        if !self.context.outage.may_try() {
+        if !self.shared.outage.may_try() {
             return;
         }
-        self.context.record(operation, work.await);
+        self.shared.record(operation, work.await);
     }
 
     /// An operation without work doesn't fail any more. That doesn't show whether the database can be reached.
     fn skip(&self, operation: &'static str) {
-        self.context.health.record::<(), StoreError>(operation, &Ok(()));
+        self.shared.health.record::<(), StoreError>(operation, &Ok(()));
     }
 }
 

@@ -1,9 +1,9 @@
-//! Batches marks and writes them in the background, so that a row which another transaction has locked delays no claim.
+//! Step 6: batches marks and writes them in the background, so that a row which another transaction has locked delays no claim.
+//!
+//! A row whose mark is late or lost runs again. If later rows of its key were marked by then, a handler would end on that old
+//! event. So the marks of a run are written in their order, by one write at a time, and not at all after a lost one.
 
-use super::{
-    log::log_failure,
-    run_order::{Place, Unwritten},
-};
+use super::{gate::Awaited, log::log_failure};
 use crate::{
     observe::AttemptResult,
     row::{DeadLetter, Status, Transition},
@@ -17,13 +17,35 @@ use chrono::{DateTime, Utc};
 use std::{
     collections::{BTreeSet, HashMap},
     error::Error,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
 };
 use tokio::{
-    task::JoinSet,
-    time::{Instant, timeout_at},
+    task::{Id, JoinSet},
+    time::Instant,
 };
 use tracing::Instrument;
+
+/// The state of the marks of one run.
+#[derive(Debug, Default)]
+pub(super) struct RunOrder {
+    /// Whether some are being written, or wait for a locked row.
+    is_writing: AtomicBool,
+    is_broken: AtomicBool,
+}
+
+impl RunOrder {
+    /// Whether a mark of the run may be lost. Then its later rows are released.
+    pub(super) fn is_broken(&self) -> bool {
+        self.is_broken.load(SeqCst)
+    }
+
+    fn set_broken(&self) {
+        self.is_broken.store(true, SeqCst);
+    }
+}
 
 pub(super) struct PendingMark {
     mark: Mark,
@@ -33,30 +55,27 @@ pub(super) struct PendingMark {
     is_ordered: bool,
     /// Reported to observers when the mark is written.
     result: Option<AttemptResult>,
-    /// Its place among the marks of its key, if that matters.
-    place: Option<Unwritten>,
-    /// The handlers that its row waits for.
-    awaited: Vec<String>,
+    /// The order of its run, if the run has several rows and this one has a result.
+    order: Option<Arc<RunOrder>>,
+    is_last_of_run: bool,
+    /// The gates at which its row waits.
+    awaited: Vec<Awaited>,
 }
 
 impl PendingMark {
-    pub(super) fn new(
-        mark: Mark,
-        result: Option<AttemptResult>,
-        is_ordered: bool,
-        place: Option<Place>,
+    pub(super) fn new(mark: Mark, result: Option<AttemptResult>, is_ordered: bool) -> Self {
+        Self { mark, retries: 0, is_ordered, result, order: None, is_last_of_run: true, awaited: Vec::new() }
+    }
+
+    /// Adds what a row of a run knows.
+    pub(super) fn in_run(
+        self,
+        order: Option<Arc<RunOrder>>,
+        is_last_of_run: bool,
+        awaited: Vec<Awaited>,
     ) -> Self {
-        let place = place.filter(|_| mark.transition.has_result()).map(Unwritten);
-        Self { mark, retries: 0, is_ordered, result, place, awaited: Vec::new() }
-    }
-
-    pub(super) fn awaiting(self, awaited: Vec<String>) -> Self {
-        Self { awaited, ..self }
-    }
-
-    /// Whether it can be written alone.
-    fn is_next(&self) -> bool {
-        self.place.as_ref().is_none_or(|place| place.0.is_next())
+        let order = if self.mark.transition.has_result() { order } else { None };
+        Self { order, is_last_of_run, awaited, ..self }
     }
 
     /// Whether its write lets relays claim rows of a table.
@@ -64,33 +83,28 @@ impl PendingMark {
         let hands_over = table == Table::Deliveries && !self.mark.transition.handed_over().is_empty();
         // The key stays claimed while the later rows of a run do.
         let goes_on = matches!(self.mark.transition.of_row(), Transition::Dispatched | Transition::Deleted)
-            && self.place.as_ref().is_some_and(|place| !place.0.is_last());
+            && !self.is_last_of_run;
         hands_over || (self.is_ordered && !goes_on && Table::of(self.mark.id) == table)
     }
 }
 
-/// Splits marks into those that one write can take, and those that wait for earlier ones of their keys. After a lost mark, the
-/// later rows of its key are released.
+fn set_writing(marks: &[PendingMark], is_writing: bool) {
+    marks
+        .iter()
+        .flat_map(|pending| &pending.order)
+        .for_each(|order| order.is_writing.store(is_writing, SeqCst));
+}
+
+/// Splits marks into those that a write can take now, and those that wait for an earlier write of their run.
 fn in_order(mut marks: Vec<PendingMark>) -> (Vec<PendingMark>, Vec<PendingMark>) {
-    marks.sort_by_key(|pending| pending.place.as_ref().map(|place| place.0.index()));
-    let mut taken = HashMap::new();
-    let (mut writable, mut behind) = (Vec::with_capacity(marks.len()), Vec::new());
-    for mut pending in marks {
-        if pending.place.take_if(|place| place.0.is_broken()).is_some() {
+    for pending in &mut marks {
+        if pending.order.take_if(|order| order.is_broken()).is_some() {
             (pending.mark.transition, pending.result) = (Transition::Release, None);
         }
-        let Some(Unwritten(place)) = &pending.place else {
-            writable.push(pending);
-            continue;
-        };
-        if place.is_next() || taken.get(&place.run()) == Some(&place.index()) {
-            taken.insert(place.run(), place.index() + 1);
-            writable.push(pending);
-        } else {
-            behind.push(pending);
-        }
     }
-    (writable, behind)
+    marks
+        .into_iter()
+        .partition(|pending| pending.order.as_ref().is_none_or(|order| !order.is_writing.load(SeqCst)))
 }
 
 /// The marks of a relay that aren't written yet.
@@ -103,6 +117,8 @@ pub(crate) struct Marks<S> {
     behind: Vec<PendingMark>,
     flush_at: Instant,
     writes: JoinSet<Written>,
+    /// The runs that have marks in each write.
+    runs_of_write: HashMap<Id, Vec<Arc<RunOrder>>>,
     /// Marks of rows that another transaction has locked. They share one write, however many there are.
     held: Vec<PendingMark>,
     /// When to try them again; `None` while that write runs.
@@ -120,8 +136,8 @@ pub(crate) struct Written {
     pub(crate) results: Vec<AttemptResult>,
     /// For each table, whether rows can be claimed now: the next ones of ordering keys, or new deliveries.
     pub(crate) frees: [bool; 2],
-    /// The handlers that its rows wait for.
-    pub(crate) awaited: BTreeSet<String>,
+    /// The gates at which its rows wait.
+    pub(super) awaited: BTreeSet<Awaited>,
     retry: Vec<PendingMark>,
     held: Vec<PendingMark>,
     /// Whether it was the write of the marks that are held up.
@@ -139,6 +155,7 @@ impl<S: OutboxStore> Marks<S> {
             behind: Vec::new(),
             flush_at: Instant::now(),
             writes,
+            runs_of_write: HashMap::new(),
             held: Vec::new(),
             held_at: Some(Instant::now()),
         }
@@ -161,8 +178,8 @@ impl<S: OutboxStore> Marks<S> {
         self.waiting.is_empty() && self.writes.is_empty()
     }
 
-    pub(crate) fn is_writing(&self) -> bool {
-        !self.writes.is_empty()
+    pub(crate) fn is_all_written(&self) -> bool {
+        self.is_empty() && self.held.is_empty()
     }
 
     pub(crate) fn may_write(&self) -> bool {
@@ -196,14 +213,14 @@ impl<S: OutboxStore> Marks<S> {
     /// Starts to write the waiting marks.
     pub(crate) fn write(&mut self) {
         if self.held_due().is_some_and(|due| due <= Instant::now()) {
-            let (held, mut behind) = in_order(std::mem::take(&mut self.held));
-            self.behind.append(&mut behind);
+            set_writing(&self.held, false);
+            let (held, _) = in_order(std::mem::take(&mut self.held));
             self.held_at = None;
             self.spawn(held, true);
         }
         if !self.waiting.is_empty() {
-            let mut marks = std::mem::take(&mut self.waiting);
-            marks.append(&mut self.behind);
+            let mut marks = std::mem::take(&mut self.behind);
+            marks.append(&mut self.waiting);
             (marks, self.behind) = in_order(marks);
             if !marks.is_empty() {
                 self.spawn(marks, false);
@@ -216,22 +233,27 @@ impl<S: OutboxStore> Marks<S> {
         let span = tracing::debug_span!("outbox.mark", rows = marks.len());
         let frees = Table::ALL.map(|table| marks.iter().any(|pending| pending.frees(table)));
         let awaited = marks.iter().flat_map(|pending| &pending.awaited).cloned().collect();
+        set_writing(&marks, true);
+        let mut runs: Vec<_> = marks.iter().filter_map(|pending| pending.order.clone()).collect();
+        runs.dedup_by(|a, b| Arc::ptr_eq(a, b));
         let write =
             async move { Written { frees, awaited, was_held, ..write_batch(&*store, marks, now).await } };
-        self.writes.spawn(write.instrument(span));
+        self.runs_of_write.insert(self.writes.spawn(write.instrument(span)).id(), runs);
     }
 
     /// Returns the next write that ended; pending while there is none. Failed marks are queued again. Cancel safe.
     pub(crate) async fn next_written(&mut self) -> Written {
-        let mut written = match self.writes.join_next().await {
-            Some(Ok(written)) => written,
-            // The store panicked.
-            Some(Err(error)) => {
-                tracing::error!(%error, "marks could not be written; their rows are recovered when the leases expire");
-                Written::default()
-            }
-            None => std::future::pending().await,
-        };
+        let Some(ended) = self.writes.join_next_with_id().await else { return std::future::pending().await };
+        let id = ended.as_ref().map_or_else(tokio::task::JoinError::id, |(id, _)| *id);
+        let runs = self.runs_of_write.remove(&id).unwrap_or_default();
+        let mut written = ended.map(|(_, written)| written).unwrap_or_else(|error| {
+            // The store has panicked.
+            tracing::error!(%error, "marks could not be written; their rows are recovered when the leases expire");
+            runs.iter().for_each(|order| order.set_broken());
+            Written::default()
+        });
+        runs.iter().for_each(|order| order.is_writing.store(false, SeqCst));
+        set_writing(&written.held, true);
         if written.was_held || (self.held_at.is_none() && self.writes.is_empty()) {
             self.held_at = Some(Instant::now() + MARK_RETRY_DELAY);
         }
@@ -242,35 +264,12 @@ impl<S: OutboxStore> Marks<S> {
             );
         }
         self.held.append(&mut written.held);
-        // They have waited long enough, so `flush_at` stays.
-        self.waiting.append(&mut self.behind);
         if !written.retry.is_empty() {
-            self.waiting.append(&mut written.retry);
             self.postpone();
         }
+        // The older marks come first. Those that were behind have waited long enough, so `flush_at` stays.
+        self.waiting.splice(..0, written.retry.drain(..).chain(self.behind.drain(..)));
         written
-    }
-
-    /// Waits until the marks of locked rows are to be tried again. Returns false without such marks.
-    pub(crate) async fn until_held_due(&self) -> bool {
-        let Some(due) = self.held_due() else { return false };
-        tokio::time::sleep_until(due).await;
-        true
-    }
-
-    /// Writes all marks until the deadline. Returns how many are left.
-    pub(crate) async fn write_all(&mut self, deadline: Instant) -> usize {
-        let all = async {
-            while !self.is_empty() || self.until_held_due().await {
-                if self.may_write() {
-                    self.write();
-                }
-                if self.is_writing() && self.next_written().await.error.is_some() {
-                    tokio::time::sleep_until(self.flush_at).await;
-                }
-            }
-        };
-        if timeout_at(deadline, all).await.is_ok() { 0 } else { self.waiting.len().max(1) }
     }
 }
 
@@ -310,7 +309,9 @@ async fn write_batch<S: OutboxStore>(
 /// Returns the results that are certainly stored. The store doesn't report which marks were lost. If there are any,
 /// all their runs are broken, and only dead letters are looked up, because they can alert someone.
 async fn stored_results<S: OutboxStore>(store: &S, marks: Vec<PendingMark>, lost: u64) -> Vec<AttemptResult> {
-    marks.iter().flat_map(|pending| &pending.place).filter(|_| lost == 0).for_each(Unwritten::written);
+    if lost > 0 {
+        marks.iter().flat_map(|pending| &pending.order).for_each(|order| order.set_broken());
+    }
     let results: Vec<_> = marks.into_iter().filter_map(|pending| pending.result).collect();
     if lost == 0 {
         return results;
@@ -342,7 +343,11 @@ async fn write_one_by_one<S: OutboxStore>(
     let mut written = Written::default();
     let mut marks = marks.into_iter();
     while let Some(pending) = marks.next() {
-        if !pending.is_next() {
+        let is_behind = |order: &Arc<RunOrder>| {
+            let mut postponed = written.retry.iter().flat_map(|earlier| &earlier.order);
+            order.is_broken() || postponed.any(|earlier| Arc::ptr_eq(earlier, order))
+        };
+        if pending.order.as_ref().is_some_and(is_behind) {
             written.retry.push(pending);
             continue;
         }
@@ -364,6 +369,7 @@ async fn write_one_by_one<S: OutboxStore>(
             written.error = Some(error);
         } else {
             tracing::error!(id = pending.mark.id.0, %error, "the database keeps rejecting a mark; its row is recovered when the lease expires");
+            pending.order.iter().for_each(|order| order.set_broken());
             written.lost += 1;
         }
     }
@@ -377,16 +383,14 @@ mod tests {
 
     #[test]
     fn a_key_is_claimed_again_only_when_its_run_has_ended() {
-        let frees = |transition, place: &Place| {
+        let frees = |transition, is_last| {
             let mark = Mark { id: RowId(1), token: LeaseToken::new(), transition, is_replay: false };
-            PendingMark::new(mark, None, true, Some(place.clone())).frees(Table::Outbox)
+            PendingMark::new(mark, None, true).in_run(None, is_last, Vec::new()).frees(Table::Outbox)
         };
-        let first = Place::default();
-        let last = first.next();
-        assert!(!frees(Transition::Dispatched, &first));
-        assert!(frees(Transition::Dispatched, &last));
+        assert!(!frees(Transition::Dispatched, false));
+        assert!(frees(Transition::Dispatched, true));
         assert!(
-            frees(Transition::Release, &first) && frees(Transition::Dead(AttemptOutcome::default()), &first)
+            frees(Transition::Release, false) && frees(Transition::Dead(AttemptOutcome::default()), false)
         );
     }
 }

@@ -2,9 +2,9 @@
 //!
 //! Leaving an event only saves deliveries, and keeps the order between its handlers. A wrong guess loses nothing.
 
-use super::config::RelayConfig;
 use crate::{
     event::EventName,
+    relay::{config::RelayConfig, gate::OpenRoute},
     router::Router,
     store::{
         Control,
@@ -24,15 +24,15 @@ pub(crate) struct Plan {
     /// The handlers that are handed over, for each route of the router.
     pub(super) hand_over: Vec<Vec<String>>,
     /// The handlers that have queues.
-    pub(super) queues: BTreeSet<String>,
+    pub(in crate::relay) queues: BTreeSet<String>,
     /// The queues that this relay needs.
-    pub(super) needed: BTreeSet<String>,
+    pub(in crate::relay) needed: BTreeSet<String>,
     /// Events that this relay doesn't claim, and why.
     pub(super) deferred: BTreeMap<EventName, String>,
     /// Those of them that wait for a program which isn't running.
     pub(super) awaited: BTreeMap<EventName, String>,
-    /// The events that it claims from each table, and whether their rows are handed over to some handler.
-    open: [Vec<(EventName, bool)>; 2],
+    /// The events that it claims from each table.
+    open: [Vec<OpenRoute>; 2],
 }
 
 /// A relay that makes a plan.
@@ -47,7 +47,7 @@ pub(super) struct Planner<'a> {
 type Ids<'a> = BTreeSet<&'a str>;
 
 impl Plan {
-    pub(super) fn open(&self, table: Table) -> &[(EventName, bool)] {
+    pub(in crate::relay) fn open(&self, table: Table) -> &[OpenRoute] {
         &self.open[table as usize]
     }
 }
@@ -61,7 +61,7 @@ impl Planner<'_> {
             router.subscribers().filter(|own| own.is_independent).map(|own| own.id).collect();
         plan.needed.extend(independent.iter().map(|id| (*id).to_owned()));
         let has_queue = |id: &&str| control.queues.contains(*id);
-        for route in router.routes() {
+        for (place, route) in router.routes().iter().enumerate() {
             let (names, ours): (_, Ids<'_>) = (router.names_of(route), router.readers(route).collect());
             let missing = &control.owed(&names, route.version) - &ours;
             let awaited = self.away_program(route, &ours, &missing);
@@ -76,11 +76,17 @@ impl Planner<'_> {
             let handed: Vec<_> = handed.map(str::to_owned).collect();
             match reason {
                 Some(reason) => drop(plan.deferred.insert(route.clone(), reason)),
-                None => plan.open[Table::Outbox as usize].push((route.clone(), !handed.is_empty())),
+                None => plan.open[Table::Outbox as usize]
+                    .push(OpenRoute { route: place, hands_over: !handed.is_empty() }),
             }
             plan.hand_over.push(handed);
-            let queued = ours.into_iter().filter(has_queue).map(|id| (queue_event(id, route), false));
-            plan.open[Table::Deliveries as usize].extend(queued);
+            let deliveries = router.routes_in(Table::Deliveries);
+            let queued = ours
+                .into_iter()
+                .filter(has_queue)
+                .filter_map(|id| deliveries.of_event(&queue_event(id, route)));
+            plan.open[Table::Deliveries as usize]
+                .extend(queued.map(|route| OpenRoute { route, hands_over: false }));
         }
         plan
     }

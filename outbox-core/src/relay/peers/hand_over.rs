@@ -2,27 +2,56 @@
 
 use super::plan::Plan;
 use crate::{
+    relay::shared::Shared,
     router::Router,
     row::{ClaimedRow, HandlerState},
-    store::delivery::queue_key,
+    store::{
+        OutboxStore, STORE_TIMEOUT,
+        delivery::{Table, queue_key},
+        with_time_limit,
+    },
 };
 use std::collections::BTreeSet;
 
 /// The hand-overs of one claim.
-pub(super) struct HandOvers<'a> {
-    pub(super) plan: &'a Plan,
-    pub(super) router: &'a Router,
+pub(in crate::relay) struct HandOvers<'a> {
+    plan: &'a Plan,
+    router: &'a Router,
     /// The keys of deliveries that are open, or will be when the earlier rows of this claim are marked. A handler gets the
     /// later events of such a key behind them.
-    pub(super) behind: BTreeSet<String>,
+    behind: BTreeSet<String>,
 }
 
-impl HandOvers<'_> {
+impl<'a> HandOvers<'a> {
+    /// Finds out which handlers are behind with the keys of these rows. The claim came after the marks of all earlier rows, so
+    /// their deliveries are visible. Returns `None` if the store fails.
+    pub(in crate::relay) async fn read<S: OutboxStore>(
+        shared: &'a Shared<S>,
+        plan: &'a Plan,
+        table: Table,
+        rows: &[ClaimedRow],
+    ) -> Option<Self> {
+        let mut hand_overs = Self { plan, router: &shared.router, behind: BTreeSet::new() };
+        let keys = if table == Table::Outbox { hand_overs.keys_to_check(rows) } else { BTreeSet::new() };
+        if !keys.is_empty() {
+            let open = with_time_limit(STORE_TIMEOUT, shared.store.open_queue_keys(&keys)).await;
+            // Under the name of the claim, so that the relay is healthy again after the next one.
+            hand_overs.behind = shared.record("claim", open)?;
+        }
+        Some(hand_overs)
+    }
+
+    /// Whether the plan leaves a row to other relays.
+    pub(in crate::relay) fn is_deferred(&self, row: &ClaimedRow) -> bool {
+        !self.plan.deferred.is_empty() && self.plan.deferred.contains_key(&row.envelope.event_name())
+    }
+
     /// The keys of deliveries that these rows would overtake if their handlers were called.
-    pub(super) fn keys_to_check(&self, rows: &[ClaimedRow]) -> BTreeSet<String> {
+    fn keys_to_check(&self, rows: &[ClaimedRow]) -> BTreeSet<String> {
         let mut keys = BTreeSet::new();
         for row in rows.iter().filter(|_| !self.plan.queues.is_empty()) {
-            let (Some(key), Some(route)) = (&row.envelope.ordering_key, self.router.route_of(&row.envelope))
+            let (Some(key), Some(route)) =
+                (&row.envelope.ordering_key, self.router.routes_in(Table::Outbox).of_message(&row.envelope))
             else {
                 continue;
             };
@@ -38,7 +67,7 @@ impl HandOvers<'_> {
 
     /// Returns the handlers that a row is handed over to, and marks them as done in it, so that they aren't called. Rows come in
     /// their order.
-    pub(super) fn take(&mut self, route: usize, row: &mut ClaimedRow) -> Vec<String> {
+    pub(in crate::relay) fn take(&mut self, route: usize, row: &mut ClaimedRow) -> Vec<String> {
         if self.plan.queues.is_empty() {
             return Vec::new();
         }

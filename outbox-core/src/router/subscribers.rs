@@ -1,11 +1,8 @@
-//! What a relay registers of its router, and the router of its deliveries.
+//! What a relay registers of its router.
 
 use super::{Entry, Router};
-use crate::{
-    event::EventName,
-    store::delivery::{queue_event, split_queue_name},
-};
-use std::collections::{BTreeMap, BTreeSet};
+use crate::event::EventName;
+use std::collections::BTreeSet;
 
 /// A handler or publication, as the registry knows it.
 #[derive(Clone, Copy, Debug)]
@@ -18,29 +15,6 @@ pub(crate) struct Subscriber<'a> {
 }
 
 impl Router {
-    /// The router of the table of deliveries. It has a route for each handler and each event that this reads.
-    pub(crate) fn of_deliveries(&self) -> Self {
-        let mut routes = BTreeMap::new();
-        for (route, readers) in self.routes.iter().zip(&*self.readers) {
-            routes.extend(
-                readers.iter().map(|index| (queue_event(&self.entries[*index].id, route), vec![*index])),
-            );
-        }
-        Self {
-            routes: routes.keys().cloned().collect(),
-            readers: routes.into_values().collect(),
-            ..self.clone()
-        }
-    }
-
-    /// For each route, the number of the group with which it shares its part of a relay's slots and rows. Each event of the
-    /// outbox is a group, and so are all deliveries of a handler.
-    pub(crate) fn groups(&self) -> Vec<usize> {
-        let handler = |route: &EventName| split_queue_name(&route.name).map(|(id, _)| id.to_owned());
-        let groups = self.routes.chunk_by(|a, b| handler(a).is_some() && handler(a) == handler(b));
-        groups.enumerate().flat_map(|(group, routes)| routes.iter().map(move |_| group)).collect()
-    }
-
     pub(crate) fn subscribers(&self) -> impl Iterator<Item = Subscriber<'_>> {
         self.entries.iter().map(|Entry { id, name, is_independent, .. }| Subscriber {
             id,
@@ -51,7 +25,7 @@ impl Router {
 
     /// The name of a route, and then the other names of its event.
     pub(crate) fn names_of<'a>(&self, route: &'a EventName) -> Vec<&'a str> {
-        let events = self.entries_for(self.routes.binary_search(route).ok()).flat_map(|entry| &entry.events);
+        let events = self.entries_for(route).flat_map(|entry| &entry.events);
         let same = events.filter(|event| event.names().any(|name| name == route.name));
         let others: BTreeSet<_> =
             same.flat_map(|event| event.names()).filter(|name| *name != route.name).collect();
@@ -61,15 +35,12 @@ impl Router {
     /// The handlers that share an ordered event with another one, and aren't independent.
     pub(crate) fn in_step(&self) -> BTreeSet<&str> {
         let mut ids = BTreeSet::new();
-        for (place, route) in self.routes.iter().enumerate() {
+        for route in self.routes() {
             let is_ordered = |entry: &&Entry| {
                 entry.events.iter().any(|event| event.event_type == route.name && event.ordering.is_ordered())
             };
-            let ordinary: Vec<_> = self
-                .entries_for(Some(place))
-                .filter(|entry| !entry.is_independent)
-                .filter(is_ordered)
-                .collect();
+            let ordinary: Vec<_> =
+                self.entries_for(route).filter(|entry| !entry.is_independent).filter(is_ordered).collect();
             ids.extend(ordinary.iter().filter(|_| ordinary.len() > 1).map(|entry| entry.name()));
         }
         ids

@@ -1,13 +1,13 @@
 //! Calls handlers with [`AtMostOnce`]: records each call before it begins, and decides what an unfinished record means.
 
-use super::{Caller, Entry, Router};
+use super::shared::Shared;
 use crate::{
-    handler::{AtMostOnce, Call, ErasedHandler, Happened, MessageContext, States, run_handler},
+    handler::{AtMostOnce, Call, ErasedHandler, Happened, MessageContext, run_handler},
+    router::Entry,
     row::{ClaimedRow, ErrorClass, Failure, HandlerReport, LeaseToken},
-    store::{Effect, EffectChange, EffectState, StoreError},
+    store::{Effect, EffectChange, EffectState, OutboxStore, STORE_TIMEOUT, StoreError, with_time_limit},
 };
 use chrono::{SubsecRound, Utc};
-use std::sync::Arc;
 
 /// How often the end of a call is written before the relay goes on without it.
 const TRIES: usize = 3;
@@ -15,11 +15,10 @@ const TRIES: usize = 3;
 const UNFINISHED: &str = "an earlier call has ended without a result";
 
 /// One attempt of a handler.
-pub(super) struct Once<'a, C> {
+pub(super) struct Once<'a, S> {
+    pub(super) shared: &'a Shared<S>,
     pub(super) entry: &'a Entry,
-    pub(super) caller: &'a C,
     pub(super) message: &'a MessageContext,
-    pub(super) states: &'a Arc<States>,
 }
 
 /// Turns the failure of a call that may have had its effect into a dead letter.
@@ -28,39 +27,42 @@ pub(super) fn uncertain(failure: &Failure) -> Failure {
     Failure::new(ErrorClass::Uncertain, &format!("{advice}: {}", failure.error))
 }
 
-impl Router {
-    /// Reports the calls that earlier claims of a row have left without a result, for a row that calls no handler any more.
-    pub(crate) async fn unfinished_calls(
-        &self,
-        route: Option<usize>,
-        row: &ClaimedRow,
-        caller: &impl Caller,
-    ) -> Result<Vec<HandlerReport>, StoreError> {
-        let mut reports = Vec::new();
-        for entry in self.pending(route, row).filter(|entry| entry.is_once && row.claims > 1) {
-            let read = EffectChange {
-                message_id: row.envelope.message_id,
-                handler: &entry.id,
-                from: None,
-                to: None,
-            };
-            let Some(earlier) =
-                caller.change_effect(&read).await?.filter(|earlier| earlier.state != EffectState::Done)
-            else {
-                continue;
-            };
-            let reported = Effect { state: EffectState::Uncertain, replay: row.replay, ..earlier };
-            caller
-                .change_effect(&EffectChange { from: Some(reported.token), to: Some(&reported), ..read })
-                .await?;
-            let result = Err(uncertain(&Failure::new(ErrorClass::Uncertain, UNFINISHED)));
-            reports.push(HandlerReport { handler: Some(entry.id.to_string()), result });
-        }
-        Ok(reports)
-    }
+async fn change_effect<S: OutboxStore>(
+    shared: &Shared<S>,
+    change: &EffectChange<'_>,
+) -> Result<Option<Effect>, StoreError> {
+    with_time_limit(STORE_TIMEOUT, shared.store.change_effect(change)).await
 }
 
-impl<C: Caller> Once<'_, C> {
+/// Reports the calls that earlier claims of a row have left without a result, for a row that calls its `handlers` no more.
+pub(super) async fn unfinished_calls<S: OutboxStore>(
+    shared: &Shared<S>,
+    handlers: &[usize],
+    row: &ClaimedRow,
+) -> Result<Vec<HandlerReport>, StoreError> {
+    let mut reports = Vec::new();
+    for handler in handlers {
+        let entry = shared.router.entry(*handler);
+        if !entry.is_once || row.claims <= 1 {
+            continue;
+        }
+        let read =
+            EffectChange { message_id: row.envelope.message_id, handler: &entry.id, from: None, to: None };
+        let Some(earlier) =
+            change_effect(shared, &read).await?.filter(|earlier| earlier.state != EffectState::Done)
+        else {
+            continue;
+        };
+        let reported = Effect { state: EffectState::Uncertain, replay: row.replay, ..earlier };
+        change_effect(shared, &EffectChange { from: Some(reported.token), to: Some(&reported), ..read })
+            .await?;
+        let result = Err(uncertain(&Failure::new(ErrorClass::Uncertain, UNFINISHED)));
+        reports.push(HandlerReport { handler: Some(entry.id.to_string()), result });
+    }
+    Ok(reports)
+}
+
+impl<S: OutboxStore> Once<'_, S> {
     /// Returns the result, and whether a failure is [`uncertain`]. Until then it keeps its class, so that timeouts open the
     /// circuit. Otherwise a provider that hangs would turn a whole backlog into dead letters.
     pub(super) async fn call(self) -> (Result<(), Failure>, bool) {
@@ -137,8 +139,9 @@ impl<C: Caller> Once<'_, C> {
     }
 
     async fn invoke(&self, function: &ErasedHandler, once: &AtMostOnce) -> Result<(), Failure> {
-        let call =
-            Call::new(self.entry.id.clone(), self.entry.for_call(self.message), None, self.states.clone());
+        // The time limit counts from now.
+        let message = self.message.for_call(self.message.event_name(), self.entry.timeout);
+        let call = Call::new(self.entry.id.clone(), message, None, self.shared.router.states().clone());
         run_handler(function, call.with_once(once.clone())).await
     }
 
@@ -160,6 +163,6 @@ impl<C: Caller> Once<'_, C> {
         let change =
             EffectChange { message_id: self.message.message_id(), handler: &self.entry.id, from, to };
         let not_called = |error| Failure::new(ErrorClass::Unavailable, &format!("not called: {error}"));
-        self.caller.change_effect(&change).await.map_err(not_called)
+        change_effect(self.shared, &change).await.map_err(not_called)
     }
 }

@@ -1,4 +1,4 @@
-//! Decides when to claim next: at once while batches are full, with growing waits while nothing is found.
+//! Step 1: decides when to claim next: at once while batches are full, with growing waits while nothing is found.
 
 use super::config::RelayConfig;
 use crate::{
@@ -20,7 +20,7 @@ pub(crate) enum ClaimResult {
     Failed,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct PollTimer {
     min: Duration,
     max: Duration,

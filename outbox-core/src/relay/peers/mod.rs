@@ -3,13 +3,15 @@
 //! Each claim returns the version of the registry as of the moment when it saw its rows. If it is new, the relay reads the
 //! registry before it starts the rows. So a handler that is registered misses no event that is stored afterwards.
 
-use super::{
-    RelayError,
-    config::is_of_this_process,
-    context::RelayContext,
-    plan::{Plan, Planner},
-    registration::register,
-};
+mod hand_over;
+mod plan;
+mod registration;
+
+pub(super) use hand_over::HandOvers;
+pub(super) use plan::Plan;
+pub(super) use registration::rename_problems;
+
+use super::{RelayError, config::is_of_this_process, shared::Shared};
 use crate::{
     event::UNREADABLE_MESSAGE,
     store::{
@@ -18,50 +20,85 @@ use crate::{
     },
     tuning::{HEARTBEAT_EXPIRY, HEARTBEAT_INTERVAL},
 };
-use std::{collections::BTreeSet, sync::Arc};
+use plan::Planner;
+use registration::register;
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
 use tokio::time::Instant;
 
-impl<S: OutboxStore> RelayContext<S> {
+/// A relay's view of the other relays and of the operators' commands.
+pub(super) struct Peers<S> {
+    shared: Arc<Shared<S>>,
+    known: Mutex<Known>,
+}
+
+/// What the relay has last read and written of the table `outbox_control`.
+#[derive(Default)]
+struct Known {
+    plan: Arc<Plan>,
+    announced: Option<Instant>,
+}
+
+impl<S: OutboxStore> Peers<S> {
+    pub(super) fn new(shared: Arc<Shared<S>>) -> Self {
+        Self { shared, known: Mutex::default() }
+    }
+
+    pub(super) fn shared(&self) -> &Arc<Shared<S>> {
+        &self.shared
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        // No user code runs while the lock is held.
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn plan(&self) -> Arc<Plan> {
+        self.known().plan.clone()
+    }
+
     /// Announces the handlers of this relay to the others.
-    pub(crate) async fn announce(&self) -> Result<(), StoreError> {
-        self.announce_for(&self.config.program).await
+    pub(super) async fn announce(&self) -> Result<(), StoreError> {
+        self.announce_for(&self.shared.config.program).await
     }
 
     /// Without a program, the store remembers nothing when the relay is gone.
     async fn announce_for(&self, program: &str) -> Result<(), StoreError> {
-        let handlers = self.router.handler_sets();
-        let publications: Vec<_> = self.router.publication_entries().map(|(id, _)| id).collect();
+        let handlers = self.shared.router.handler_sets();
+        let publications: Vec<_> = self.shared.router.publication_entries().map(|(id, _)| id).collect();
         let announced = self.known().announced;
         let announcement = Announcement {
-            relay: &self.name,
+            relay: &self.shared.name,
             program,
             handlers: &handlers,
             publications: &publications,
-            proceed: self.router.proceed(),
+            proceed: self.shared.router.proceed(),
             lasts: HEARTBEAT_EXPIRY,
             // The others have forgotten an expired announcement.
             is_new: announced.is_none_or(|at| at.elapsed() + HEARTBEAT_INTERVAL >= HEARTBEAT_EXPIRY),
-            now: self.now,
+            now: self.shared.now,
         };
         let asked = Instant::now();
-        with_time_limit(STORE_TIMEOUT, self.store.announce(&announcement)).await?;
-        self.known().announced = Some(asked).filter(|_| program == self.config.program);
+        with_time_limit(STORE_TIMEOUT, self.shared.store.announce(&announcement)).await?;
+        self.known().announced = Some(asked).filter(|_| program == self.shared.config.program);
         Ok(())
     }
 
     /// Rejects a consumer on the tables of the service's own events, if both run in this process. Received events would be
     /// published again, and those without a handler would be skipped.
-    pub(crate) async fn check_tables(&self) -> Result<(), RelayError> {
+    pub(super) async fn check_tables(&self) -> Result<(), RelayError> {
         // Both have announced themselves when they look, so one of two that start together sees the other.
         self.announce_for("").await?;
         let receives = |handlers: &HandlerSets| handlers.contains_key(&UNREADABLE_MESSAGE.event_name());
-        let ours = receives(&self.router.handler_sets());
+        let ours = receives(&self.shared.router.handler_sets());
         let differs =
             |relay: &LiveRelay| is_of_this_process(&relay.name) && receives(&relay.handlers) != ours;
         if !self.control().await?.relays.iter().any(differs) {
             return Ok(());
         }
-        with_time_limit(STORE_TIMEOUT, self.store.withdraw(&self.name)).await?;
+        with_time_limit(STORE_TIMEOUT, self.shared.store.withdraw(&self.shared.name)).await?;
         Err(RelayError::SharedTables)
     }
 
@@ -72,10 +109,10 @@ impl<S: OutboxStore> RelayContext<S> {
         let is_fresh = |id: &str| {
             let handler = control.registry.handlers.get(id);
             let seen_at = handler.and_then(|handler| handler.seen_at().or(handler.needed_at));
-            seen_at.map_or(self.config.program.is_empty(), |at| control.age(at) < HEARTBEAT_INTERVAL)
+            seen_at.map_or(self.shared.config.program.is_empty(), |at| control.age(at) < HEARTBEAT_INTERVAL)
         };
         let is_known = wanted.registry.has_rules_of(&control.registry) && wanted.queues == control.queues;
-        if is_known && self.router.subscribers().all(|own| is_fresh(own.id)) {
+        if is_known && self.shared.router.subscribers().all(|own| is_fresh(own.id)) {
             return self.apply(control).await.map(drop);
         }
         self.register(true).await?;
@@ -83,24 +120,30 @@ impl<S: OutboxStore> RelayContext<S> {
     }
 
     pub(super) async fn control(&self) -> Result<Control, StoreError> {
-        with_time_limit(STORE_TIMEOUT, self.store.control(self.now)).await
+        with_time_limit(STORE_TIMEOUT, self.shared.store.control(self.shared.now)).await
     }
 
     fn plan_for(&self, control: &Control) -> Plan {
-        Planner { control, router: &self.router, config: &self.config, is_alone: self.now.is_some() }.plan()
+        Planner {
+            control,
+            router: &self.shared.router,
+            config: &self.shared.config,
+            is_alone: self.shared.now.is_some(),
+        }
+        .plan()
     }
 
     fn add_to(&self, control: &mut Control, is_start: bool) {
-        register(control, &self.router, &self.config, is_start);
+        register(control, &self.shared.router, &self.shared.config, is_start);
         self.plan_for(control).needed.iter().for_each(|handler| control.need_queue(handler));
     }
 
     /// Registers the handlers of this relay, and opens the queues that it needs. Returns whether deliveries of retired handlers
     /// may be left to delete.
-    pub(crate) async fn register(&self, is_start: bool) -> Result<bool, StoreError> {
+    pub(super) async fn register(&self, is_start: bool) -> Result<bool, StoreError> {
         let change = |control: &mut Control| self.add_to(control, is_start);
-        let update = RegistryUpdate { change: &change, now: self.now };
-        let deleted = with_time_limit(STORE_TIMEOUT, self.store.update_registry(&update)).await?;
+        let update = RegistryUpdate { change: &change, now: self.shared.now };
+        let deleted = with_time_limit(STORE_TIMEOUT, self.shared.store.update_registry(&update)).await?;
         if deleted > 0 {
             tracing::info!(deliveries = deleted, "deleted deliveries that their handlers are no longer owed");
         }
@@ -108,7 +151,7 @@ impl<S: OutboxStore> RelayContext<S> {
     }
 
     /// Reads and applies the pauses and the registry.
-    pub(crate) async fn read_control(&self) -> Result<Arc<Plan>, StoreError> {
+    pub(super) async fn read_control(&self) -> Result<Arc<Plan>, StoreError> {
         self.apply(self.control().await?).await
     }
 
@@ -122,17 +165,17 @@ impl<S: OutboxStore> RelayContext<S> {
         }
         let stored = |pause: &Pause| match pause {
             Pause::Handler(id) => {
-                let own = self.router.subscribers().find(|own| own.name == Some(id));
+                let own = self.shared.router.subscribers().find(|own| own.name == Some(id));
                 Pause::Handler(own.map_or(id.as_str(), |own| own.id).to_owned())
             }
             other => other.clone(),
         };
         let paused: BTreeSet<_> = control.pauses.iter().map(|entry| stored(&entry.pause)).collect();
         let text: Vec<_> = paused.iter().map(ToString::to_string).collect();
-        if self.gates.set_pauses(paused) {
+        if self.shared.gates.set_pauses(paused) {
             tracing::warn!(paused = text.join(", "), "the pauses have changed");
         }
-        self.health.blocked(self.gates.blockage(&self.router, &plan.awaited));
+        self.shared.health.blocked(self.shared.gates.blockage(&self.shared.router, &plan.awaited));
         let plan = Arc::new(plan);
         let before = std::mem::replace(&mut self.known().plan, plan.clone());
         self.log_changes(&before, &plan);
@@ -140,7 +183,7 @@ impl<S: OutboxStore> RelayContext<S> {
     }
 
     fn log_changes(&self, before: &Plan, plan: &Plan) {
-        let relay = &self.name;
+        let relay = &self.shared.name;
         for event in before.deferred.keys().filter(|event| !plan.deferred.contains_key(event)) {
             tracing::warn!(relay, "{event} is now delivered by this relay again");
         }
@@ -150,7 +193,9 @@ impl<S: OutboxStore> RelayContext<S> {
             }
         }
         let waits = |plan: &Plan, id: &str| plan.needed.contains(id) && !plan.queues.contains(id);
-        for own in self.router.subscribers().filter(|own| waits(plan, own.id) && !waits(before, own.id)) {
+        for own in
+            self.shared.router.subscribers().filter(|own| waits(plan, own.id) && !waits(before, own.id))
+        {
             tracing::warn!(
                 relay,
                 handler = own.id,
@@ -160,11 +205,11 @@ impl<S: OutboxStore> RelayContext<S> {
     }
 
     /// Returns the plan for rows that were claimed under this version of the registry. `None` if it can't be read.
-    pub(crate) async fn plan_of(&self, version: Option<&str>) -> Option<Arc<Plan>> {
+    pub(super) async fn plan_of(&self, version: Option<&str>) -> Option<Arc<Plan>> {
         let plan = self.plan();
         if version.is_none_or(|version| version == plan.version) {
             return Some(plan);
         }
-        self.record("read pauses and other relays", self.read_control().await)
+        self.shared.record("read pauses and other relays", self.read_control().await)
     }
 }

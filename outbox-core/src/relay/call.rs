@@ -1,0 +1,237 @@
+//! Step 5: calls handlers. One function serves a single row, a batch, and the rows of a key that are published at once.
+
+use super::{
+    gate::{Slot, Ticket},
+    once::{Once, uncertain},
+    pace::take_permit,
+    row::{OwnedRow, Row},
+    shared::Shared,
+};
+use crate::{
+    handler::{Call, MessageContext, catch_panic, run_handler},
+    observe::Observed,
+    raise::trace,
+    router::Entry,
+    row::{ClaimedRow, ErrorClass, Failure},
+    store::OutboxStore,
+};
+use std::{
+    collections::HashSet,
+    sync::{Arc, OnceLock},
+    time::Instant,
+};
+use tracing::{Instrument, Span};
+
+const IN_A_BATCH: &str =
+    "the batch can also have had later events of this key. They wait, and run again unless you skip them";
+
+/// Calls the handlers of a row one after the other, or the one handler of a batch. If one fails, the others still run.
+///
+/// Each result is added to its row at once, so that it isn't lost if the task is aborted. Rows of a batch can get none.
+pub(super) async fn call_handlers<S: OutboxStore>(shared: &Shared<S>, rows: &mut [OwnedRow]) {
+    let (first, mut slot) = (rows[0].row.clone(), None);
+    for handler in &first.work.handlers {
+        if call(shared, *handler, rows, &mut slot).await.is_none() {
+            if let [single] = rows {
+                single.cut_short();
+            }
+            return;
+        }
+    }
+}
+
+/// Takes rows through the gate of a handler, and calls it. Returns `None` if the relay stops, or has no slot or permit in time.
+/// The row keeps its `slot` for its later handlers.
+async fn call<S: OutboxStore>(
+    shared: &Shared<S>,
+    handler: usize,
+    rows: &mut [OwnedRow],
+    slot: &mut Option<Slot>,
+) -> Option<()> {
+    let (entry, gate) = (shared.router.entry(handler), shared.gates.get(handler));
+    let (first, slots, half_lease) = (rows[0].row.clone(), rows[0].slots.clone(), shared.config.lease / 2);
+    let mut ticket = Ticket::new(rows[0].take_role(handler), rows.len() > 1);
+    if let Some(tenant_of) = &entry.tenant_of {
+        match catch_panic(|| tenant_of(&rows[0].message(shared, entry))) {
+            Ok(tenant) => ticket.set_tenant(tenant),
+            Err(panic) => {
+                first.report(Some(&entry.id), Err(panic));
+                return Some(());
+            }
+        }
+    }
+    // A row that waits for a tenant, a probe or a message broker takes no slot meanwhile.
+    if let Err(failure) = gate.line_up(&mut ticket).await {
+        first.report(Some(&entry.id), Err(failure));
+        return Some(());
+    }
+    if entry.takes_slot && slot.is_none() {
+        let has_begun = !first.results().reports.is_empty();
+        let latest = if has_begun { crate::clock::now() + half_lease } else { rows[0].begin_by };
+        *slot = Some(slots.take(first.group, latest).await?);
+    }
+    rows.iter_mut().all(|row| row.begin(shared)).then_some(())?;
+    let _running = match &entry.running {
+        Some((_, running)) => Some(slots.wait(crate::clock::now() + half_lease, running.acquire()).await?),
+        None => None,
+    };
+    if let Err(failure) = gate.admit(&mut ticket, &first.work.claimed) {
+        if let [single] = rows {
+            report(shared, handler, &ticket, single, Err(failure));
+        }
+        return Some(());
+    }
+    // After the gate, so that rows which wait use up no permits.
+    if entry.rate.is_some() && !Box::pin(take_permit(shared, handler)).await {
+        return None;
+    }
+    let started = Instant::now();
+    for (owned, result) in invoke(shared, handler, &mut ticket, rows).await {
+        let class = result.as_ref().map_err(|failure| failure.class).copied();
+        let (row, took) = (&*owned.row.work.claimed, started.elapsed());
+        shared.observers.notify(&Observed::Handled { handler: &entry.id, row, took, result: class });
+        report(shared, handler, &ticket, owned, result);
+    }
+    Some(())
+}
+
+/// Rows of a call with their results.
+type Outcomes<'a> = Vec<(&'a OwnedRow, Result<(), Failure>)>;
+
+/// Makes a call that the gate has admitted, and tells the gate its result.
+async fn invoke<'a, S: OutboxStore>(
+    shared: &Shared<S>,
+    handler: usize,
+    ticket: &mut Ticket,
+    rows: &'a mut [OwnedRow],
+) -> Outcomes<'a> {
+    let (entry, gate) = (shared.router.entry(handler), shared.gates.get(handler));
+    if rows.len() > 1 {
+        return Box::pin(invoke_batch(shared, handler, ticket, rows)).await;
+    }
+    let (owned, row) = (&rows[0], &rows[0].row.work.claimed);
+    let message = owned.message(shared, entry);
+    owned.row.results().is_calling = true;
+    let (mut result, is_uncertain) = if entry.is_once {
+        Box::pin(Once { shared, entry, message: &message }.call().instrument(span(entry, row))).await
+    } else {
+        let batch = entry.batch_size.map(|_| [message.clone()].into());
+        let call = Call::new(entry.id.clone(), message, batch, shared.router.states().clone());
+        (run_handler(&*entry.run, call).instrument(span(entry, row)).await, false)
+    };
+    gate.record(ticket, row, &mut result);
+    if is_uncertain {
+        result = result.map_err(|failure| uncertain(&failure));
+    }
+    vec![(owned, result)]
+}
+
+/// The same for several rows. Those without a result get calls of their own, unless they are behind a row that has failed.
+async fn invoke_batch<'a, S: OutboxStore>(
+    shared: &Shared<S>,
+    handler: usize,
+    ticket: &mut Ticket,
+    rows: &'a mut [OwnedRow],
+) -> Outcomes<'a> {
+    let (entry, gate) = (shared.router.entry(handler), shared.gates.get(handler));
+    let messages: Arc<[MessageContext]> = rows.iter().map(|owned| owned.message(shared, entry)).collect();
+    let call =
+        Call::new(entry.id.clone(), messages[0].clone(), Some(messages), shared.router.states().clone());
+    let (id, events) = (&*entry.id, rows.len());
+    let batch_span = tracing::info_span!("outbox.handle_batch", handler = id, events);
+    first_of_keys(rows, &[]).for_each(|owned| owned.row.results().is_calling = true);
+    let confirmed = Arc::new(OnceLock::new());
+    let mut result = if let Some(publication) = entry.publication.clone() {
+        let confirmed = confirmed.clone();
+        let publish =
+            move |call: &Call| Ok(publication.clone().publish_run(call.messages(), confirmed.clone()));
+        run_handler(&publish, call).instrument(batch_span).await
+    } else {
+        run_handler(&*entry.run, call).instrument(batch_span).await
+    };
+    for owned in rows.iter_mut() {
+        owned.row.results().is_calling = false;
+        // Otherwise the rows of a batch that times out would never get calls of their own.
+        owned.begin_by = crate::clock::now() + shared.config.lease / 2;
+    }
+    let mut handled = &rows[..];
+    if entry.publication.is_some() {
+        (handled, result) = (&rows[..confirmed.get().copied().unwrap_or(0)], Ok(()));
+        // So the trace of each event shows its publication.
+        handled.iter().for_each(|owned| drop(span(entry, &owned.row.work.claimed).entered()));
+    }
+    if let Err(failure) = &result {
+        gate.spoil(rows.iter().map(|owned| owned.row.work.claimed.id));
+        // An uncertain effect mustn't be repeated, and during an outage single calls would fail too.
+        if !matches!(failure.class, ErrorClass::Unavailable | ErrorClass::Uncertain) {
+            let error = &failure.error;
+            tracing::warn!(
+                handler = id,
+                events,
+                error,
+                "a batch has failed, so its events are handled one by one"
+            );
+            handled = &[];
+        }
+    }
+    let Some(first) = handled.first() else { return Vec::new() };
+    gate.record(ticket, &first.row.work.claimed, &mut result);
+    let Err(mut failure) = result else { return handled.iter().map(|owned| (owned, Ok(()))).collect() };
+    let is_uncertain = failure.class == ErrorClass::Uncertain;
+    let failed: Vec<_> =
+        first_of_keys(rows, if is_uncertain { shared.router.proceed() } else { &[] }).collect();
+    if is_uncertain && failed.len() < rows.len() {
+        failure.error = Failure::new(failure.class, &format!("{} ({IN_A_BATCH})", failure.error)).error;
+    }
+    failed.into_iter().map(|owned| (owned, Err(failure.clone()))).collect()
+}
+
+/// The rows of a batch that can fail. Those behind them are released, as behind any failed row: claims and replays rely on a
+/// key having one dead letter. Events that `proceed` hold up none.
+fn first_of_keys<'a>(rows: &'a [OwnedRow], proceed: &[&str]) -> impl Iterator<Item = &'a OwnedRow> {
+    let mut held_up = HashSet::new();
+    rows.iter().filter(move |owned| {
+        let Row { run, work, .. } = &*owned.row;
+        if proceed.contains(&&*work.claimed.envelope.event_type) {
+            !held_up.contains(run)
+        } else {
+            held_up.insert(*run)
+        }
+    })
+}
+
+/// Adds the result of a call, or the refusal of the gate, to a row.
+fn report<S>(
+    shared: &Shared<S>,
+    handler: usize,
+    ticket: &Ticket,
+    owned: &OwnedRow,
+    result: Result<(), Failure>,
+) {
+    let entry = shared.router.entry(handler);
+    let result = result.map_err(|failure| match &entry.patience {
+        Some(patience) => patience.apply(&owned.message(shared, entry), failure),
+        None => failure,
+    });
+    if result.as_ref().is_err_and(|failure| failure.class.uses_no_attempt() && !failure.only_this_event) {
+        owned.row.results().awaited.push(ticket.awaited(handler));
+    }
+    owned.row.report(Some(&entry.id), result);
+}
+
+/// The tracing span of one call, linked to the trace of the event.
+fn span(entry: &Entry, row: &ClaimedRow) -> Span {
+    let ClaimedRow { id, envelope, attempts, claims, .. } = row;
+    let span = tracing::info_span!(
+        "outbox.handle",
+        handler = &*entry.id,
+        event = %envelope.event_name(),
+        id = id.0,
+        message_id = %envelope.message_id,
+        correlation_id = envelope.correlation_id,
+        attempt = attempts,
+        claims,
+    );
+    trace::link(&span, || envelope.trace());
+    span
+}

@@ -1,0 +1,392 @@
+//! Step 2: decides which events to claim from a table and how many rows, and asks the store.
+
+use super::{
+    claim_sizer::ClaimSizer,
+    pace::Paces,
+    peers::Peers,
+    running::{Room, Running},
+    shared::Shared,
+    start::{Claim, start},
+    wake::{ClaimResult, PollTimer},
+};
+use crate::{
+    event::EventName,
+    row::{ClaimedRow, LeaseToken, Recovery},
+    store::{ClaimRequest, Claimed, LOCK_TIMEOUT, OutboxStore, StoreError, delivery::Table, with_time_limit},
+    tuning::{FULL_LOOK, PARALLEL_CLAIMS},
+};
+use std::{collections::HashSet, sync::Arc};
+use tokio::time::Instant;
+use tracing::Instrument;
+
+/// The rows of both tables that have ended and aren't marked yet.
+#[derive(Clone, Copy)]
+pub(super) struct Unmarked {
+    /// Those whose write hasn't begun.
+    pub(super) waiting: usize,
+    pub(super) is_any: bool,
+}
+
+/// The result of a recovery.
+pub(super) struct Recovered {
+    pub(super) rows: usize,
+    pub(super) has_more: bool,
+}
+
+/// What one claim asks for.
+#[derive(Clone, Copy)]
+struct Wanted<'a> {
+    routes: &'a [EventName],
+    token: LeaseToken,
+    rows: usize,
+    rows_of_event: usize,
+    payload_bytes: u64,
+    /// Whether more rows would be of no use. Such a claim says nothing about the backlog.
+    is_exact: bool,
+}
+
+impl<'a> Wanted<'a> {
+    fn exactly(routes: &'a [EventName], rows: usize, payload_bytes: u64) -> Self {
+        Self { routes, token: LeaseToken::new(), rows, rows_of_event: rows, payload_bytes, is_exact: true }
+    }
+
+    fn may_grow(&self) -> bool {
+        !self.is_exact && self.rows > 1
+    }
+
+    fn most(&self) -> usize {
+        self.rows.min(self.rows_of_event)
+    }
+
+    fn request<'b, S>(&self, shared: &'b Shared<S>) -> ClaimRequest<'b>
+    where
+        'a: 'b,
+    {
+        let limit = |rows| u32::try_from(rows).unwrap_or(u32::MAX);
+        ClaimRequest {
+            claimed_by: &shared.name,
+            token: self.token,
+            lease: shared.config.lease,
+            limit: limit(self.rows),
+            event_limit: limit(self.rows_of_event),
+            max_bytes: self.payload_bytes,
+            max_crashes: shared.config.max_crashes,
+            routes: self.routes,
+            proceed: shared.router.proceed(),
+            since: None,
+            now: shared.now,
+        }
+    }
+}
+
+/// The claims from one table.
+#[expect(clippy::struct_excessive_bools, reason = "each is a fact about the last claims")]
+pub(super) struct Feed<S> {
+    shared: Arc<Shared<S>>,
+    peers: Arc<Peers<S>>,
+    table: Table,
+    pub(super) running: Running<S>,
+    pub(super) timer: PollTimer,
+    /// Whether a claim has seen a row that waits for a relay which runs nothing else.
+    pub(super) needs_idle_relay: bool,
+    paces: Paces,
+    unordered_sizer: ClaimSizer,
+    ordered_sizer: ClaimSizer,
+    /// Which kind of rows the next claim begins with.
+    ordered_first: bool,
+    /// Whether the last claim left out events because the relay held enough of their rows.
+    left_out: bool,
+    /// When an ordered claim last found nothing while rows of this relay were unfinished. Those rows held all keys.
+    found_no_key_at: Option<Instant>,
+    /// Whether the last ordered claim has probably taken all keys again, so that the next one would be in vain.
+    skips_ordered: bool,
+}
+
+impl<S: OutboxStore> Feed<S> {
+    pub(super) fn new(peers: Arc<Peers<S>>, table: Table) -> Self {
+        let shared = peers.shared().clone();
+        Self {
+            running: Running::new(shared.clone(), table),
+            timer: PollTimer::new(&shared.config),
+            shared,
+            peers,
+            table,
+            needs_idle_relay: false,
+            paces: Paces::default(),
+            unordered_sizer: ClaimSizer::unordered(),
+            ordered_sizer: ClaimSizer::ordered(),
+            ordered_first: true,
+            left_out: false,
+            found_no_key_at: None,
+            skips_ordered: false,
+        }
+    }
+
+    /// Whether there is room for at least half of a claim.
+    pub(super) fn wants_rows(&self, unmarked: Unmarked) -> bool {
+        let room = self.room(unmarked);
+        room.payload_bytes > 0 && room.rows * 2 >= self.shared.config.batch_size as usize
+    }
+
+    /// Whether events that the last claim left out can be claimed again.
+    pub(super) fn has_room_again(&self) -> bool {
+        self.left_out && !self.running.is_any_crowded()
+    }
+
+    /// Marks have freed ordering keys, or have made deliveries.
+    pub(super) fn rows_are_free(&mut self) {
+        self.skips_ordered = false;
+        self.timer.claim_now();
+    }
+
+    /// Claims, unless an outage postpones it, and schedules the next claim.
+    pub(super) async fn poll(&mut self, unmarked: Unmarked) {
+        let began = Instant::now();
+        // Otherwise a claim that fails before it finds out would be repeated at once.
+        self.left_out = false;
+        // Most relays have no queues, and don't ask for deliveries.
+        let result = if self.table == Table::Deliveries && self.peers.plan().open(self.table).is_empty() {
+            ClaimResult::Empty
+        } else if self.shared.outage.may_try() {
+            let span = tracing::debug_span!("outbox.claim", relay = self.shared.name);
+            let found = self.claim(unmarked).instrument(span).await;
+            let operation = if self.table == Table::Outbox { "claim" } else { "claim deliveries" };
+            self.shared.record(operation, found).unwrap_or(ClaimResult::Failed)
+        } else {
+            ClaimResult::Failed
+        };
+        self.timer.claimed(result);
+        self.timer.claim_by(self.paces.next_permit(began));
+    }
+
+    /// Claims rows of the events that the gates allow, and starts them.
+    pub(super) async fn claim(&mut self, unmarked: Unmarked) -> Result<ClaimResult, StoreError> {
+        let (shared, plan) = (self.shared.clone(), self.peers.plan());
+        let mut routes = shared.gates.claimable(&shared.router, self.table, plan.open(self.table));
+        let claimable = routes.len();
+        routes.retain(|route| !self.running.is_route_crowded(*route));
+        self.left_out = routes.len() < claimable;
+        let by_rate = self.paces.sort(&shared.router, &plan, self.table, routes);
+        let mut rated_rows = 0;
+        for (handler, routes) in &by_rate.busy {
+            rated_rows += self.claim_rated(*handler, routes, unmarked).await?;
+        }
+        let room = self.room(unmarked);
+        if !by_rate.idle.is_empty() && room.rows > 0 {
+            // One row shows that a handler has work again.
+            let wanted =
+                Wanted { rows_of_event: 1, ..Wanted::exactly(&by_rate.idle, room.rows, room.payload_bytes) };
+            rated_rows += self.claim_both_kinds(wanted, unmarked).await?;
+        }
+        let Room { rows, rows_of_event, payload_bytes } = self.room(unmarked);
+        let wanted = Wanted {
+            rows_of_event,
+            is_exact: false,
+            ..Wanted::exactly(&by_rate.unlimited, rows, payload_bytes)
+        };
+        let claimed = if wanted.routes.is_empty() || rows == 0 {
+            0
+        } else {
+            self.claim_both_kinds(wanted, unmarked).await?
+        };
+        Ok(match claimed {
+            0 if rated_rows == 0 => ClaimResult::Empty,
+            1.. if claimed >= wanted.most() => ClaimResult::Full,
+            _ => ClaimResult::Partial,
+        })
+    }
+
+    /// Claims as many rows of a handler as it has permits.
+    async fn claim_rated(
+        &mut self,
+        handler: usize,
+        routes: &[EventName],
+        unmarked: Unmarked,
+    ) -> Result<usize, StoreError> {
+        let Some(allowance) = self.paces.allowance(&self.shared, handler).await else { return Ok(0) };
+        let room = self.room(unmarked);
+        let (wanted, mut claimed) = (allowance.rows.min(room.rows).min(room.rows_of_event), 0);
+        // During a backlog, a recovery at any other moment would find no permit.
+        if let recovery @ Recovery::Beside { slots: slots @ 1.., .. } = self.running.recovery()
+            && wanted > 0
+        {
+            claimed += self.recover_from(routes, recovery, wanted.min(slots as usize)).await?;
+        }
+        if claimed < wanted {
+            let rest = Wanted::exactly(routes, wanted - claimed, room.payload_bytes);
+            claimed += self.claim_both_kinds(rest, unmarked).await?;
+        }
+        self.paces.claimed(&allowance, wanted, claimed);
+        Ok(claimed)
+    }
+
+    /// Claims rows with and without an ordering key. The kind that was found last time comes first, because its events
+    /// are handled sooner. When it leaves no room for the other one, that one is next.
+    async fn claim_both_kinds(
+        &mut self,
+        mut wanted: Wanted<'_>,
+        unmarked: Unmarked,
+    ) -> Result<usize, StoreError> {
+        let mut counts = Vec::with_capacity(2);
+        for ordered in [self.ordered_first, !self.ordered_first] {
+            let count = if ordered {
+                self.claim_ordered(wanted, unmarked).await?
+            } else {
+                self.claim_unordered(wanted).await?
+            };
+            counts.push(count);
+            wanted.rows = wanted.rows.saturating_sub(count);
+            if wanted.rows == 0 {
+                break;
+            }
+        }
+        if counts.len() == 1 || (counts[0] == 0 && counts[1] > 0) {
+            self.ordered_first = !self.ordered_first;
+        }
+        Ok(counts.iter().sum())
+    }
+
+    async fn claim_unordered(&mut self, wanted: Wanted<'_>) -> Result<usize, StoreError> {
+        let (shared, asked) = (self.shared.clone(), crate::clock::now());
+        let wanted = self.enlarged(wanted, &self.unordered_sizer, PARALLEL_CLAIMS);
+        let since = if wanted.is_exact { None } else { self.unordered_sizer.since(wanted.routes) };
+        let request = ClaimRequest { since, ..wanted.request(&shared) };
+        let claim = || with_time_limit(LOCK_TIMEOUT, shared.store.claim(&request));
+        let answers = if wanted.may_grow() && self.claims_are_enlarged() {
+            // At once, because the handlers of one are done before the next one is answered. The token is the same, but
+            // no row is claimed by both.
+            let (first, second) = tokio::join!(claim(), claim());
+            vec![first, second]
+        } else {
+            vec![claim().await]
+        };
+        let is_idle = self.running.is_idle_except_publishing();
+        let (mut count, mut error) = (0, None);
+        for answer in answers {
+            match answer {
+                Ok(claimed) => {
+                    let is_full = wanted.may_grow() && claimed.rows.len() >= wanted.most();
+                    if is_full || !(wanted.is_exact || self.waits_for_brokers()) {
+                        self.unordered_sizer.claimed(is_full, is_idle, claimed.oldest);
+                    }
+                    count += self.start(claimed, wanted.token, asked).await;
+                }
+                Err(failed) => error = Some(failed),
+            }
+        }
+        let Some(error) = error else { return Ok(count) };
+        self.unordered_sizer.failed();
+        if count == 0 {
+            return Err(error);
+        }
+        // The rows of the other claim are handled, and the next claim shows whether the store still fails.
+        shared.record("claim", Err::<(), _>(error));
+        Ok(count)
+    }
+
+    async fn claim_ordered(&mut self, wanted: Wanted<'_>, unmarked: Unmarked) -> Result<usize, StoreError> {
+        // The marks of those keys start the next claim, or else the next poll.
+        if wanted.may_grow() && std::mem::take(&mut self.skips_ordered) {
+            return Ok(0);
+        }
+        let (shared, asked) = (self.shared.clone(), crate::clock::now());
+        let wanted = self.enlarged(wanted, &self.ordered_sizer, 1);
+        let since = if wanted.is_exact { None } else { self.ordered_sizer.since(wanted.routes) };
+        let request = ClaimRequest { since, ..wanted.request(&shared) };
+        let claim = shared.store.claim_ordered(&request, self.running.recovery());
+        let claimed =
+            with_time_limit(LOCK_TIMEOUT, claim).await.inspect_err(|_| self.ordered_sizer.failed())?;
+        // Other relays hold some keys, so a claim can be smaller than the backlog.
+        let is_full = wanted.may_grow() && claimed.rows.len() * 4 >= wanted.most();
+        // A smaller claim has no meaning while marks are being written: their keys wait for them.
+        if is_full || !(unmarked.is_any || wanted.is_exact || self.waits_for_brokers()) {
+            self.ordered_sizer.claimed(is_full, self.running.is_idle_except_publishing(), claimed.oldest);
+        }
+        if wanted.may_grow() {
+            self.note_keys(&claimed.rows, unmarked);
+        }
+        Ok(self.start(claimed, wanted.token, asked).await)
+    }
+
+    /// Notes the rows of an ordered claim. If a backlog has few keys, a claim right after it would search the table in vain.
+    fn note_keys(&mut self, rows: &[ClaimedRow], unmarked: Unmarked) {
+        if rows.is_empty() && (unmarked.is_any || !self.running.is_empty()) {
+            self.found_no_key_at = Some(Instant::now());
+        } else if self.found_no_key_at.is_some_and(|at| at.elapsed() < FULL_LOOK) {
+            let keys: HashSet<_> = rows.iter().map(|row| &row.envelope.ordering_key).collect();
+            let is_backlog = rows.len() * 2 >= self.shared.config.batch_size as usize;
+            self.skips_ordered = is_backlog && keys.len() * 2 <= rows.len();
+        }
+    }
+
+    /// Claims rows of crashed relays: as many as can run now, or one that runs `alone`.
+    pub(super) async fn recover(&mut self, alone: bool) -> Result<Recovered, StoreError> {
+        let recovery = if alone { Recovery::Alone } else { self.running.recovery() };
+        let slots = if let Recovery::Beside { slots, .. } = recovery { slots as usize } else { 1 };
+        let (router, plan) = (&self.shared.router, self.peers.plan());
+        let routes = self.shared.gates.claimable(router, self.table, plan.open(self.table));
+        let routes = router.routes_in(self.table).names_of(routes);
+        // Without slots, looking again soon costs no query until one is free.
+        let has_nothing_to_ask = slots == 0 || (routes.is_empty() && self.table == Table::Deliveries);
+        let rows = if has_nothing_to_ask { 0 } else { self.recover_from(&routes, recovery, slots).await? };
+        Ok(Recovered { rows, has_more: rows >= slots })
+    }
+
+    async fn recover_from(
+        &mut self,
+        routes: &[EventName],
+        recovery: Recovery,
+        slots: usize,
+    ) -> Result<usize, StoreError> {
+        let (shared, asked) = (self.shared.clone(), crate::clock::now());
+        let request = Wanted::exactly(routes, slots, u64::MAX).request(&shared);
+        let mut claimed = with_time_limit(LOCK_TIMEOUT, shared.store.recover(&request, recovery)).await?;
+        if recovery == Recovery::Alone && claimed.rows.is_empty() {
+            claimed
+                .extend(with_time_limit(LOCK_TIMEOUT, shared.store.claim_ordered(&request, recovery)).await?);
+        }
+        let rows = claimed.rows.len();
+        if rows + claimed.unreadable.len() + claimed.dead.len() > 0 || claimed.needs_idle_relay {
+            self.start(claimed, request.token, asked).await;
+        }
+        Ok(rows)
+    }
+
+    /// Returns the number of rows.
+    async fn start(&mut self, claimed: Claimed, token: LeaseToken, asked: std::time::Instant) -> usize {
+        let rows = claimed.rows.len() + claimed.unreadable.len();
+        self.needs_idle_relay |= claimed.needs_idle_relay;
+        self.paces.found(&self.shared.router, self.table, &claimed.rows);
+        start(&self.peers, &mut self.running, Claim { claimed, table: self.table, token, asked }).await;
+        rows
+    }
+
+    fn room(&self, unmarked: Unmarked) -> Room {
+        self.running.room(unmarked.waiting, self.claims_are_enlarged())
+    }
+
+    /// Multiplies the limits of each of some `claims` while handlers are faster than claims.
+    fn enlarged<'a>(&self, wanted: Wanted<'a>, sizer: &ClaimSizer, claims: u32) -> Wanted<'a> {
+        if !wanted.may_grow() || !self.shared.store.claims_at_once() || sizer.batches() == 1 {
+            return wanted;
+        }
+        // No handler runs, so no event can delay the others.
+        let rows = wanted.rows * sizer.batches() as usize;
+        Wanted {
+            rows,
+            rows_of_event: rows,
+            payload_bytes: wanted.payload_bytes / u64::from(claims),
+            ..wanted
+        }
+    }
+
+    fn claims_are_enlarged(&self) -> bool {
+        self.shared.store.claims_at_once() && self.unordered_sizer.batches() > 1
+    }
+
+    /// Whether the last claim left out events only because their rows wait for message brokers. Then its size says nothing about
+    /// the backlog.
+    fn waits_for_brokers(&self) -> bool {
+        self.left_out && self.running.is_idle_except_publishing()
+    }
+}

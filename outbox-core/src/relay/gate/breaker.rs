@@ -1,0 +1,148 @@
+//! Opens and closes a circuit by the results of calls.
+
+use super::{
+    circuit::{Circuit, Probe},
+    waits::{Wait, Waits},
+};
+use crate::{
+    router::CircuitPolicy,
+    row::{ClaimedRow, ErrorClass, Failure, RowId},
+    tuning::{HANDLER_OUTAGE, MAX_FAILED_AGAIN},
+};
+use std::collections::BTreeSet;
+use tokio::time::Instant;
+
+/// A call that has ended.
+pub(super) struct EndedCall<'a> {
+    pub(super) handler: &'a str,
+    pub(super) tenant: Option<&'a str>,
+    /// The first row, if it was a batch.
+    pub(super) row: &'a ClaimedRow,
+    pub(super) is_batch: bool,
+    pub(super) probe: Option<Probe>,
+}
+
+/// What the last calls of a handler have shown, or those for one of its tenants.
+#[derive(Debug, Default)]
+pub(super) struct Breaker {
+    /// Different rows whose calls have failed since the last success, at most as many as open the circuit.
+    failed: BTreeSet<RowId>,
+    /// The calls that have failed since then for rows which had been claimed before.
+    failed_again: usize,
+    pub(super) succeeded_at: Option<Instant>,
+    pub(super) circuit: Option<Circuit>,
+    /// The text of the last failure.
+    pub(super) error: String,
+    pub(super) waits: Waits,
+}
+
+impl Breaker {
+    /// A breaker whose calls have worked until now.
+    pub(super) fn working() -> Self {
+        Self { succeeded_at: Some(Instant::now()), ..Self::default() }
+    }
+
+    /// Returns whether the handler was down, so that its failed events can be retried now.
+    pub(super) fn succeeded(&mut self, call: &EndedCall<'_>) -> bool {
+        if self.circuit.take().is_some() {
+            tracing::info!(handler = call.handler, tenant = call.tenant, "the handler works again");
+        }
+        let succeeded_at = self.succeeded_at.replace(Instant::now());
+        let has_failed = !std::mem::take(&mut self.failed).is_empty();
+        self.failed_again = 0;
+        succeeded_at.is_none_or(|earlier| has_failed && earlier.elapsed() >= HANDLER_OUTAGE)
+    }
+
+    /// Counts a failure. If the row has to wait without using an attempt, sets for how long.
+    pub(super) fn failed(&mut self, call: &EndedCall<'_>, failure: &mut Failure, policy: &CircuitPolicy) {
+        if failure.class == ErrorClass::LeaseExpired {
+            return;
+        }
+        // A handler that rejects an event works.
+        if failure.class.is_final() || failure.only_this_event {
+            self.failed.clear();
+            if call.probe.is_some() {
+                self.circuit = None;
+            }
+            if failure.only_this_event {
+                self.wait_alone(call, failure);
+            }
+            return;
+        }
+        self.error.clone_from(&failure.error);
+        if self.circuit.is_none() && self.shows_outage(call, failure, policy) {
+            tracing::warn!(
+                handler = call.handler,
+                tenant = call.tenant,
+                events = self.failed.len(),
+                error = failure.error,
+                "the handler fails, so it is tried with one event at a time until it works again"
+            );
+            self.circuit = Some(Circuit::open(*policy));
+        }
+        let is_unavailable = failure.class == ErrorClass::Unavailable;
+        let Some(circuit) = &mut self.circuit else {
+            if is_unavailable {
+                self.wait_alone(call, failure);
+            }
+            return;
+        };
+        // Calls that started before the circuit opened don't extend the pause.
+        if let Some(probe) = &call.probe {
+            circuit.probe_failed(probe);
+        }
+        if is_unavailable {
+            circuit.hold(failure.retry_after.unwrap_or_default());
+            let is_planned = call.probe.is_some() || call.tenant.is_some();
+            failure.retry_after =
+                Some(if is_planned { circuit.comeback(call.row) } else { circuit.until_due() });
+        }
+    }
+
+    /// Whether this failure opens the circuit.
+    fn shows_outage(&mut self, call: &EndedCall<'_>, failure: &Failure, policy: &CircuitPolicy) -> bool {
+        let is_timeout = failure.class == ErrorClass::Timeout;
+        // If the handler has just worked for another event, this event is probably the reason.
+        let has_just_worked = call.tenant.is_none()
+            && !call.is_batch
+            && self.succeeded_at.is_some_and(|at| at.elapsed() < HANDLER_OUTAGE);
+        let is_down = if failure.class == ErrorClass::Unavailable {
+            !has_just_worked || failure.retry_after.is_some()
+        } else {
+            // Each call that hangs keeps a slot from the other tenants.
+            is_timeout && call.tenant.is_some()
+        };
+        if !is_down {
+            // An event that has failed before can be the reason itself.
+            if call.row.attempts > 1 && !is_timeout {
+                return false;
+            }
+            // After a success, all waiting rows come back, with those that have opened the circuit.
+            if has_just_worked && !is_timeout && has_come_back(call.row) {
+                self.failed_again += 1;
+                return self.failed_again >= MAX_FAILED_AGAIN;
+            }
+        }
+        self.failed.insert(call.row.id);
+        is_down || self.failed.len() >= policy.failures as usize
+    }
+
+    fn wait_alone(&mut self, call: &EndedCall<'_>, failure: &mut Failure) {
+        if self.waits.is_news() {
+            let EndedCall { handler, tenant, .. } = call;
+            tracing::warn!(handler, tenant, error = failure.error, "an event waits, and others continue");
+        }
+        *failure = self.waits.add(Wait::Alone { error: &failure.error, claims: call.row.claims });
+    }
+
+    /// The waiting rows were made due.
+    pub(super) fn forget_waits(&mut self) {
+        self.waits.clear();
+        self.circuit.iter_mut().for_each(Circuit::forget_comebacks);
+    }
+}
+
+/// Whether a row was claimed before without using an attempt. A delivery begins with the claim of its event.
+pub(super) fn has_come_back(row: &ClaimedRow) -> bool {
+    row.claims > i64::from(row.attempts) + i64::from(row.id.is_delivery())
+}

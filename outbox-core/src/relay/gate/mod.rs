@@ -1,0 +1,409 @@
+//! Each handler has a gate, with its pause, its circuit, its tenants and its rate.
+//!
+//! A claim asks the gates which events it can have. A call takes a [`Ticket`] through the gate of its handler:
+//! [`line_up`](Gate::line_up), then a slot, [`admit`](Gate::admit), the call, and [`record`](Gate::record).
+
+mod breaker;
+mod circuit;
+mod permits;
+mod retries;
+mod search;
+mod slots;
+mod tenants;
+mod waits;
+
+pub(super) use retries::EarlyRetry;
+pub(super) use search::Role;
+pub(super) use slots::{Slot, Slots, share};
+pub(super) use waits::not_started;
+
+use super::config::RelayConfig;
+use crate::{
+    event::EventName,
+    router::{CircuitPolicy, Entry, Router},
+    row::{ClaimedRow, Failure, RowId},
+    store::{
+        Pause,
+        delivery::{Table, event_type_of},
+    },
+    tuning::{DESTINATION_WAIT, MAX_REMEMBERED, PATIENCE, TENANT_PARTS},
+};
+use breaker::{Breaker, EndedCall, has_come_back};
+use circuit::Probes;
+use permits::PermitRequests;
+use retries::EarlyRetries;
+use search::Search;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+use tenants::{TenantSlot, Tenants};
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout},
+};
+use waits::{Wait, circuit_failure};
+
+/// An event that the plan lets this relay claim.
+#[derive(Debug)]
+pub(super) struct OpenRoute {
+    /// Its place in the routes of its table.
+    pub(super) route: usize,
+    /// Whether its rows are handed over to a handler. Then they are worth claiming even if none can be called.
+    pub(super) hands_over: bool,
+}
+
+/// The gate at which a row waits, and the row's tenant.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Awaited(usize, Option<String>);
+
+/// The gates of one relay, in the order of the router's handlers.
+pub(super) struct Gates {
+    gates: Vec<Gate>,
+    pauses: Mutex<BTreeSet<Pause>>,
+}
+
+impl Gates {
+    pub(super) fn new(router: &Router, config: &RelayConfig) -> Self {
+        let gates = router.entries().iter().map(|entry| Gate::new(entry, config)).collect();
+        Self { gates, pauses: Mutex::default() }
+    }
+
+    pub(super) fn get(&self, handler: usize) -> &Gate {
+        &self.gates[handler]
+    }
+
+    fn pauses(&self) -> MutexGuard<'_, BTreeSet<Pause>> {
+        self.pauses.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Replaces the pauses that operators have set. Returns whether they have changed.
+    pub(super) fn set_pauses(&self, pauses: BTreeSet<Pause>) -> bool {
+        let mut known = self.pauses();
+        if *known == pauses {
+            return false;
+        }
+        for gate in &self.gates {
+            gate.lock().is_paused =
+                pauses.contains(&Pause::All) || pauses.contains(&Pause::Handler(gate.id.to_string()));
+        }
+        *known = pauses;
+        true
+    }
+
+    fn is_paused(&self, event: &EventName) -> bool {
+        let is_for_event = |pause: &Pause| match pause {
+            Pause::Event(name) => name == event_type_of(&event.name),
+            other => *other == Pause::All,
+        };
+        self.pauses().iter().any(is_for_event)
+    }
+
+    /// Chooses among the `open` events those that may be claimed now.
+    pub(super) fn claimable(&self, router: &Router, table: Table, open: &[OpenRoute]) -> Vec<usize> {
+        let routes = router.routes_in(table);
+        let is_claimable = |OpenRoute { route, hands_over }: &&OpenRoute| {
+            let readers = routes.readers(*route);
+            !self.is_paused(&routes.names()[*route])
+                && (*hands_over
+                    || readers.is_empty()
+                    || readers.iter().any(|handler| self.get(*handler).wants_rows()))
+        };
+        open.iter().filter(is_claimable).map(|open| open.route).collect()
+    }
+
+    /// Returns a reason if no event of the router can be delivered. `awaited` are events that wait for another program.
+    pub(super) fn blockage(&self, router: &Router, awaited: &BTreeMap<EventName, String>) -> Option<String> {
+        let routes = router.routes_in(Table::Outbox);
+        let reason = |(route, event): (usize, &EventName)| {
+            let of_gates = routes.readers(route).iter().map(|handler| self.get(*handler).blockage());
+            let why = match awaited.get(event) {
+                Some(why) => why.clone(),
+                None if self.is_paused(event) => "an operator paused it".to_owned(),
+                None => of_gates.collect::<Option<Vec<_>>>()?.into_iter().next()?,
+            };
+            Some(format!("{event}: {why}"))
+        };
+        let handled =
+            routes.names().iter().enumerate().filter(|(route, _)| !routes.readers(*route).is_empty());
+        handled.map(reason).collect::<Option<Vec<_>>>()?.into_iter().next()
+    }
+
+    /// The mark of a row that waits is written. So the row can be made due, even if its gate has opened meanwhile.
+    pub(super) fn marked(&self, Awaited(handler, tenant): &Awaited) {
+        let mut state = self.get(*handler).lock();
+        // The success of a tenant that is down makes its rows due anyway.
+        if !tenant.as_ref().is_some_and(|tenant| state.tenants.is_down(tenant)) {
+            state.retries.request(Some(Instant::now()));
+        }
+    }
+}
+
+/// One call on its way through a gate.
+pub(super) struct Ticket {
+    role: Option<Role>,
+    is_batch: bool,
+    tenant: Option<String>,
+    tenant_slot: Option<TenantSlot>,
+    tenant_probe: Option<Probes>,
+}
+
+impl Ticket {
+    pub(super) fn new(role: Option<Role>, is_batch: bool) -> Self {
+        Self { role, is_batch, tenant: None, tenant_slot: None, tenant_probe: None }
+    }
+
+    /// Sets the value of `circuit_by`.
+    pub(super) fn set_tenant(&mut self, name: Option<String>) {
+        self.tenant = Some(name.unwrap_or_default().chars().take(200).collect());
+    }
+
+    pub(super) fn awaited(&self, handler: usize) -> Awaited {
+        Awaited(handler, self.tenant.clone())
+    }
+}
+
+pub(super) struct Gate {
+    id: Arc<str>,
+    policy: CircuitPolicy,
+    /// The part of the relay's slots that one tenant can have, or the probes of a claim.
+    share: usize,
+    /// Each failed call of such a handler can be a dead letter, so it gets no early probes.
+    is_once: bool,
+    /// Publications wait for their broker, and have no slots for tenants.
+    has_tenant_slots: bool,
+    state: Mutex<State>,
+    /// Notified when a probe has ended.
+    probed: Notify,
+    pub(super) permits: PermitRequests,
+}
+
+struct State {
+    is_paused: bool,
+    /// With `circuit_by`, it only counts the successes, and the tenants have their own.
+    breaker: Breaker,
+    /// It exists while the breaker's circuit is open.
+    search: Option<Search>,
+    tenants: Tenants,
+    retries: EarlyRetries,
+    /// Rows of batches that have failed. They are called alone, also in a later claim.
+    spoiled: BTreeSet<RowId>,
+    /// The rows that weren't called since the last claim of a handler with a rate.
+    turned_away: usize,
+    /// Why the last call has failed for its destination or tenant, if no other one has succeeded lately.
+    refusal: Option<String>,
+}
+
+impl Gate {
+    fn new(entry: &Entry, config: &RelayConfig) -> Self {
+        let share = (config.concurrency / TENANT_PARTS).max(1);
+        let state = State {
+            is_paused: false,
+            breaker: Breaker::default(),
+            search: None,
+            tenants: Tenants::new(share),
+            retries: EarlyRetries::default(),
+            spoiled: BTreeSet::new(),
+            turned_away: 0,
+            refusal: None,
+        };
+        Self {
+            id: entry.id.clone(),
+            policy: config.circuit,
+            share,
+            is_once: entry.is_once,
+            has_tenant_slots: entry.publication.is_none(),
+            state: Mutex::new(state),
+            probed: Notify::new(),
+            permits: PermitRequests::default(),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        // No user code runs while the lock is held.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a claim could lead to a call.
+    fn wants_rows(&self) -> bool {
+        let State { is_paused, breaker, search, .. } = &*self.lock();
+        let open = breaker.circuit.as_ref().zip(search.as_ref());
+        !is_paused && open.is_none_or(|(circuit, search)| search.wants_rows(circuit))
+    }
+
+    /// Returns a reason if the handler gets no events.
+    fn blockage(&self) -> Option<String> {
+        let state = self.lock();
+        if state.is_paused {
+            return Some(format!("an operator paused {}", self.id));
+        }
+        let error =
+            if state.breaker.circuit.is_some() { &state.breaker.error } else { state.refusal.as_ref()? };
+        Some(format!("{} fails: {error}", self.id))
+    }
+
+    /// Returns a role for each of these rows of a claim if the circuit is open, and else none.
+    pub(super) fn choose_probes(&self, rows: &[&ClaimedRow]) -> Vec<Role> {
+        match &mut *self.lock() {
+            State { breaker: Breaker { circuit: Some(circuit), .. }, search: Some(search), .. } => {
+                search.choose(circuit, rows)
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// Waits a moment for the other calls of the tenant, or for the probes.
+    ///
+    /// # Errors
+    ///
+    /// The result to report instead of a call.
+    pub(super) async fn line_up(&self, ticket: &mut Ticket) -> Result<(), Failure> {
+        if let Some(Role::Follower(_)) = ticket.role {
+            drop(Box::pin(timeout(PATIENCE, self.until_probed())).await);
+        }
+        let Some(tenant) = ticket.tenant.as_deref().filter(|_| self.has_tenant_slots) else { return Ok(()) };
+        let slots = self.lock().tenants.slots(tenant);
+        ticket.tenant_slot = Box::pin(slots.take()).await;
+        if ticket.tenant_slot.is_some() {
+            return Ok(());
+        }
+        let mut state = self.lock();
+        state.turned_away += 1;
+        Err(state.tenants.busy(tenant))
+    }
+
+    async fn until_probed(&self) {
+        loop {
+            let probed = self.probed.notified();
+            if self.lock().breaker.circuit.as_ref().is_none_or(|circuit| circuit.probes() == 0) {
+                return;
+            }
+            probed.await;
+        }
+    }
+
+    /// Checks whether the handler may be called now.
+    ///
+    /// # Errors
+    ///
+    /// The result to report instead of a call.
+    pub(super) fn admit(&self, ticket: &mut Ticket, row: &ClaimedRow) -> Result<(), Failure> {
+        let State { is_paused, breaker, search, tenants, turned_away, .. } = &mut *self.lock();
+        if *is_paused {
+            return Err(breaker.waits.add(Wait::Paused));
+        }
+        if let Some(tenant) = &ticket.tenant {
+            let (probe, counted) = tenants.admit(tenant, row).inspect_err(|_| *turned_away += 1)?.unzip();
+            (ticket.role, ticket.tenant_probe) = (probe.map(Role::Probe), counted);
+            return Ok(());
+        }
+        let (Some(circuit), Some(search)) = (&mut breaker.circuit, search) else { return Ok(()) };
+        if ticket.role.is_none() && !ticket.is_batch {
+            ticket.role = circuit.scheduled_probe().map(Role::Probe);
+        }
+        let wait = match &ticket.role {
+            Some(Role::Probe(_)) if !circuit.is_held() => return Ok(()),
+            Some(Role::Follower(opening)) if circuit.is_of(opening) => circuit.comeback(row),
+            // The row was claimed before the circuit opened. It comes back for a claim that chooses probes.
+            _ => {
+                search.add_unseen(row.id);
+                circuit.until_due()
+            }
+        };
+        *turned_away += 1;
+        let (error, id) = (&breaker.error, &self.id);
+        let text = format!(
+            "{error} (not called for this event: {id} failed for others, and is tried with one at a time)"
+        );
+        Err(circuit_failure(&text, wait))
+    }
+
+    /// Counts the result of a call. If the row has to wait without using an attempt, sets for how long.
+    pub(super) fn record(&self, ticket: &mut Ticket, row: &ClaimedRow, result: &mut Result<(), Failure>) {
+        let State { breaker, search, tenants, retries, refusal, .. } = &mut *self.lock();
+        let probe = if let Some(Role::Probe(probe)) = ticket.role.take() { Some(probe) } else { None };
+        let tenant = ticket.tenant.as_deref();
+        let call = EndedCall { handler: &self.id, tenant, row, is_batch: ticket.is_batch, probe };
+        if let Some(since) = tenant.and_then(|tenant| tenants.record(tenant, &call, result, &self.policy)) {
+            retries.request(Some(since));
+        }
+        *refusal = None;
+        match result {
+            Ok(()) => {
+                let earlier = breaker.succeeded_at;
+                if breaker.succeeded(&call) {
+                    retries.request(earlier);
+                } else if has_come_back(row) {
+                    retries.guess(|| tenants.is_any_down());
+                }
+            }
+            Err(failure) => {
+                let is_quiet = breaker.succeeded_at.is_none_or(|at| at.elapsed() >= DESTINATION_WAIT);
+                if is_quiet
+                    && (failure.only_this_event || tenant.is_some_and(|tenant| tenants.is_down(tenant)))
+                {
+                    *refusal = Some(failure.error.clone());
+                }
+                if tenant.is_none() {
+                    breaker.failed(&call, failure, &self.policy);
+                    retries.in_vain += u32::from(breaker.circuit.is_none() && has_come_back(row));
+                }
+            }
+        }
+        if breaker.circuit.is_none() {
+            *search = None;
+        } else if search.is_none() {
+            *search = Some(Search::new((!self.is_once).then_some(self.policy.base), self.share));
+        }
+        if call.probe.is_some() {
+            drop(call);
+            self.probed.notify_waiters();
+        }
+    }
+
+    /// Remembers the rows of a batch that has failed.
+    pub(super) fn spoil(&self, rows: impl Iterator<Item = RowId>) {
+        let spoiled = &mut self.lock().spoiled;
+        spoiled.extend(rows);
+        // The ids of deliveries are negative, so the last is the oldest.
+        while spoiled.len() > MAX_REMEMBERED {
+            spoiled.pop_last();
+        }
+    }
+
+    pub(super) fn is_spoiled(&self, row: RowId) -> bool {
+        self.lock().spoiled.contains(&row)
+    }
+
+    pub(super) fn take_turned_away(&self) -> usize {
+        std::mem::take(&mut self.lock().turned_away)
+    }
+
+    /// Whether the handler is neither paused nor down.
+    pub(super) fn is_callable(&self) -> bool {
+        let state = self.lock();
+        !state.is_paused && state.breaker.circuit.is_none()
+    }
+
+    /// Whether rows wait for the handler, and are to be made due now.
+    pub(super) fn has_early_retry(&self) -> bool {
+        let is_callable = self.is_callable();
+        let State { retries, tenants, .. } = &*self.lock();
+        is_callable && retries.is_due(|| retries.in_vain >= self.policy.failures || tenants.is_any_down())
+    }
+
+    pub(super) fn take_early_retry(&self) -> Option<EarlyRetry> {
+        if !self.has_early_retry() {
+            return None;
+        }
+        let mut state = self.lock();
+        state.breaker.forget_waits();
+        state.tenants.forget_waits();
+        state.retries.take()
+    }
+
+    /// Keeps an early retry that couldn't be completed.
+    pub(super) fn put_back(&self, retry: EarlyRetry) {
+        self.lock().retries.request(retry.failing_since);
+    }
+}

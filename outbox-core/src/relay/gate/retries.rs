@@ -1,0 +1,47 @@
+//! Decides when the waiting rows of a handler are made due.
+
+use crate::tuning::{COSTLY_RETRY_INTERVAL, DESTINATION_WAIT, LINGER};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A request to make the waiting rows of a handler due.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::relay) struct EarlyRetry {
+    /// Rows that failed before have another reason. `None` if this process has seen no earlier success.
+    pub(in crate::relay) failing_since: Option<Instant>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct EarlyRetries {
+    requested: Option<EarlyRetry>,
+    made_at: Option<Instant>,
+    guessed_at: Option<Instant>,
+    /// The rows that have come back since the last one and have failed again, although the handler worked.
+    pub(super) in_vain: u32,
+}
+
+impl EarlyRetries {
+    pub(super) fn request(&mut self, failing_since: Option<Instant>) {
+        self.requested = self.requested.into_iter().chain([EarlyRetry { failing_since }]).min();
+    }
+
+    /// A row that had come back has succeeded. Others may wait for the same reason, also if another relay has turned them away.
+    pub(super) fn guess(&mut self, is_any_tenant_down: impl FnOnce() -> bool) {
+        let elapsed = self.guessed_at.map_or(Duration::MAX, |at| at.elapsed());
+        if elapsed >= LINGER || (elapsed >= DESTINATION_WAIT && !is_any_tenant_down()) {
+            self.guessed_at = Some(Instant::now());
+            self.request(Some(Instant::now()));
+        }
+    }
+
+    /// The store can't tell the rows of a handler apart. If many would only have to wait again, early retries are rare.
+    pub(super) fn is_due(&self, is_costly: impl FnOnce() -> bool) -> bool {
+        let is_rested = self.made_at.is_none_or(|at| at.elapsed() >= COSTLY_RETRY_INTERVAL);
+        self.requested.is_some() && (is_rested || !is_costly())
+    }
+
+    pub(super) fn take(&mut self) -> Option<EarlyRetry> {
+        (self.made_at, self.in_vain) = (Some(Instant::now()), 0);
+        self.requested.take()
+    }
+}

@@ -1,0 +1,170 @@
+//! The circuits and slots of a handler with `circuit_by`. A *tenant* is one value of that function.
+//!
+//! Claims can't leave out a tenant. So its rows are claimed, and get a wait instead of a call. Those that come back are the probes.
+
+use super::{
+    breaker::{Breaker, EndedCall},
+    circuit::{Probe, Probes},
+    waits::{Wait, circuit_failure},
+};
+use crate::{
+    router::CircuitPolicy,
+    row::{ClaimedRow, Failure},
+    tuning::{MAX_CIRCUIT_WAIT, MAX_REMEMBERED, PATIENCE},
+};
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    time::Duration,
+};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::{Instant, timeout},
+};
+
+/// Limits the calls of a tenant that run at once. It exists while rows have or want one of its slots.
+#[derive(Debug)]
+pub(super) struct TenantSlots {
+    free: Arc<Semaphore>,
+    last_taken_at: Mutex<Instant>,
+}
+
+pub(super) type TenantSlot = (Arc<TenantSlots>, OwnedSemaphorePermit);
+
+impl TenantSlots {
+    fn last_taken_at(&self) -> MutexGuard<'_, Instant> {
+        self.last_taken_at.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits a moment for a free slot. If the tenant's calls hang, it doesn't wait.
+    pub(super) async fn take(self: Arc<Self>) -> Option<TenantSlot> {
+        let hangs = self.last_taken_at().elapsed() >= PATIENCE;
+        let patience = if hangs { Duration::ZERO } else { PATIENCE };
+        let slot = timeout(patience, self.free.clone().acquire_owned()).await.ok()?.ok()?;
+        *self.last_taken_at() = Instant::now();
+        Some((self, slot))
+    }
+}
+
+/// The tenants of one handler.
+#[derive(Debug)]
+pub(super) struct Tenants {
+    /// How many calls of one tenant can run at once, and how many probes of all.
+    share: usize,
+    slots: HashMap<String, Weak<TenantSlots>>,
+    probes: Probes,
+    /// Those whose last call has failed, or that had no free slot. Each comes with the time of its last row.
+    troubled: HashMap<String, (Breaker, Instant)>,
+}
+
+impl Tenants {
+    pub(super) fn new(share: usize) -> Self {
+        Self { share, slots: HashMap::new(), probes: Probes::default(), troubled: HashMap::new() }
+    }
+
+    pub(super) fn slots(&mut self, tenant: &str) -> Arc<TenantSlots> {
+        if let Some(slots) = self.slots.get(tenant).and_then(Weak::upgrade) {
+            return slots;
+        }
+        if self.slots.len() == self.slots.capacity() {
+            self.slots.retain(|_, slots| slots.strong_count() > 0);
+        }
+        let free = Arc::new(Semaphore::new(self.share));
+        let slots = Arc::new(TenantSlots { free, last_taken_at: Mutex::new(Instant::now()) });
+        self.slots.insert(tenant.to_owned(), Arc::downgrade(&slots));
+        slots
+    }
+
+    pub(super) fn is_down(&self, tenant: &str) -> bool {
+        self.troubled.get(tenant).is_some_and(|(breaker, _)| breaker.circuit.is_some())
+    }
+
+    pub(super) fn is_any_down(&self) -> bool {
+        self.troubled.values().any(|(breaker, _)| breaker.circuit.is_some())
+    }
+
+    /// The result of a row that has found no free slot.
+    pub(super) fn busy(&mut self, tenant: &str) -> Failure {
+        let tenants = u32::try_from(self.troubled.len()).unwrap_or(u32::MAX).max(1);
+        self.breaker(tenant).waits.add(Wait::SlowTenant { tenant, tenants })
+    }
+
+    /// Lets a row through. If the tenant is down, the row is a probe, and counts for the probes of all tenants too.
+    pub(super) fn admit(
+        &mut self,
+        tenant: &str,
+        row: &ClaimedRow,
+    ) -> Result<Option<(Probe, Probes)>, Failure> {
+        if !self.troubled.contains_key(tenant) {
+            return Ok(None);
+        }
+        let counted = (self.probes.count() < self.share).then(|| self.probes.clone());
+        let Breaker { circuit: Some(circuit), error, .. } = self.breaker(tenant) else { return Ok(None) };
+        if let Some(probe) = circuit.scheduled_probe().zip(counted) {
+            return Ok(Some(probe));
+        }
+        let text = format!("{error} (not called for this event: other calls for {tenant:?} have failed)");
+        Err(circuit_failure(&text, circuit.comeback(row)))
+    }
+
+    /// Counts the result of a call. If the tenant works again, returns since when it had failed.
+    pub(super) fn record(
+        &mut self,
+        tenant: &str,
+        call: &EndedCall<'_>,
+        result: &mut Result<(), Failure>,
+        policy: &CircuitPolicy,
+    ) -> Option<Instant> {
+        let was_down = self.is_down(tenant);
+        if let Err(failure) = result {
+            let breaker = self.breaker(tenant);
+            breaker.failed(call, failure, policy);
+            let (since, is_down) = (breaker.succeeded_at, breaker.circuit.is_some());
+            if failure.class.is_final() && !is_down {
+                self.troubled.remove(tenant);
+            }
+            return if was_down && !is_down { since } else { None };
+        }
+        let (mut breaker, _) = self.troubled.remove(tenant)?;
+        let since = breaker.succeeded_at;
+        let had_outage = breaker.succeeded(call);
+        // The rows of a tenant that is still down come back more often than this.
+        self.troubled.retain(|_, (_, seen_at)| seen_at.elapsed() < 2 * MAX_CIRCUIT_WAIT);
+        if was_down || (had_outage && self.troubled.is_empty()) { since } else { None }
+    }
+
+    /// The waiting rows were made due.
+    pub(super) fn forget_waits(&mut self) {
+        self.troubled.values_mut().for_each(|(breaker, _)| breaker.forget_waits());
+    }
+
+    /// If there are too many tenants, the one that had no row for the longest time is forgotten.
+    fn breaker(&mut self, tenant: &str) -> &mut Breaker {
+        if self.troubled.len() >= MAX_REMEMBERED && !self.troubled.contains_key(tenant) {
+            let oldest =
+                self.troubled.iter().min_by_key(|(_, (_, seen_at))| *seen_at).map(|(name, _)| name.clone());
+            self.troubled.remove(&oldest.unwrap_or_default());
+        }
+        let now = Instant::now();
+        let (breaker, seen_at) =
+            self.troubled.entry(tenant.to_owned()).or_insert_with(|| (Breaker::working(), now));
+        *seen_at = now;
+        breaker
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn many_tenants_take_bounded_memory() {
+        let mut tenants = Tenants::new(1);
+        for number in 0..MAX_REMEMBERED + 100 {
+            let tenant = number.to_string();
+            drop((tenants.slots(&tenant), tenants.busy(&tenant)));
+        }
+        assert_eq!(tenants.troubled.len(), MAX_REMEMBERED);
+        assert!(tenants.slots.len() < 10, "{}", tenants.slots.len());
+    }
+}

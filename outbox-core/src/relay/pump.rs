@@ -1,0 +1,307 @@
+//! The loop of a relay. It also makes a single pass, and the stop.
+
+use super::{
+    claim::{Feed, Unmarked},
+    log::log_stop,
+    mark::{Marks, PendingMark, Written},
+    peers::Peers,
+    recovery::RecoverySchedule,
+    report::PassReport,
+    shared::Shared,
+    shutdown::Shutdown,
+    wake::next_claim,
+};
+use crate::{
+    observe::Observed,
+    store::{LOCK_TIMEOUT, OutboxStore, StoreError, StoreErrorKind, delivery::Table},
+    tuning::LAST_WRITE,
+    wake::Commits,
+};
+use std::{
+    future::{Future, pending},
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
+use tokio::time::{Instant, sleep_until};
+
+#[derive(Clone, Copy, PartialEq)]
+enum Mode {
+    /// Claims whenever there is room, until the relay is told to stop.
+    Serve,
+    /// Finishes the claimed rows, and writes their marks together. An error of the store ends it.
+    Pass,
+    /// Finishes the rows that have begun, until a deadline.
+    Stop,
+}
+
+/// What the loop has to do next.
+enum Step {
+    Stop(Instant),
+    Collect(Box<PendingMark>),
+    /// A write of marks has ended, successfully or not.
+    Report(Written),
+    /// The time for the running handlers is over, or that for the last marks.
+    GiveUp,
+    Write,
+    Recover,
+    Claim(Table),
+}
+
+pub(super) struct Pump<S> {
+    shared: Arc<Shared<S>>,
+    /// The outbox and the deliveries each have their own slots and rows, so neither holds up the other.
+    feeds: [Feed<S>; 2],
+    marks: Marks<S>,
+    recovery: RecoverySchedule,
+    commits: Commits,
+    mode: Mode,
+    /// When running handlers are aborted.
+    handlers_until: Option<Instant>,
+    /// When unwritten marks are given up. It is set when the last row of a pass or a stop has ended.
+    marks_until: Option<Instant>,
+    lost: u64,
+}
+
+impl<S: OutboxStore> Pump<S> {
+    pub(super) fn new(peers: &Arc<Peers<S>>, recovery: RecoverySchedule) -> Self {
+        let shared = peers.shared().clone();
+        Self {
+            feeds: Table::ALL.map(|table| Feed::new(peers.clone(), table)),
+            marks: Marks::new(shared.store.clone(), shared.config.batch_size as usize, shared.now),
+            shared,
+            recovery,
+            commits: Commits::subscribe(),
+            mode: Mode::Serve,
+            handlers_until: None,
+            marks_until: None,
+            lost: 0,
+        }
+    }
+
+    /// Delivers rows until the signal, and then stops gracefully; see [`Relay::run`](super::Relay::run).
+    pub(super) async fn serve<F: Future<Output = ()>>(&mut self, shutdown: &mut Shutdown<'_, F>) {
+        if self.work(shutdown).await.is_err() {
+            tracing::error!(
+                "the relay stopped with unwritten marks; their rows are recovered when the leases expire"
+            );
+        }
+        let interrupted = self.feeds.iter().filter_map(|feed| feed.running.interrupted).sum();
+        log_stop(&self.shared.name, self.report().released, interrupted);
+    }
+
+    /// Makes one claim of each kind, and finishes its rows before the next; see [`Relay::pass`](super::Relay::pass).
+    pub(super) async fn pass(&mut self) -> Result<PassReport, StoreError> {
+        let no_signal = pin!(pending());
+        let mut never = Shutdown::new(no_signal, Duration::ZERO);
+        self.mode = Mode::Pass;
+        self.recover(false).await?;
+        self.work(&mut never).await?;
+        for table in Table::ALL {
+            let unmarked = self.unmarked();
+            self.feeds[table as usize].claim(unmarked).await?;
+            self.note_suspects();
+            self.work(&mut never).await?;
+        }
+        if !self.recovery.allows_claims() {
+            self.recover(true).await?;
+            self.work(&mut never).await?;
+        }
+        Ok(self.report())
+    }
+
+    /// Takes steps until the relay serves no more, and all its rows are marked.
+    async fn work<F: Future<Output = ()>>(
+        &mut self,
+        shutdown: &mut Shutdown<'_, F>,
+    ) -> Result<(), StoreError> {
+        while self.mode == Mode::Serve || self.is_running() || !self.marks.is_all_written() {
+            let is_serving = self.mode == Mode::Serve;
+            if !is_serving && !self.is_running() {
+                let patience = if self.mode == Mode::Stop { LAST_WRITE } else { LOCK_TIMEOUT };
+                self.marks_until.get_or_insert_with(|| Instant::now() + patience);
+            }
+            let step = tokio::select! {
+                biased;
+                deadline = shutdown.signalled(), if is_serving => Step::Stop(deadline),
+                step = self.next_step() => step,
+            };
+            match step {
+                Step::Stop(deadline) => self.begin_stop(deadline),
+                Step::Collect(mark) => self.marks.push(*mark),
+                Step::Report(written) => self.written(written)?,
+                Step::GiveUp => self.give_up().await?,
+                Step::Write => self.write(),
+                Step::Recover | Step::Claim(_) => {
+                    self.shared.health.busy(true);
+                    tokio::select! {
+                        biased;
+                        () = self.ask_store(&step) => {}
+                        // A database that doesn't respond must not delay the stop.
+                        () = shutdown.overdue() => {}
+                    }
+                    self.shared.health.busy(false);
+                }
+            }
+            if self.may_write() && self.marks.must_write(!self.is_running()) {
+                self.write();
+            }
+        }
+        self.marks_until = None;
+        Ok(())
+    }
+
+    /// Cancel safe.
+    async fn next_step(&mut self) -> Step {
+        let (outage, is_serving) = (&self.shared.outage, self.mode == Mode::Serve);
+        let may_claim = is_serving && self.recovery.allows_claims() && self.marks.may_write();
+        let wanted = self.feeds.each_ref().map(|feed| may_claim && feed.wants_rows(self.unmarked()));
+        let claim_now = Table::ALL
+            .into_iter()
+            .find(|table| wanted[*table as usize] && self.feeds[*table as usize].has_room_again());
+        let timers = self.feeds.each_ref().map(|feed| feed.timer);
+        let write_at = match self.marks.due() {
+            Some(due) if self.marks_until.is_some() => Some(due),
+            Some(due) if self.may_write() => Some(outage.not_before(due)),
+            _ => None,
+        };
+        let recover_at = if is_serving { self.recovery.due(self.is_idle()) } else { None };
+        let recover_at = recover_at.map(|due| outage.not_before(due));
+        let give_up_at = if self.is_running() { self.handlers_until } else { self.marks_until };
+        let [events, deliveries] = &mut self.feeds;
+        tokio::select! {
+            biased;
+            mark = events.running.next() => Step::Collect(Box::new(mark)),
+            mark = deliveries.running.next() => Step::Collect(Box::new(mark)),
+            written = self.marks.next_written() => Step::Report(written),
+            () = at(give_up_at) => Step::GiveUp,
+            () = at(write_at) => Step::Write,
+            () = at(recover_at) => Step::Recover,
+            Some(table) = async { claim_now } => Step::Claim(table),
+            table = next_claim(&timers, &mut self.commits, wanted) => Step::Claim(table),
+        }
+    }
+
+    fn is_running(&self) -> bool {
+        self.feeds.iter().any(|feed| !feed.running.is_empty())
+    }
+
+    /// Whether all claimed rows are handled and marked, except for rows that another transaction has locked.
+    fn is_idle(&self) -> bool {
+        !self.is_running() && self.marks.is_empty()
+    }
+
+    fn unmarked(&self) -> Unmarked {
+        Unmarked { waiting: self.marks.waiting(), is_any: !self.marks.is_empty() }
+    }
+
+    fn report(&self) -> PassReport {
+        let mut report = PassReport { lost: self.lost, ..PassReport::default() };
+        self.feeds.iter().for_each(|feed| report.add(&feed.running.report));
+        report
+    }
+
+    fn may_write(&self) -> bool {
+        self.mode != Mode::Pass || !self.is_running()
+    }
+
+    /// Starts to write the marks. The last ones are tried even during an outage.
+    fn write(&mut self) {
+        if self.marks_until.is_some() || self.shared.outage.may_try() {
+            self.marks.write();
+        } else {
+            self.marks.postpone();
+        }
+    }
+
+    fn written(&mut self, written: Written) -> Result<(), StoreError> {
+        let Shared { gates, observers, name, .. } = &*self.shared;
+        self.lost += written.lost;
+        written.awaited.iter().for_each(|awaited| gates.marked(awaited));
+        written.results.iter().for_each(|result| observers.notify(&Observed::Ended(result)));
+        if written.lost > 0 {
+            observers.notify(&Observed::LeasesLost { rows: written.lost });
+            tracing::warn!(
+                rows = written.lost,
+                relay = name,
+                "leases were lost before their rows could be marked: another relay has claimed or finished them"
+            );
+        }
+        for table in Table::ALL.into_iter().filter(|table| written.frees[*table as usize]) {
+            self.feeds[table as usize].rows_are_free();
+        }
+        match written.error {
+            Some(error) if self.mode == Mode::Pass => return Err(error),
+            error => self.shared.record("mark", error.map_or(Ok(()), Err)),
+        };
+        Ok(())
+    }
+
+    fn begin_stop(&mut self, deadline: Instant) {
+        (self.mode, self.handlers_until) = (Mode::Stop, Some(deadline));
+        for feed in &mut self.feeds {
+            feed.running.close();
+            // The log of the stop counts only the rows that are released from now on.
+            feed.running.report = PassReport::default();
+        }
+    }
+
+    async fn give_up(&mut self) -> Result<(), StoreError> {
+        if !self.is_running() {
+            let text = "cannot mark rows: another transaction keeps them locked; run `outbox doctor`";
+            return Err(StoreError::new(StoreErrorKind::Conflict, text));
+        }
+        let [events, deliveries] = &mut self.feeds;
+        tokio::join!(events.running.interrupt(), deliveries.running.interrupt());
+        Ok(())
+    }
+
+    /// Claims or recovers rows, unless an outage postpones it.
+    async fn ask_store(&mut self, step: &Step) {
+        if let Step::Claim(table) = step {
+            let unmarked = self.unmarked();
+            self.feeds[*table as usize].poll(unmarked).await;
+            return self.note_suspects();
+        }
+        self.feeds.iter_mut().for_each(|feed| feed.running.count_slow_calls());
+        if !self.shared.outage.may_try() {
+            return self.recovery.ended(false);
+        }
+        let alone = self.recovery.begin(self.is_idle());
+        let recovered = self.recover(alone).await;
+        self.shared.record("recover rows", recovered);
+    }
+
+    /// Claims rows of crashed relays: as many as can run now, or one that runs alone.
+    async fn recover(&mut self, alone: bool) -> Result<(), StoreError> {
+        self.recovery.ended(false);
+        let mut has_more = false;
+        for table in Table::ALL {
+            let recovered = self.feeds[table as usize].recover(alone).await?;
+            self.note_suspects();
+            has_more |= recovered.has_more;
+            if alone && recovered.rows > 0 {
+                self.recovery.runs_alone();
+                break;
+            }
+        }
+        self.recovery.ended(has_more);
+        Ok(())
+    }
+
+    /// Begins to drain the relay if a claim has seen a row that must run alone.
+    fn note_suspects(&mut self) {
+        for feed in &mut self.feeds {
+            if std::mem::take(&mut feed.needs_idle_relay) {
+                self.recovery.needs_idle();
+            }
+        }
+    }
+}
+
+async fn at(instant: Option<Instant>) {
+    match instant {
+        Some(instant) => sleep_until(instant).await,
+        None => pending().await,
+    }
+}

@@ -1,0 +1,72 @@
+//! Step 4: the task of a run handles its rows one after the other.
+//!
+//! The run ends at the first row that isn't dispatched. The rows behind it are dropped, which releases them.
+
+use super::{
+    call::call_handlers,
+    row::{Message, OwnedRow, Run},
+    shared::Shared,
+};
+use crate::store::OutboxStore;
+use std::{collections::BTreeMap, pin::pin, sync::Arc};
+use tokio::time::timeout_at;
+
+/// The task of one run.
+pub(super) async fn handle_run<S: OutboxStore>(shared: Arc<Shared<S>>, mut run: Run) {
+    while !run.is_empty() {
+        let mut rows: Vec<_> = run.drain(..rows_of_next_call(&run)).collect();
+        {
+            let mut calls = pin!(call_handlers(&shared, &mut rows));
+            match run.back() {
+                None => calls.await,
+                Some(last) => {
+                    // Nothing renews the leases of rows that wait.
+                    if timeout_at(last.begin_by.into(), &mut calls).await.is_err() {
+                        run.clear();
+                        calls.await;
+                    }
+                }
+            }
+        }
+        let is_batch = rows.len() > 1;
+        let Some(unhandled) = end_rows(&shared, rows, is_batch) else { return };
+        unhandled.into_iter().rev().for_each(|row| run.push_front(row));
+    }
+}
+
+/// The task of several runs that fit into one call of a batch handler.
+pub(super) async fn handle_batch<S: OutboxStore>(shared: Arc<Shared<S>>, runs: Vec<Run>) {
+    let mut rows: Vec<_> = runs.into_iter().flatten().collect();
+    rows.sort_by_key(|owned| owned.row.work.claimed.id.0.unsigned_abs());
+    call_handlers(&shared, &mut rows).await;
+    let mut runs = BTreeMap::<_, Vec<_>>::new();
+    for owned in rows {
+        runs.entry(owned.row.run).or_default().push(owned);
+    }
+    for unhandled in runs.into_values().filter_map(|rows| end_rows(&shared, rows, true)) {
+        if let Some(to_loop) = unhandled.front().map(|first| first.to_loop.clone()) {
+            drop(to_loop.send(Message::Alone(unhandled)));
+        }
+    }
+}
+
+/// How many of the first rows of a run share the next call.
+pub(super) fn rows_of_next_call(run: &Run) -> usize {
+    let Some(batching) = run.front().and_then(|first| first.batching) else { return 1 };
+    let alike = run.iter().take(batching.most).take_while(|row| row.batching == Some(batching)).count();
+    if alike >= batching.fewest { alike } else { 1 }
+}
+
+/// Ends the rows of one run after a call. Returns the rows of a batch that need calls of their own, or `None` if the run ends.
+fn end_rows<S>(shared: &Shared<S>, rows: Vec<OwnedRow>, is_batch: bool) -> Option<Run> {
+    let (mut unhandled, mut goes_on) = (Run::new(), true);
+    for mut owned in rows {
+        if is_batch && owned.row.results().reports.is_empty() {
+            owned.batching = None;
+            unhandled.push_back(owned);
+        } else {
+            goes_on &= owned.end(shared);
+        }
+    }
+    goes_on.then_some(unhandled)
+}

@@ -1,0 +1,383 @@
+//! The rows of one table that a relay holds: spawns the tasks of their runs, and collects their results.
+
+use super::{
+    gate::{Role, Slots, not_started, share},
+    log::log_transition,
+    mark::{PendingMark, RunOrder},
+    report::PassReport,
+    row::{Batching, Message, OwnedRow, Results, Row, Run, Work},
+    run::{handle_batch, handle_run, rows_of_next_call},
+    shared::Shared,
+};
+use crate::{
+    observe::AttemptResult,
+    row::{
+        ErrorClass, Failure, HandlerReport, Isolation, LeaseToken, Recovery, Transition, decide_unreadable,
+        isolation,
+    },
+    store::{Claimed, Mark, OutboxStore, delivery::Table},
+    tuning::{LAST_COURTESY, MAX_PUBLISHING, PATIENCE, ROW_PAUSE, ROWS_WITHOUT_PAUSE},
+};
+use std::{
+    collections::{BTreeMap, HashMap, VecDeque},
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+use tokio::{
+    sync::{
+        mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
+        watch,
+    },
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+
+/// A row that is about to be started.
+pub(super) struct NewRow {
+    pub(super) work: Work,
+    /// The place of its stored event in the routes of its table.
+    pub(super) route: Option<usize>,
+    /// Its result, if it has no handlers.
+    pub(super) report: Option<HandlerReport>,
+    pub(super) batching: Option<Batching>,
+    pub(super) roles: Vec<(usize, Role)>,
+}
+
+/// Events that share a part of the slots and of the claims; see `Routes::groups`.
+struct Group {
+    /// A run counts as one row, because a key with many rows mustn't keep the relay from claiming other keys.
+    runs: usize,
+    /// Those that had been in a call without a slot for a while, at the last count.
+    slow_runs: usize,
+    max_running: usize,
+}
+
+/// How much more a relay can claim.
+pub(super) struct Room {
+    pub(super) rows: usize,
+    pub(super) rows_of_event: usize,
+    pub(super) payload_bytes: u64,
+}
+
+pub(super) struct Running<S> {
+    shared: Arc<Shared<S>>,
+    slots: Arc<Slots>,
+    tasks: JoinSet<()>,
+    /// The rows of the tasks by their numbers, each with the time of its start.
+    rows: BTreeMap<u64, (Arc<Row>, Instant)>,
+    next_number: u64,
+    payload_bytes: u64,
+    groups: Vec<Group>,
+    group_of_route: Vec<usize>,
+    to_loop: UnboundedSender<Message>,
+    messages: UnboundedReceiver<Message>,
+    /// The marks of rows that weren't started.
+    skipped: VecDeque<PendingMark>,
+    /// The last pause ended without a result, so the next result is awaited.
+    has_paused: bool,
+    /// Counts the rows whose calls were aborted. `None` unless the relay has done that.
+    pub(super) interrupted: Option<usize>,
+    pub(super) report: PassReport,
+}
+
+impl<S: OutboxStore> Running<S> {
+    pub(super) fn new(shared: Arc<Shared<S>>, table: Table) -> Self {
+        let (group_of_route, limits) = shared.router.groups(table);
+        let (to_loop, messages) = unbounded_channel();
+        Self {
+            slots: Arc::new(Slots::new(shared.config.concurrency, &limits)),
+            groups: limits
+                .into_iter()
+                .map(|max_running| Group { runs: 0, slow_runs: 0, max_running })
+                .collect(),
+            group_of_route,
+            shared,
+            tasks: JoinSet::new(),
+            rows: BTreeMap::new(),
+            next_number: 0,
+            payload_bytes: 0,
+            to_loop,
+            messages,
+            skipped: VecDeque::new(),
+            has_paused: false,
+            interrupted: None,
+            report: PassReport::default(),
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.rows.is_empty() && self.skipped.is_empty()
+    }
+
+    /// Counts the rows of a claim, and fails those that can't be read.
+    pub(super) fn count(&mut self, claimed: &Claimed, token: LeaseToken) {
+        self.report.claimed += (claimed.rows.len() + claimed.unreadable.len()) as u64;
+        self.report.add_recovered(claimed.rows.iter().filter(|row| row.crashes > 0).count() as u64);
+        self.report.dead += claimed.dead.len() as u64;
+        for row in &claimed.unreadable {
+            let transition = decide_unreadable(row, &self.shared.config.retry, fastrand::f64());
+            tracing::error!(
+                id = row.id.0,
+                attempt = row.attempts,
+                error = row.error,
+                "a claimed row cannot be read"
+            );
+            let is_observed = !self.shared.observers.is_empty();
+            let result = is_observed.then(|| AttemptResult::of_unreadable(row, &transition));
+            self.report.decided(&transition);
+            let mark = Mark { id: row.id, token, transition, is_replay: false };
+            self.skipped.push_back(PendingMark::new(mark, result, row.ordering_key.is_some()));
+        }
+    }
+
+    /// Ends a row without starting it.
+    pub(super) fn skip(&mut self, work: &Work, transition: Transition) {
+        let mark = self.mark(work, transition);
+        self.skipped.push_back(mark);
+    }
+
+    /// Spawns a task for each run. Small runs of a batch handler share one, so no batch waits for another key.
+    pub(super) fn start(&mut self, runs: Vec<Vec<NewRow>>, lease_ends: Instant) {
+        // Each task has its runs and the number of their rows.
+        let mut tasks = Vec::<(Vec<Run>, usize)>::with_capacity(runs.len());
+        let mut last_task_of_handler = HashMap::new();
+        for rows in runs {
+            let run = self.track(rows, lease_ends);
+            let batching = run[0].batching.filter(|batching| batching.mixes_keys);
+            if let Some(Batching { handler, most, .. }) = batching
+                && rows_of_next_call(&run) == run.len()
+            {
+                let last = last_task_of_handler.entry(handler).or_insert(tasks.len());
+                if let Some((runs, rows)) = tasks.get_mut(*last).filter(|(_, rows)| rows + run.len() <= most)
+                {
+                    *rows += run.len();
+                    runs.push(run);
+                    continue;
+                }
+                *last = tasks.len();
+            }
+            let rows = run.len();
+            tasks.push((vec![run], rows));
+        }
+        for (runs, _) in tasks {
+            match <[Run; 1]>::try_from(runs) {
+                Ok([run]) => self.tasks.spawn(handle_run(self.shared.clone(), run)),
+                Err(runs) => self.tasks.spawn(handle_batch(self.shared.clone(), runs)),
+            };
+        }
+    }
+
+    fn track(&mut self, rows: Vec<NewRow>, lease_ends: Instant) -> Run {
+        let (run, end) = (self.next_number, self.next_number + rows.len() as u64);
+        self.next_number = end;
+        let order = (rows.len() > 1).then(Arc::<RunOrder>::default);
+        let group_of_run = rows[0].route.map(|route| self.group_of_route[route]);
+        if let Some(group) = group_of_run {
+            self.groups[group].runs += 1;
+        }
+        let now = crate::clock::now();
+        let own = |(number, NewRow { work, route, report, batching, roles })| {
+            self.payload_bytes += work.claimed.envelope.payload.len() as u64;
+            let row = Arc::new(Row {
+                number,
+                run,
+                order: order.clone(),
+                is_last_of_run: number + 1 == end,
+                group: route.map(|route| self.group_of_route[route]),
+                group_of_run,
+                work,
+                results: Mutex::new(Results { reports: Vec::from_iter(report), ..Results::default() }),
+            });
+            self.rows.insert(number, (row.clone(), now));
+            OwnedRow {
+                row,
+                slots: self.slots.clone(),
+                to_loop: self.to_loop.clone(),
+                begin_by: lease_ends.checked_sub(self.shared.config.lease / 2).unwrap_or(lease_ends),
+                lease_ends: watch::Sender::new(lease_ends),
+                lease: None,
+                batching,
+                roles,
+                transition: None,
+            }
+        };
+        (run..end).zip(rows).map(own).collect()
+    }
+
+    /// Returns the mark of the next row that ends; pending while there is none. Cancel safe.
+    pub(super) async fn next(&mut self) -> PendingMark {
+        loop {
+            if let Some(mark) = self.skipped.pop_front() {
+                return mark;
+            }
+            let mut message = self.messages.try_recv().ok();
+            if message.is_none() {
+                while self.tasks.try_join_next().is_some() {}
+                if self.rows.len() > ROWS_WITHOUT_PAUSE && !self.has_paused {
+                    sleep(ROW_PAUSE).await;
+                    self.has_paused = true;
+                    continue;
+                }
+                message = self.messages.recv().await;
+            }
+            self.has_paused = false;
+            match message {
+                Some(Message::Alone(run)) => drop(self.tasks.spawn(handle_run(self.shared.clone(), run))),
+                // An interrupted row can be reported twice.
+                Some(Message::Ended(number, transition)) => {
+                    if let Some((row, _)) = self.rows.remove(&number) {
+                        return self.end(&row, transition);
+                    }
+                }
+                None => unreachable!("the loop has a sender too"),
+            }
+        }
+    }
+
+    fn end(&mut self, row: &Row, transition: Option<Transition>) -> PendingMark {
+        self.payload_bytes -= row.work.claimed.envelope.payload.len() as u64;
+        let has_more = self.rows.range(row.run..).next().is_some_and(|(_, (next, _))| next.run == row.run);
+        if let Some(group) = row.group_of_run
+            && !has_more
+        {
+            self.groups[group].runs -= 1;
+        }
+        let transition = transition.unwrap_or_else(|| self.decide_for_task(row));
+        let mark = self.mark(&row.work, transition);
+        mark.in_run(row.order.clone(), row.is_last_of_run, std::mem::take(&mut row.results().awaited))
+    }
+
+    /// Decides about a row that its task has left without a transition. The results of handlers that had ended are kept.
+    fn decide_for_task(&mut self, row: &Row) -> Transition {
+        let is_calling = row.results().is_calling;
+        let failure = match &mut self.interrupted {
+            _ if !is_calling => not_started(),
+            Some(interrupted) => {
+                *interrupted += 1;
+                let failure =
+                    Failure::new(ErrorClass::Interrupted, "the relay stopped before the handler ended");
+                // The message isn't the reason, so it needn't wait.
+                Failure { retry_after: Some(Duration::ZERO), ..failure }
+            }
+            None => Failure::new(ErrorClass::Panic, "the task of the row ended without a report"),
+        };
+        if row.work.handlers.is_empty() {
+            return Transition::Release;
+        }
+        row.report(None, Err(failure));
+        row.decide(&self.shared)
+    }
+
+    /// Logs and counts the end of a row, and returns what is to be written.
+    fn mark(&mut self, work: &Work, mut transition: Transition) -> PendingMark {
+        let Work { claimed: row, token, delivery_of, hand_over, .. } = work;
+        log_transition(row, &transition);
+        let is_dispatched = transition == Transition::Dispatched;
+        // A delivery is only a copy, so its success is neither observed nor kept.
+        let is_copy = is_dispatched && delivery_of.is_some();
+        let is_observed = !self.shared.observers.is_empty() && !is_copy;
+        let mut result = is_observed.then(|| AttemptResult::of(row, &transition));
+        if let Some(AttemptResult::Dead(letter)) = &mut result {
+            letter.handler.clone_from(delivery_of);
+        }
+        if is_copy || (is_dispatched && self.shared.config.retention.deletes_at_once()) {
+            transition = Transition::Deleted;
+        }
+        if !hand_over.is_empty() && transition.has_result() {
+            transition = Transition::HandOver { handlers: hand_over.clone(), then: Box::new(transition) };
+        }
+        self.report.decided(&transition);
+        let mark = Mark { id: row.id, token: *token, transition, is_replay: row.replay > 0 };
+        PendingMark::new(mark, result, row.envelope.ordering_key.is_some())
+    }
+
+    /// Starts no further rows; those that wait are released.
+    pub(super) fn close(&self) {
+        self.slots.close();
+    }
+
+    /// Aborts the running handlers. Then all rows have ended.
+    pub(super) async fn interrupt(&mut self) {
+        self.interrupted.get_or_insert(0);
+        // A handler that blocks its thread can't be aborted; it is left behind.
+        drop(timeout(LAST_COURTESY, self.tasks.shutdown()).await);
+        for number in self.rows.keys() {
+            drop(self.to_loop.send(Message::Ended(*number, None)));
+        }
+    }
+
+    /// `unmarked` rows have ended, and wait for their marks. While claims are enlarged, the rows that still run don't count.
+    pub(super) fn room(&self, unmarked: usize, claims_are_enlarged: bool) -> Room {
+        let batch = self.shared.config.batch_size as usize;
+        let held = self.groups.iter().filter(|group| !self.is_crowded(group)).map(Group::counted_runs);
+        let share = share(batch, self.groups.len());
+        let (rows, rows_of_event) = match held.clone().max() {
+            None => (0, 0),
+            Some(_) if claims_are_enlarged => (batch, share),
+            // The share of a batch of two is one, and would leave half of it empty.
+            Some(most) => {
+                (batch.saturating_sub(held.sum::<usize>() + unmarked), share.saturating_sub(most).max(1))
+            }
+        };
+        let payload_bytes = self.shared.config.max_payload_bytes.saturating_sub(self.payload_bytes);
+        Room { rows, rows_of_event, payload_bytes }
+    }
+
+    /// Whether a group has so many rows that it is left out of claims. This needs at least two groups.
+    fn is_crowded(&self, group: &Group) -> bool {
+        let enough = group.max_running.saturating_mul(8).min(self.shared.config.batch_size as usize);
+        self.groups.len() > 1 && group.counted_runs() * 2 > enough
+    }
+
+    pub(super) fn is_route_crowded(&self, route: usize) -> bool {
+        self.is_crowded(&self.groups[self.group_of_route[route]])
+    }
+
+    pub(super) fn is_any_crowded(&self) -> bool {
+        self.groups.iter().any(|group| self.is_crowded(group))
+    }
+
+    /// Counts the slow calls of handlers without slots, so that they keep no other rows from being claimed.
+    pub(super) fn count_slow_calls(&mut self) {
+        let (router, now) = (&self.shared.router, crate::clock::now());
+        let needs_no_slot = |handler: &usize| {
+            let entry = router.entry(*handler);
+            !entry.takes_slot && entry.publication.is_none()
+        };
+        let slow = self.rows.values().filter(|(row, started)| {
+            now.saturating_duration_since(*started) >= PATIENCE
+                && row.work.handlers.iter().any(needs_no_slot)
+                && row.results().is_calling
+        });
+        self.groups.iter_mut().for_each(|group| group.slow_runs = 0);
+        let most = MAX_PUBLISHING * self.shared.config.batch_size as usize;
+        for group in slow.filter_map(|(row, _)| row.group_of_run).take(most) {
+            self.groups[group].slow_runs += 1;
+        }
+    }
+
+    /// What can be claimed of rows that were running in a crash.
+    pub(super) fn recovery(&self) -> Recovery {
+        let config = &self.shared.config;
+        let crashes =
+            self.rows.values().map(|(row, _)| row.work.claimed.crashes).filter(|crashes| *crashes > 0);
+        let is_isolated =
+            |crashes| isolation(crashes, config.max_crashes).is_some_and(|level| level >= Isolation::Single);
+        let single = !crashes.clone().any(is_isolated);
+        let slots = config.concurrency.saturating_sub(crashes.count());
+        Recovery::Beside { slots: u32::try_from(slots).unwrap_or(u32::MAX), single }
+    }
+
+    /// Whether no handler runs, and not too many rows wait for a message broker.
+    pub(super) fn is_idle_except_publishing(&self) -> bool {
+        self.slots.are_all_free()
+            && self.rows.len() <= MAX_PUBLISHING * self.shared.config.batch_size as usize
+    }
+}
+
+impl Group {
+    /// The runs that take room from the next claim.
+    fn counted_runs(&self) -> usize {
+        self.runs.saturating_sub(self.slow_runs)
+    }
+}

@@ -1,0 +1,40 @@
+//! The state that all parts of a relay share.
+
+use super::{
+    config::RelayConfig, gate::Gates, health::RelayHealth, leases::Leases, log::log_failure, outage::Outage,
+};
+use crate::{
+    observe::{Observed, Observers},
+    router::Router,
+    store::StoreError,
+};
+use chrono::{DateTime, Utc};
+use std::sync::Arc;
+
+pub(super) struct Shared<S> {
+    pub(super) store: Arc<S>,
+    pub(super) router: Router,
+    pub(super) config: RelayConfig,
+    /// The name under which this relay appears in the tables.
+    pub(super) name: String,
+    pub(super) leases: Leases,
+    pub(super) gates: Gates,
+    pub(super) outage: Outage,
+    pub(super) health: RelayHealth,
+    pub(super) observers: Observers,
+    /// Replaces the database's clock in tests.
+    pub(super) now: Option<DateTime<Utc>>,
+}
+
+impl<S> Shared<S> {
+    /// Reports the result of a store operation to health, outage detection, log and observers.
+    pub(super) fn record<T>(&self, operation: &'static str, result: Result<T, StoreError>) -> Option<T> {
+        self.outage.record(&result);
+        self.health.record(operation, &result);
+        let failed = |error: &StoreError| {
+            log_failure(operation, error);
+            self.observers.notify(&Observed::StoreFailed { operation, error });
+        };
+        result.inspect_err(failed).ok()
+    }
+}

@@ -1,0 +1,189 @@
+//! Step 3: splits a claim into runs, and decides which handlers each row needs.
+
+use super::{
+    gate::{Gates, Role},
+    once::unfinished_calls,
+    peers::{HandOvers, Peers},
+    row::{Batching, Work, next_state},
+    running::{NewRow, Running},
+    shared::Shared,
+};
+use crate::{
+    event::EventName,
+    observe::{AttemptResult, Observed},
+    router::Router,
+    row::{
+        AttemptOutcome, ClaimedRow, ErrorClass, Failure, HandlerReport, HandlerState, LeaseToken, Transition,
+        UnreadableRow,
+    },
+    store::{
+        Claimed, OutboxStore,
+        delivery::{Table, take_handler},
+    },
+    tuning::{MAX_RUN, MIN_PUBLISHED_RUN},
+};
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+/// The answer to a claim.
+pub(super) struct Claim {
+    pub(super) claimed: Claimed,
+    pub(super) table: Table,
+    pub(super) token: LeaseToken,
+    /// When the claim was sent.
+    pub(super) asked: Instant,
+}
+
+/// Starts the rows of a claim. Those that can't be started get their marks at once.
+pub(super) async fn start<S: OutboxStore>(peers: &Peers<S>, running: &mut Running<S>, claim: Claim) {
+    let Claim { claimed, table, token, asked } = claim;
+    let shared = peers.shared();
+    let plan = peers.plan_of(claimed.relays_version.as_deref()).await;
+    observe(shared, &claimed, asked);
+    running.count(&claimed, token);
+    let Claimed { rows, unreadable, .. } = claimed;
+    // If the store doesn't say who else gets these rows, none is started.
+    let mut hand_overs = match &plan {
+        Some(plan) => HandOvers::read(shared, plan, table, &rows).await,
+        None => None,
+    };
+    let mut runs = Vec::<Vec<NewRow>>::new();
+    let (mut run_of_key, mut ended_keys) = (HashMap::new(), HashSet::new());
+    for mut row in rows {
+        let route = shared.router.routes_in(table).of_message(&row.envelope);
+        let key = row.envelope.ordering_key.clone();
+        let can_start = hand_overs.as_ref().is_some_and(|known| !known.is_deferred(&row))
+            && !is_behind(&row, &unreadable)
+            && !key.as_ref().is_some_and(|key| ended_keys.contains(key));
+        let delivery_of = if table == Table::Deliveries { take_handler(&mut row.envelope) } else { None };
+        let unstarted = if row.time_left == Some(Duration::ZERO) {
+            Some(Box::pin(too_late(shared, &shared.router.pending(table, route, &row), &row)).await)
+        } else {
+            (!can_start).then_some(Transition::Release)
+        };
+        let hand_over = match (&mut hand_overs, route, &unstarted) {
+            (Some(hand_overs), Some(route), None) if table == Table::Outbox => {
+                hand_overs.take(route, &mut row)
+            }
+            _ => Vec::new(),
+        };
+        let handlers = shared.router.pending(table, route, &row);
+        let work = Work { claimed: Arc::new(row), token, handlers, delivery_of, hand_over };
+        if let Some(transition) = unstarted {
+            if transition != Transition::TooLate {
+                ended_keys.extend(key);
+            }
+            running.skip(&work, transition);
+            continue;
+        }
+        let run = key.map_or(runs.len(), |key| *run_of_key.entry(key).or_insert(runs.len()));
+        if run == runs.len() {
+            runs.push(Vec::new());
+        }
+        let report = without_handlers(&shared.router, table, route, &work.claimed);
+        runs[run].push(NewRow { batching: batching(shared, &work), work, route, report, roles: Vec::new() });
+    }
+    choose_probes(&shared.gates, &mut runs);
+    // The lease counts from before the claim was sent, so ours ends no later than the database's.
+    running.start(runs, asked + shared.config.lease);
+}
+
+fn observe<S>(shared: &Shared<S>, claimed: &Claimed, asked: Instant) {
+    let rows = (claimed.rows.len() + claimed.unreadable.len()) as u64;
+    shared.observers.notify(&Observed::Claimed { rows, took: asked.elapsed() });
+    for letter in &claimed.dead {
+        tracing::error!(
+            id = letter.id.0,
+            "a row became a dead letter: it was running alone when its relay crashed"
+        );
+        shared.observers.notify(&Observed::Ended(&AttemptResult::Dead(letter.clone())));
+    }
+}
+
+/// Whether a row has to wait for an earlier one of its key that can't be read.
+fn is_behind(row: &ClaimedRow, unreadable: &[UnreadableRow]) -> bool {
+    let key = &row.envelope.ordering_key;
+    let is_earlier = |first: &UnreadableRow| first.id.0.unsigned_abs() < row.id.0.unsigned_abs();
+    key.is_some() && unreadable.iter().any(|first| first.ordering_key == *key && is_earlier(first))
+}
+
+/// The end of a row whose `give_up_after` is over. If a handler has refused it, or may have had an effect that mustn't repeat, an
+/// operator has to see that.
+async fn too_late<S: OutboxStore>(shared: &Shared<S>, handlers: &[usize], row: &ClaimedRow) -> Transition {
+    match unfinished_calls(shared, handlers, row).await {
+        Ok(reports) if !reports.is_empty() => next_state(shared, row, &reports),
+        Ok(_) if row.progress.values().any(|state| *state == HandlerState::Refused) => {
+            Transition::Dead(AttemptOutcome::default())
+        }
+        Ok(_) => Transition::TooLate,
+        Err(error) => {
+            // Under the name of the claim, so that the relay is healthy again after the next one.
+            shared.record("claim", Err::<(), _>(error));
+            Transition::Release
+        }
+    }
+}
+
+/// The result of a row whose event has no handler. An ignored event counts as handled, and a relay doesn't claim any other.
+fn without_handlers(
+    router: &Router,
+    table: Table,
+    route: Option<usize>,
+    row: &ClaimedRow,
+) -> Option<HandlerReport> {
+    if route.is_some_and(|route| !router.routes_in(table).readers(route).is_empty()) {
+        return None;
+    }
+    let event: EventName = row.envelope.event_name();
+    let result = if router.ignored().contains(&event) {
+        Ok(())
+    } else {
+        Err(Failure::new(ErrorClass::Unroutable, &format!("no handler of this router reads {event}")))
+    };
+    Some(HandlerReport { handler: None, result })
+}
+
+/// Finds out whether a row can share a call. It must need nothing else, because the next row of its key mustn't begin before it is
+/// dispatched. A row that has failed or was in a crash would probably spoil the call.
+fn batching<S>(shared: &Shared<S>, work: &Work) -> Option<Batching> {
+    let &[handler] = &work.handlers[..] else { return None };
+    let (entry, row) = (shared.router.entry(handler), &work.claimed);
+    if row.attempts > 1 || row.crashes > 0 || entry.rate.is_some() || entry.tenant_of.is_some() {
+        return None;
+    }
+    if let Some(most) = entry.batch_size {
+        // A batch of one row would be called twice after a failure.
+        let fits = work.delivery_of.is_some() && !shared.gates.get(handler).is_spoiled(row.id);
+        return fits.then_some(Batching { handler, fewest: 2, most, mixes_keys: true });
+    }
+    let keeps_order = entry.publication.as_ref()?.keeps_order();
+    keeps_order.then_some(Batching { handler, fewest: MIN_PUBLISHED_RUN, most: MAX_RUN, mixes_keys: false })
+}
+
+/// Lets each open circuit choose its probes among the first rows of the runs.
+///
+/// The runs of such a handler start last, and the newest first. If a probe succeeds, the rows that came with it then get their
+/// slots before the older ones, which may be like those that have failed.
+fn choose_probes(gates: &Gates, runs: &mut [Vec<NewRow>]) {
+    let mut runs_of_handler = BTreeMap::<usize, Vec<usize>>::new();
+    for (place, run) in runs.iter().enumerate() {
+        for handler in &run[0].work.handlers {
+            runs_of_handler.entry(*handler).or_default().push(place);
+        }
+    }
+    for (handler, places) in runs_of_handler {
+        let rows: Vec<_> = places.iter().map(|place| &*runs[*place][0].work.claimed).collect();
+        let roles: Vec<Role> = gates.get(handler).choose_probes(&rows);
+        for (place, role) in places.into_iter().zip(roles) {
+            runs[place][0].roles.push((handler, role));
+            runs[place][0].batching = None;
+        }
+    }
+    runs.sort_by_key(|run| {
+        let first = &run[0];
+        (!first.roles.is_empty()).then(|| std::cmp::Reverse(first.work.claimed.id.0.unsigned_abs()))
+    });
+}
