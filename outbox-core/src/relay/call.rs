@@ -154,11 +154,13 @@ async fn invoke_batch<'a, S: OutboxStore>(
         // Otherwise the rows of a batch that times out would never get calls of their own.
         owned.begin_by = crate::clock::now() + shared.config.lease / 2;
     }
-    let mut handled = &rows[..];
+    let mut with_result = &rows[..];
     if entry.publication.is_some() {
-        (handled, result) = (&rows[..confirmed.get().copied().unwrap_or(0)], Ok(()));
+        (with_result, result) = (&rows[..confirmed.get().copied().unwrap_or(0)], Ok(()));
         // So the trace of each event shows its publication.
-        handled.iter().for_each(|owned| drop(span(entry, &owned.row.work.claimed).entered()));
+        for owned in with_result {
+            drop(span(entry, &owned.row.work.claimed).entered());
+        }
     }
     if let Err(failure) = &result {
         gate.spoil(rows.iter().map(|owned| owned.row.work.claimed.id));
@@ -171,12 +173,12 @@ async fn invoke_batch<'a, S: OutboxStore>(
                 error,
                 "a batch has failed, so its events are handled one by one"
             );
-            handled = &[];
+            with_result = &[];
         }
     }
-    let Some(first) = handled.first() else { return Vec::new() };
+    let Some(first) = with_result.first() else { return Vec::new() };
     gate.record(ticket, &first.row.work.claimed, &mut result);
-    let Err(mut failure) = result else { return handled.iter().map(|owned| (owned, Ok(()))).collect() };
+    let Err(mut failure) = result else { return with_result.iter().map(|owned| (owned, Ok(()))).collect() };
     let is_uncertain = failure.class == ErrorClass::Uncertain;
     let failed: Vec<_> =
         first_of_keys(rows, if is_uncertain { shared.router.proceed() } else { &[] }).collect();

@@ -323,9 +323,9 @@ impl<S: OutboxStore> Feed<S> {
     pub(super) async fn recover(&mut self, alone: bool) -> Result<Recovered, StoreError> {
         let recovery = if alone { Recovery::Alone } else { self.running.recovery() };
         let slots = if let Recovery::Beside { slots, .. } = recovery { slots as usize } else { 1 };
-        let (router, plan) = (&self.shared.router, self.peers.plan());
-        let routes = self.shared.gates.claimable(router, self.table, plan.open(self.table));
-        let routes = router.routes_in(self.table).names_of(routes);
+        let (shared, plan) = (&self.shared, self.peers.plan());
+        let routes = shared.gates.claimable(&shared.router, self.table, plan.open(self.table));
+        let routes = shared.router.routes_in(self.table).names_of(routes);
         // Without slots, looking again soon costs no query until one is free.
         let has_nothing_to_ask = slots == 0 || (routes.is_empty() && self.table == Table::Deliveries);
         let rows = if has_nothing_to_ask { 0 } else { self.recover_from(&routes, recovery, slots).await? };

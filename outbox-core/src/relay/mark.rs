@@ -246,13 +246,20 @@ impl<S: OutboxStore> Marks<S> {
         let Some(ended) = self.writes.join_next_with_id().await else { return std::future::pending().await };
         let id = ended.as_ref().map_or_else(tokio::task::JoinError::id, |(id, _)| *id);
         let runs = self.runs_of_write.remove(&id).unwrap_or_default();
-        let mut written = ended.map(|(_, written)| written).unwrap_or_else(|error| {
+        for order in runs {
+            order.is_writing.store(false, SeqCst);
+            if ended.is_err() {
+                order.set_broken();
+            }
+        }
+        let mut written = match ended {
+            Ok((_, written)) => written,
             // The store has panicked.
-            tracing::error!(%error, "marks could not be written; their rows are recovered when the leases expire");
-            runs.iter().for_each(|order| order.set_broken());
-            Written::default()
-        });
-        runs.iter().for_each(|order| order.is_writing.store(false, SeqCst));
+            Err(error) => {
+                tracing::error!(%error, "marks could not be written; their rows are recovered when the leases expire");
+                Written::default()
+            }
+        };
         set_writing(&written.held, true);
         if written.was_held || (self.held_at.is_none() && self.writes.is_empty()) {
             self.held_at = Some(Instant::now() + MARK_RETRY_DELAY);

@@ -74,7 +74,13 @@ struct Pace {
 pub(super) struct Paces(BTreeMap<usize, Pace>);
 
 impl Paces {
-    pub(super) fn sort(&mut self, router: &Router, plan: &Plan, table: Table, routes: Vec<usize>) -> ByRate {
+    pub(super) fn sort(
+        &mut self,
+        router: &Router,
+        plan: &Plan,
+        table: Table,
+        claimable: Vec<usize>,
+    ) -> ByRate {
         let all = router.routes_in(table);
         // Rows of the outbox call such a handler only while it has no queue.
         let is_rated = |handler: &&usize| {
@@ -82,7 +88,7 @@ impl Paces {
             entry.rate.is_some() && (table == Table::Deliveries || !plan.queues.contains(&*entry.id))
         };
         let mut by_rate = ByRate::default();
-        for route in routes {
+        for route in claimable {
             let events = match all.readers(route).iter().find(is_rated) {
                 None => &mut by_rate.unlimited,
                 Some(handler) if self.0.entry(*handler).or_default().is_idle => &mut by_rate.idle,
@@ -134,11 +140,11 @@ impl Paces {
         if self.0.is_empty() {
             return;
         }
-        let (routes, now) = (router.routes_in(table), Instant::now());
+        let (events, now) = (router.routes_in(table), Instant::now());
         for handler in rows
             .iter()
-            .filter_map(|row| routes.of_message(&row.envelope))
-            .flat_map(|route| routes.readers(route))
+            .filter_map(|row| events.of_message(&row.envelope))
+            .flat_map(|route| events.readers(route))
         {
             let Some(pace) = self.0.get_mut(handler) else { continue };
             pace.found_at = Some(now);

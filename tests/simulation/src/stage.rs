@@ -35,13 +35,16 @@ pub(crate) struct Stage {
     state: Mutex<State>,
 }
 
+/// The calls of a handler, for one tenant or for all.
+type Calls = (Side, Handler, Option<u8>);
+
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) history: Vec<(Duration, Entry)>,
     /// The saved events. Their numbers begin with 1.
     pub(crate) events: Vec<Event>,
-    /// How the next calls end, and how many; `None`: all. The key has the tenant, if it is only one.
-    pub(crate) outcomes: BTreeMap<(Side, Handler, Option<u8>), (Outcome, Option<u32>)>,
+    /// How the next calls end, and how many; `None`: all.
+    pub(crate) outcomes: BTreeMap<Calls, (Outcome, Option<u32>)>,
     pub(crate) faults: BTreeMap<(Side, StoreCall), (Fault, u32)>,
     /// When the outage of a store ends.
     pub(crate) outages: BTreeMap<Side, Duration>,

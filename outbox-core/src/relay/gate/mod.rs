@@ -101,10 +101,10 @@ impl Gates {
 
     /// Chooses among the `open` events those that may be claimed now.
     pub(super) fn claimable(&self, router: &Router, table: Table, open: &[OpenRoute]) -> Vec<usize> {
-        let routes = router.routes_in(table);
+        let events = router.routes_in(table);
         let is_claimable = |OpenRoute { route, hands_over }: &&OpenRoute| {
-            let readers = routes.readers(*route);
-            !self.is_paused(&routes.names()[*route])
+            let readers = events.readers(*route);
+            !self.is_paused(&events.names()[*route])
                 && (*hands_over
                     || readers.is_empty()
                     || readers.iter().any(|handler| self.get(*handler).wants_rows()))
@@ -114,9 +114,9 @@ impl Gates {
 
     /// Returns a reason if no event of the router can be delivered. `awaited` are events that wait for another program.
     pub(super) fn blockage(&self, router: &Router, awaited: &BTreeMap<EventName, String>) -> Option<String> {
-        let routes = router.routes_in(Table::Outbox);
+        let events = router.routes_in(Table::Outbox);
         let reason = |(route, event): (usize, &EventName)| {
-            let of_gates = routes.readers(route).iter().map(|handler| self.get(*handler).blockage());
+            let of_gates = events.readers(route).iter().map(|handler| self.get(*handler).blockage());
             let why = match awaited.get(event) {
                 Some(why) => why.clone(),
                 None if self.is_paused(event) => "an operator paused it".to_owned(),
@@ -125,7 +125,7 @@ impl Gates {
             Some(format!("{event}: {why}"))
         };
         let handled =
-            routes.names().iter().enumerate().filter(|(route, _)| !routes.readers(*route).is_empty());
+            events.names().iter().enumerate().filter(|(route, _)| !events.readers(*route).is_empty());
         handled.map(reason).collect::<Option<Vec<_>>>()?.into_iter().next()
     }
 

@@ -59,7 +59,7 @@ impl Guards {
             }),
             Entry::RepeatBegins(side, handler) => self.catch_ups.entry((side, handler)).or_default().0 += 1,
             Entry::RepeatEnds { side, handler, .. } => {
-                self.catch_ups.entry((side, handler)).or_default().1 += 1
+                self.catch_ups.entry((side, handler)).or_default().1 += 1;
             }
             _ => {}
         }

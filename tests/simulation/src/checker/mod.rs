@@ -197,7 +197,7 @@ impl Checker {
                 }
             }
             Entry::Outlived(process, handler, number, token) => {
-                self.outlive(process, handler, number, token)?
+                self.outlive(process, handler, number, token)?;
             }
             Entry::Committed(process, handler, number) => self.deliver(process, handler, number, true)?,
             Entry::Skipped(side, number, ref handlers) | Entry::GivenUp(side, number, ref handlers) => {
