@@ -119,6 +119,13 @@ async fn invoke<'a, S: OutboxStore>(
         let call = Call::new(entry.id.clone(), message, batch, shared.router.states().clone());
         (run_handler(&*entry.run, call).instrument(span(entry, row)).await, false)
     };
+    // The circuit would end the tenant's other old events without a call, so one failure isn't enough to open it.
+    if let Err(failure) = &mut result
+        && failure.class == ErrorClass::Unavailable
+        && entry.patience.is_some_and(|patience| patience.is_over(&owned.message(shared, entry)))
+    {
+        failure.class = ErrorClass::Transient;
+    }
     gate.record(ticket, row, &mut result);
     if is_uncertain {
         result = result.map_err(|failure| uncertain(&failure));

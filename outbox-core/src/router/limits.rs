@@ -18,6 +18,10 @@ pub(crate) struct Patience {
 }
 
 impl Patience {
+    pub(crate) fn is_over(&self, message: &MessageContext) -> bool {
+        (self.age)(message) >= self.limit
+    }
+
     /// Makes the failure of an event final if the event is too old. Otherwise a wait ends in time.
     pub(crate) fn apply(&self, message: &MessageContext, failure: Failure) -> Failure {
         if failure.class.is_final() || matches!(failure.class, ErrorClass::Paused | ErrorClass::LeaseExpired)

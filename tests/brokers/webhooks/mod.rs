@@ -2,6 +2,7 @@
 
 mod addresses;
 mod answers;
+mod lookups;
 
 use axum::{
     extract::Path,

@@ -183,7 +183,7 @@ async fn old_rows_of_a_tenant_that_is_down_are_given_up_without_a_call() {
     until("the old ones are dead", async || store.rows()[..200].iter().all(|row| row.status == Status::Dead))
         .await;
     relay.stop().await;
-    assert!(calls.load(SeqCst) < 10, "{calls:?}");
+    assert!(calls.load(SeqCst) < 20, "ten failures open the circuit: {calls:?}");
     assert!(store.rows()[200..].iter().all(|row| row.status == Status::Pending));
 }
 
