@@ -291,7 +291,7 @@ impl<S: OutboxStore> Relay<S> {
     pub async fn pass_at(&self, now: Option<DateTime<Utc>>) -> Result<PassReport, RelayError> {
         let (peers, control) = self.start(now).await?;
         peers.register_for_pass(control).await?;
-        let mut pump = Pump::new(&peers, RecoverySchedule::new(self.config.lease));
+        let mut pump = Box::new(Pump::new(&peers, RecoverySchedule::new(self.config.lease)));
         let upkeep = Upkeep::new(&peers);
         let (_stop, stopped) = watch::channel(false);
         tokio::select! {
