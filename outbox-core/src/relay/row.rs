@@ -30,8 +30,9 @@ pub(super) struct Row {
     /// `None` for a run of one row.
     pub(super) order: Option<Arc<RunOrder>>,
     pub(super) is_last_of_run: bool,
-    /// The group whose slots the row uses, and that of the run's first row. `None` if the router lacks the event.
+    /// The group whose slots the row uses. `None` if the router lacks the event.
     pub(super) group: Option<usize>,
+    /// The group of the run's first row. The whole run counts for this group.
     pub(super) group_of_run: Option<usize>,
     pub(super) work: Work,
     pub(super) results: Mutex<Results>,

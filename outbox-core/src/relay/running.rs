@@ -204,7 +204,7 @@ impl<S: OutboxStore> Running<S> {
         (run..end).zip(rows).map(own).collect()
     }
 
-    /// Returns the mark of the next row that ends; pending while there is none. Cancel safe.
+    /// Waits until a row ends, and returns its mark. Cancel safe.
     pub(super) async fn next(&mut self) -> PendingMark {
         loop {
             if let Some(mark) = self.skipped.pop_front() {
@@ -323,7 +323,7 @@ impl<S: OutboxStore> Running<S> {
         Room { rows, rows_of_event, payload_bytes }
     }
 
-    /// Whether a group has so many rows that it is left out of claims. This needs at least two groups.
+    /// Whether claims leave out a group because it holds too many rows. A single group is never left out.
     fn is_crowded(&self, group: &Group) -> bool {
         let enough = group.max_running.saturating_mul(8).min(self.shared.config.batch_size as usize);
         self.groups.len() > 1 && group.counted_runs() * 2 > enough

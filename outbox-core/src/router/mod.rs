@@ -48,7 +48,7 @@ pub struct Router {
     /// Publications, then handlers, in registration order.
     entries: Arc<[Entry]>,
     states: Arc<States>,
-    /// The routes of the outbox, and those of the deliveries.
+    /// The routes of each table, in the order of `Table::ALL`.
     routes: Arc<[Routes; 2]>,
     ignored: Arc<BTreeSet<EventName>>,
     /// Whether the functions with `#[handler]` were chosen, so that none can be forgotten.

@@ -17,7 +17,7 @@ pub(crate) struct Routes {
 }
 
 impl Routes {
-    /// The routes of the outbox, and those of the deliveries: one for each handler and each event that it reads.
+    /// The outbox gets a route for each event. The deliveries get one for each pair of a handler and an event that it reads.
     pub(super) fn of_both_tables(entries: &[Entry], ignored: &BTreeSet<EventName>) -> [Self; 2] {
         let mut outbox: BTreeMap<_, _> =
             ignored.iter().map(|event| (event.clone(), BTreeSet::new())).collect();

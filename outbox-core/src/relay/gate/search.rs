@@ -22,7 +22,7 @@ pub(in crate::relay) enum Role {
 
 #[derive(Debug)]
 pub(super) struct Search {
-    /// The time between two early probes. `None` if there are none.
+    /// The time between two early probes. `None` if the handler gets no early probes.
     interval: Option<Duration>,
     /// The most probes of a claim. Twice as many can run at once.
     share: usize,
