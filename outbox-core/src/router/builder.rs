@@ -1,7 +1,10 @@
 //! Builds a router and reports all its errors at once.
 
 use super::{
-    Entry, Router, RouterError, RouterErrors, Routes, handler_id::check_id, names,
+    Entry, Router, RouterError, RouterErrors, Routes,
+    handler_id::check_id,
+    names,
+    settings::{Kind, Setting},
     subscriptions::Subscriptions,
 };
 use crate::{
@@ -14,9 +17,7 @@ use std::{
     any::type_name,
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
-    time::Duration,
 };
-use tokio::sync::Semaphore;
 
 /// Describes a function with `#[handler]`.
 #[derive(Clone, Copy, Debug)]
@@ -48,10 +49,7 @@ pub(crate) fn discovered() -> Vec<&'static HandlerDescriptor> {
 pub struct RouterBuilder {
     pub(super) entries: Vec<(Entry, Vec<Requirement>)>,
     states: States,
-    expected: Vec<(String, CodeLocation)>,
-    limits: Vec<(String, usize)>,
-    timeouts: Vec<(String, Duration, CodeLocation)>,
-    pub(super) of_calls: Vec<super::limits::Limit>,
+    pub(super) settings: Vec<Setting>,
     retries: Vec<(EventInfo, RetryPolicy, CodeLocation)>,
     pub(super) errors: Vec<RouterError>,
     inherited: Vec<String>,
@@ -106,32 +104,9 @@ impl RouterBuilder {
     /// isn't linked, and its handlers would be missing without an error.
     #[track_caller]
     pub fn expect<const N: usize>(mut self, ids: [&str; N]) -> Self {
-        let location = CodeLocation::caller();
-        self.expected.extend(ids.map(|id| (id.to_owned(), location)));
-        self
-    }
-
-    /// Limits how many calls of a handler run at once in this process, for example because a service behind it takes no
-    /// more. Further events of the handler wait. Without a limit, an event can use three quarters of the relay's
-    /// [`concurrency`](crate::RelayConfig::concurrency), or all of it if it is the only one.
-    #[track_caller]
-    pub fn max_running(mut self, id: &str, calls: usize) -> Self {
-        let location = CodeLocation::caller();
-        if calls == 0 {
-            self.errors.push(RouterError::NoCalls { id: id.to_owned(), location });
+        for id in ids {
+            self = self.set(id, Kind::Expected);
         }
-        self.expected.push((id.to_owned(), location));
-        self.limits.push((id.to_owned(), calls));
-        self
-    }
-
-    /// Gives a handler its own time limit instead of [`RelayConfig::handler_timeout`](crate::RelayConfig::handler_timeout);
-    /// more than zero, at most 24 h. It can be longer than the lease, which the relay renews.
-    #[track_caller]
-    pub fn timeout(mut self, id: &str, limit: Duration) -> Self {
-        let location = CodeLocation::caller();
-        self.expected.push((id.to_owned(), location));
-        self.timeouts.push((id.to_owned(), limit, location));
         self
     }
 
@@ -192,10 +167,7 @@ impl RouterBuilder {
         let Self {
             mut entries,
             states,
-            expected,
-            limits,
-            timeouts,
-            of_calls,
+            settings,
             retries,
             mut errors,
             ignored,
@@ -204,23 +176,21 @@ impl RouterBuilder {
             inherited,
             ..
         } = self.layered();
-        errors.extend(timeouts.iter().filter_map(|timeout| timeout_error(&entries, timeout)));
         for (entry, requirements) in &mut entries {
             entry.is_once = requirements.iter().any(Requirement::is_once);
-            set_limits(entry, &limits, &timeouts);
         }
         let events = registered_events();
         errors.extend(names::errors(&events));
         errors.extend(
             entries.iter().flat_map(|(entry, requirements)| entry_errors(entry, requirements, &states)),
         );
-        errors.extend(id_errors(&entries, expected));
+        errors.extend(duplicate_ids(&entries));
         errors
             .extend(ignored.iter().flat_map(|(route, location)| ignored_errors(&entries, route, *location)));
         errors.extend(retries.iter().filter_map(|retry| retry_error(&entries, retry)));
         let states = states.required_by(entries.iter().flat_map(|(_, requirements)| requirements));
         let mut entries: Vec<_> = entries.into_iter().map(|(entry, _)| entry).collect();
-        errors.extend(of_calls.into_iter().filter_map(|limit| limit.apply(&mut entries).err()));
+        errors.extend(settings.iter().filter_map(|setting| setting.apply(&mut entries).err()));
         let retired = subscriptions.apply(&mut entries, &mut errors);
         if !errors.is_empty() {
             return Err(RouterErrors(errors));
@@ -244,9 +214,7 @@ impl RouterBuilder {
             proceed: proceed.into_iter().collect(),
         })
     }
-}
 
-impl RouterBuilder {
     #[cfg(not(feature = "tower"))]
     fn layered(self) -> Self {
         self
@@ -268,17 +236,6 @@ impl RouterBuilder {
     }
 }
 
-/// The last limit of each kind counts.
-fn set_limits(entry: &mut Entry, limits: &[(String, usize)], timeouts: &[(String, Duration, CodeLocation)]) {
-    let limit = limits.iter().rfind(|(id, _)| **id == *entry.id);
-    entry.running = limit.map(|(_, calls)| {
-        let calls = (*calls).min(Semaphore::MAX_PERMITS);
-        (calls, Arc::new(Semaphore::new(calls)))
-    });
-    let timeout = timeouts.iter().rfind(|(id, ..)| **id == *entry.id);
-    entry.timeout = timeout.map(|(_, limit, _)| *limit).or(entry.timeout);
-}
-
 /// Handlers of an event that is also ignored.
 fn ignored_errors(
     entries: &[(Entry, Vec<Requirement>)],
@@ -292,22 +249,6 @@ fn ignored_errors(
         locations: [entry.location, location],
     };
     entries.iter().map(|(entry, _)| entry).filter(|entry| reads(entry)).map(error).collect()
-}
-
-/// An invalid time limit, or one for a publication.
-fn timeout_error(
-    entries: &[(Entry, Vec<Requirement>)],
-    (id, limit, location): &(String, Duration, CodeLocation),
-) -> Option<RouterError> {
-    let publishes = entries.iter().any(|(entry, _)| *entry.id == **id && entry.publication.is_some());
-    let reason = if publishes {
-        "publications have a fixed one".to_owned()
-    } else if limit.is_zero() || *limit > Duration::from_hours(24) {
-        format!("it must be more than zero and at most 24 h, it is {limit:?}")
-    } else {
-        return None;
-    };
-    Some(RouterError::InvalidTimeout { id: id.clone(), location: *location, reason })
 }
 
 /// An invalid retry policy, or one for an event without a handler.
@@ -337,10 +278,7 @@ fn entry_errors(entry: &Entry, requirements: &[Requirement], states: &States) ->
     errors
 }
 
-fn id_errors(
-    entries: &[(Entry, Vec<Requirement>)],
-    expected: Vec<(String, CodeLocation)>,
-) -> Vec<RouterError> {
+fn duplicate_ids(entries: &[(Entry, Vec<Requirement>)]) -> Vec<RouterError> {
     let mut seen: HashMap<&str, CodeLocation> = HashMap::new();
     let mut errors = Vec::new();
     for (Entry { id, location, .. }, _) in entries {
@@ -348,7 +286,5 @@ fn id_errors(
             errors.push(RouterError::DuplicateHandler { id: id.to_string(), locations: [first, *location] });
         }
     }
-    let missing = expected.into_iter().filter(|(id, _)| !seen.contains_key(id.as_str()));
-    errors.extend(missing.map(|(id, location)| RouterError::NotLinked { id, location }));
     errors
 }

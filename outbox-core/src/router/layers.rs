@@ -62,7 +62,7 @@ where
 }
 
 /// A handler that calls a service. All calls share the service, so that its limits apply to all of them. While it isn't
-/// ready, they wait in turn.
+/// ready, they wait in line.
 fn layered<S>(service: S) -> Arc<ErasedHandler>
 where
     S: Service<Call, Response = (), Error: Into<BoxError>, Future: Send> + Send + 'static,

@@ -7,12 +7,12 @@ mod forgotten;
 mod handler_id;
 #[cfg(feature = "tower")]
 mod layers;
-mod limits;
 mod location;
 mod names;
 mod options;
 mod register;
 mod routes;
+mod settings;
 mod subscribers;
 mod subscriptions;
 
@@ -82,8 +82,8 @@ pub(crate) struct Entry {
     pub(crate) timeout: Option<Duration>,
     pub(crate) rate: Option<Rate>,
     /// The function of `circuit_by`.
-    pub(crate) tenant_of: Option<Arc<limits::TenantOf>>,
-    pub(crate) patience: Option<limits::Patience>,
+    pub(crate) tenant_of: Option<Arc<settings::TenantOf>>,
+    pub(crate) patience: Option<settings::Patience>,
     /// The most events of a call, if it takes batches.
     pub(crate) batch_size: Option<usize>,
     /// Whether it takes `AtMostOnce`.

@@ -4,7 +4,7 @@
 use super::layers::{HandlerService, wrap};
 use super::{
     CodeLocation, RouterBuilder,
-    limits::{Kind, Limit, Patience},
+    settings::{Kind, Patience, Setting},
 };
 #[cfg(feature = "tower")]
 use crate::handler::Call;
@@ -37,9 +37,8 @@ impl RouterBuilder {
     /// # Ok::<(), outbox_core::RouterErrors>(())
     /// ```
     #[track_caller]
-    pub fn independent(mut self, id: &str) -> Self {
-        self.subscriptions.independent.push((id.to_owned(), CodeLocation::caller()));
-        self
+    pub fn independent(self, id: &str) -> Self {
+        self.set(id, Kind::Independent)
     }
 
     /// Renames a handler: `id` continues where `first_id` was. Keep the line, because the first id stays the one in tables,
@@ -58,18 +57,28 @@ impl RouterBuilder {
         self
     }
 
+    /// Limits how many calls of a handler run at once in this process, for example because a service behind it takes no
+    /// more. Further events of the handler wait. Without a limit, an event can use three quarters of the relay's
+    /// [`concurrency`](crate::RelayConfig::concurrency), or all of it if it is the only one.
+    #[track_caller]
+    pub fn max_running(self, id: &str, calls: usize) -> Self {
+        self.set(id, Kind::MaxRunning(calls))
+    }
+
+    /// Gives a handler its own time limit instead of [`RelayConfig::handler_timeout`](crate::RelayConfig::handler_timeout);
+    /// more than zero, at most 24 h. It can be longer than the lease, which the relay renews.
+    #[track_caller]
+    pub fn timeout(self, id: &str, limit: Duration) -> Self {
+        self.set(id, Kind::Timeout(limit))
+    }
+
     /// Calls a handler or publication at most so often, in all relays together. The calls are spread evenly. Its events wait
     /// in the table, and use no attempt. It becomes [`independent`](Self::independent).
     ///
     /// After a pause, 4 % of `calls` can come at once, or those of 40 ms. `per` is 1 ms to 24 h.
     #[track_caller]
-    pub fn rate(mut self, id: &str, calls: u32, per: Duration) -> Self {
-        self.of_calls.push(Limit {
-            id: id.to_owned(),
-            location: CodeLocation::caller(),
-            kind: Kind::Rate(calls, per),
-        });
-        self
+    pub fn rate(self, id: &str, calls: u32, per: Duration) -> Self {
+        self.set(id, Kind::Rate(calls, per))
     }
 
     /// Gives a handler or publication a [circuit](crate::CircuitPolicy) for each value that the function returns: a tenant, an
@@ -98,35 +107,26 @@ impl RouterBuilder {
     /// ```
     #[track_caller]
     pub fn circuit_by(
-        mut self,
+        self,
         id: &str,
         value: impl Fn(&MessageContext) -> Option<String> + Send + Sync + 'static,
     ) -> Self {
-        let kind = Kind::CircuitBy(Arc::new(value));
-        self.of_calls.push(Limit { id: id.to_owned(), location: CodeLocation::caller(), kind });
-        self
+        self.set(id, Kind::CircuitBy(Arc::new(value)))
     }
 
     /// Calls of this handler don't count for the relay's `concurrency`. After a second, they don't count for its `batch_size`
     /// either. Use it for a handler with [`circuit_by`](Self::circuit_by) that only waits for the network. Then tenants that
     /// hang leave room for the others.
     #[track_caller]
-    pub fn without_slot(mut self, id: &str) -> Self {
-        self.of_calls.push(Limit {
-            id: id.to_owned(),
-            location: CodeLocation::caller(),
-            kind: Kind::WithoutSlot,
-        });
-        self
+    pub fn without_slot(self, id: &str) -> Self {
+        self.set(id, Kind::WithoutSlot)
     }
 
     /// Makes an event a dead letter if it fails, or waits for the handler's circuit, when its `age` has reached the limit.
     #[doc(hidden)]
     #[track_caller]
-    pub fn fail_at_most(mut self, id: &str, limit: Duration, age: fn(&MessageContext) -> Duration) -> Self {
-        let kind = Kind::Patience(Patience { limit, age });
-        self.of_calls.push(Limit { id: id.to_owned(), location: CodeLocation::caller(), kind });
-        self
+    pub fn fail_at_most(self, id: &str, limit: Duration, age: fn(&MessageContext) -> Duration) -> Self {
+        self.set(id, Kind::Patience(Patience { limit, age }))
     }
 
     /// Gives a handler with [`AtMostOnce`] a function that asks the provider what has happened. After a call without a result,
@@ -139,7 +139,7 @@ impl RouterBuilder {
     /// | an `uncertain` or `terminal` error | makes the event `uncertain` |
     /// | another error | asks again later |
     #[track_caller]
-    pub fn ask_provider<F, Fut>(mut self, id: &str, ask: F) -> Self
+    pub fn ask_provider<F, Fut>(self, id: &str, ask: F) -> Self
     where
         F: Fn(MessageContext) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<Option<String>, HandlerError>> + Send + 'static,
@@ -153,11 +153,12 @@ impl RouterBuilder {
                 Ok(())
             }))
         });
-        self.of_calls.push(Limit {
-            id: id.to_owned(),
-            location: CodeLocation::caller(),
-            kind: Kind::Ask(ask),
-        });
+        self.set(id, Kind::Ask(ask))
+    }
+
+    #[track_caller]
+    pub(super) fn set(mut self, id: &str, kind: Kind) -> Self {
+        self.settings.push(Setting { id: id.to_owned(), location: CodeLocation::caller(), kind });
         self
     }
 }

@@ -1,13 +1,11 @@
-//! Independent, renamed and retired handlers.
+//! Renamed and retired handlers.
 
-use super::{CodeLocation, Entry, RouterError, handler_id::check_id};
-use crate::{event::matches, store::suggestion};
+use super::{CodeLocation, Entry, RouterError, handler_id::check_id, settings::unknown_handler};
 use std::collections::BTreeSet;
 
 /// The settings, each with the place where it was given.
 #[derive(Debug, Default)]
 pub(super) struct Subscriptions {
-    pub(super) independent: Vec<(String, CodeLocation)>,
     /// New and old ids.
     pub(super) renamed: Vec<(String, String, CodeLocation)>,
     pub(super) retired: Vec<(String, CodeLocation)>,
@@ -16,17 +14,6 @@ pub(super) struct Subscriptions {
 impl Subscriptions {
     /// Changes the entries, and returns the retired ids.
     pub(super) fn apply(self, entries: &mut [Entry], errors: &mut Vec<RouterError>) -> BTreeSet<String> {
-        let names: Vec<_> = entries.iter().map(|entry| entry.id.to_string()).collect();
-        let unknown = |id: String, location| {
-            let nearest = suggestion(&id, names.iter().map(String::as_str)).map(str::to_owned);
-            RouterError::UnknownHandler { id, location, nearest }
-        };
-        for (pattern, location) in self.independent {
-            let matching = entries.iter_mut().filter(|entry| matches(&pattern, &entry.id));
-            if matching.map(|entry| entry.is_independent = true).count() == 0 && pattern != "*" {
-                errors.push(unknown(pattern, location));
-            }
-        }
         let unusable = |id: &str, location, entries: &[Entry]| {
             if let Err(reason) = check_id(id) {
                 return Some(RouterError::InvalidId { id: id.to_owned(), location, reason });
@@ -42,7 +29,7 @@ impl Subscriptions {
                     errors.push(RouterError::InvalidId { id: first_id, location, reason });
                 }
                 Some(entry) => entry.name = Some(std::mem::replace(&mut entry.id, first_id.into())),
-                None => errors.push(unknown(id, location)),
+                None => errors.push(unknown_handler(&id, location, entries)),
             }
         }
         for (id, location) in &self.retired {

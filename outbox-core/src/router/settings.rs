@@ -1,0 +1,160 @@
+//! The settings of single handlers. The builder collects them, and applies them when it knows all handlers.
+
+use super::{CodeLocation, Entry, RouterError};
+use crate::{
+    event::matches,
+    handler::{ErasedHandler, MessageContext},
+    row::{ErrorClass, Failure},
+    store::{Rate, suggestion},
+};
+use std::{fmt, sync::Arc, time::Duration};
+use tokio::sync::Semaphore;
+
+pub(crate) type TenantOf = dyn Fn(&MessageContext) -> Option<String> + Send + Sync;
+
+/// How long the events of a handler may fail or wait for its circuit.
+#[derive(Clone, Copy)]
+pub(crate) struct Patience {
+    pub(super) limit: Duration,
+    pub(super) age: fn(&MessageContext) -> Duration,
+}
+
+impl Patience {
+    pub(crate) fn is_over(&self, message: &MessageContext) -> bool {
+        (self.age)(message) >= self.limit
+    }
+
+    /// Makes the failure of an event final if the event is too old. Otherwise a wait ends in time.
+    pub(crate) fn apply(&self, message: &MessageContext, failure: Failure) -> Failure {
+        if failure.class.is_final() || matches!(failure.class, ErrorClass::Paused | ErrorClass::LeaseExpired)
+        {
+            return failure;
+        }
+        let left = self.limit.saturating_sub((self.age)(message));
+        if left.is_zero() {
+            return Failure::new(
+                ErrorClass::Terminal,
+                &format!("{}; given up after {:?}", failure.error, self.limit),
+            );
+        }
+        if failure.class != ErrorClass::Unavailable {
+            return failure;
+        }
+        Failure { retry_after: failure.retry_after.map(|wait| wait.min(left)), ..failure }
+    }
+}
+
+/// A setting of a handler, with the place where it was given.
+#[derive(Debug)]
+pub(super) struct Setting {
+    pub(super) id: String,
+    pub(super) location: CodeLocation,
+    pub(super) kind: Kind,
+}
+
+pub(super) enum Kind {
+    /// The handler only has to exist.
+    Expected,
+    /// The id of this setting is a pattern.
+    Independent,
+    MaxRunning(usize),
+    Timeout(Duration),
+    Rate(u32, Duration),
+    CircuitBy(Arc<TenantOf>),
+    WithoutSlot,
+    Patience(Patience),
+    Ask(Arc<ErasedHandler>),
+}
+
+impl Setting {
+    /// Changes the handlers that have the id. The last setting of each kind counts.
+    pub(super) fn apply(&self, entries: &mut [Entry]) -> Result<(), RouterError> {
+        let is_pattern = matches!(self.kind, Kind::Independent);
+        let is_meant =
+            |entry: &Entry| if is_pattern { matches(&self.id, &entry.id) } else { *entry.id == self.id };
+        let needs_a_handler = !(is_pattern && self.id == "*");
+        if needs_a_handler && !entries.iter().any(is_meant) {
+            return Err(match self.kind {
+                Kind::Expected | Kind::MaxRunning(_) | Kind::Timeout(_) => {
+                    RouterError::NotLinked { id: self.id.clone(), location: self.location }
+                }
+                _ => unknown_handler(&self.id, self.location, entries),
+            });
+        }
+        entries.iter_mut().filter(|entry| is_meant(entry)).try_for_each(|entry| self.apply_to(entry))
+    }
+
+    fn apply_to(&self, entry: &mut Entry) -> Result<(), RouterError> {
+        self.check(entry)?;
+        match &self.kind {
+            Kind::Expected => {}
+            Kind::Independent => entry.is_independent = true,
+            Kind::MaxRunning(calls) => {
+                let calls = (*calls).min(Semaphore::MAX_PERMITS);
+                entry.running = Some((calls, Arc::new(Semaphore::new(calls))));
+            }
+            Kind::Timeout(limit) => entry.timeout = Some(*limit),
+            Kind::Rate(calls, per) => {
+                entry.rate = Some(Rate::new(*calls, *per));
+                entry.is_independent = true;
+            }
+            Kind::CircuitBy(tenant_of) => entry.tenant_of = Some(tenant_of.clone()),
+            Kind::WithoutSlot => entry.takes_slot = false,
+            Kind::Patience(patience) => entry.patience = Some(*patience),
+            Kind::Ask(ask) => entry.ask = Some(ask.clone()),
+        }
+        Ok(())
+    }
+
+    fn check(&self, entry: &Entry) -> Result<(), RouterError> {
+        const DAY: Duration = Duration::from_hours(24);
+        let (id, location) = (self.id.clone(), self.location);
+        let bad_timeout = |reason| RouterError::InvalidTimeout { id: id.clone(), location, reason };
+        let bad_limit = |reason| RouterError::InvalidLimit { id: id.clone(), location, reason };
+        Err(match &self.kind {
+            Kind::MaxRunning(0) => RouterError::NoCalls { id, location },
+            Kind::Timeout(_) if entry.publication.is_some() => {
+                bad_timeout("publications have a fixed one".to_owned())
+            }
+            Kind::Timeout(limit) if limit.is_zero() || *limit > DAY => {
+                bad_timeout(format!("it must be more than zero and at most 24 h, it is {limit:?}"))
+            }
+            Kind::Expected | Kind::Independent | Kind::MaxRunning(_) | Kind::Timeout(_) => return Ok(()),
+            kind if entry.batch_size.is_some() => bad_limit(format!(
+                "the handler takes batches, and `{kind:?}` is for single events; remove one of them"
+            )),
+            Kind::Rate(calls, per) if *calls == 0 || !(Duration::from_millis(1)..=DAY).contains(per) => {
+                bad_limit(format!(
+                    "a rate needs at least 1 call in 1 ms to 24 h, and this one has {calls} in {per:?}"
+                ))
+            }
+            Kind::Ask(_) if !entry.is_once => bad_limit(
+                "`ask_provider` is for a handler with the argument `AtMostOnce`; add that".to_owned(),
+            ),
+            _ => return Ok(()),
+        })
+    }
+}
+
+/// The error for an id that no handler has, with the most similar one.
+pub(super) fn unknown_handler(id: &str, location: CodeLocation, entries: &[Entry]) -> RouterError {
+    let nearest = suggestion(id, entries.iter().map(Entry::name)).map(str::to_owned);
+    RouterError::UnknownHandler { id: id.to_owned(), location, nearest }
+}
+
+/// The name of the builder's method.
+impl fmt::Debug for Kind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Expected => "expect",
+            Self::Independent => "independent",
+            Self::MaxRunning(_) => "max_running",
+            Self::Timeout(_) => "timeout",
+            Self::Rate(..) => "rate",
+            Self::CircuitBy(_) => "circuit_by",
+            Self::WithoutSlot => "without_slot",
+            Self::Patience(_) => "fail_at_most",
+            Self::Ask(_) => "ask_provider",
+        })
+    }
+}
