@@ -33,6 +33,7 @@ pub enum Asked<'a> {
     Purge,
     Announce,
     Control,
+    TakePermits,
 }
 
 impl Asked<'_> {
@@ -53,6 +54,7 @@ impl Asked<'_> {
             Self::Purge => "purge",
             Self::Announce => "announce",
             Self::Control => "control",
+            Self::TakePermits => "take-permits",
         }
     }
 }
@@ -172,7 +174,7 @@ impl<S: OutboxStore> OutboxStore for Interposed<S> {
     }
 
     async fn take_permits(&self, request: &PermitRequest<'_>) -> Result<Permits, StoreError> {
-        self.store.take_permits(request).await
+        self.ask(Asked::TakePermits).await?.take_permits(request).await
     }
 
     async fn change_effect(

@@ -127,7 +127,8 @@ pub trait OutboxStore: Send + Sync + 'static {
     /// The database's error; it can be tried again.
     fn renew(&self, renewal: &Renewal<'_>) -> impl Future<Output = Result<RenewalReport, StoreError>> + Send;
 
-    /// Makes failing rows due that wait for a handler which works again. Doing so uses none of their attempts.
+    /// Makes failing rows due that wait for a handler which works again. Doing so uses none of their attempts. Rows that began
+    /// to fail within `failing_for` are claimed in the order in which they were stored, and before newer rows.
     ///
     /// # Errors
     ///

@@ -19,8 +19,10 @@ const PICK: &str = "SELECT id FROM {outbox} {live_index}
             OR {text handler_progress} LIKE '%\"again\"%')
      ORDER BY turn_at, id LIMIT :limit{skip_locked}";
 
+/// The rows of this outage get their places in the queue back. Those that failed before it may fail again, so they come last.
 const RETRY: &str = "UPDATE {outbox}{by_id}
-       SET available_at = :now, turn_at = :now, attempts = CASE WHEN attempts > 0 THEN attempts - 1 ELSE 0 END
+       SET turn_at = CASE WHEN failing_since >= :since AND created_at < :now THEN created_at ELSE :now END,
+           available_at = :now, attempts = CASE WHEN attempts > 0 THEN attempts - 1 ELSE 0 END
      WHERE id {ids}";
 
 pub(super) async fn retry_failing(
@@ -62,7 +64,7 @@ async fn retry_event(
     let ids = picked.iter().map(|row| row.try_get::<i64>("", "id")).collect::<Result<Vec<_>, _>>()?;
     let mut rows = 0;
     if !ids.is_empty() {
-        let params = store.now().with("ids", store.dialect.ids(ids.into_iter()));
+        let params = params.with("ids", store.dialect.ids(ids.into_iter()));
         rows = store.execute(&tx, RETRY, &params).await?;
     }
     tx.commit().await?;

@@ -3,8 +3,8 @@
 use super::{SECRET, Server, Table, local, relay, status, stored, try_once};
 use axum::{http::StatusCode, response::IntoResponse};
 use chrono::Utc;
-use outbox_core::Status;
-use outbox_tests::{receiving::numbered, running::Running, wait::until};
+use outbox_core::{Relay, Router, Status};
+use outbox_tests::{events::placed_many, receiving::numbered, running::Running, wait::until};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 
@@ -83,6 +83,18 @@ async fn an_endpoint_that_is_gone_gets_no_later_request_and_one_that_stays_down_
     running.stop().await;
     assert_eq!((server.numbers("gone"), server.numbers("down")), (vec![0], vec![0, 1, 2]));
     assert_eq!(store.rows().iter().filter(|row| row.status == Status::Dead).count(), 2);
+}
+
+#[tokio::test]
+async fn requests_that_wait_for_an_endpoint_that_is_down_are_given_up_without_a_call() {
+    let (server, store) = (Server::start(|_, _| status(503)).await, stored(&placed_many(200)));
+    let webhooks = local(&store, server.table(&["down"])).give_up_after(Duration::from_secs(3));
+    let router = webhooks.add_to(Router::builder().discover_only([])).unwrap().build().unwrap();
+    let running = Running::start(Relay::new(store.clone(), router));
+    let dead = || store.rows().iter().filter(|row| row.status == Status::Dead).count();
+    until("all are given up", || async { dead() == 200 }).await;
+    running.stop().await;
+    assert!(server.of("down").len() < 30, "{} calls", server.of("down").len());
 }
 
 #[tokio::test]

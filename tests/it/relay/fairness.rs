@@ -1,4 +1,4 @@
-use super::builds::{Step, run, steps};
+use super::builds::{Behaviour, Log, Step, run, steps};
 use outbox_core::{
     Envelope, HandlerError, MessageContext, Relay, Router, RouterBuilder, Status,
     publish::{DestinationProblem, Outgoing, Publication, PublishError, Publisher},
@@ -105,6 +105,25 @@ async fn healthy_events_are_found_amid_a_thousand_that_fail() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn after_an_outage_the_events_that_were_turned_away_come_before_newer_ones() {
+    let (store, log) = (MemoryStore::default(), Log::default());
+    log.set("crm.sync", Behaviour::BeDown);
+    store.append_envelopes(&events(0..1_000, true)).unwrap();
+    let relay = run(&store, "shop", log.router(&["crm.sync"])).await;
+    until("all were turned away", async || store.rows().iter().all(|row| row.claims > 0)).await;
+    sleep(SECOND * 10).await;
+    log.set("crm.sync", Behaviour::Take(SECOND));
+    store.append_envelopes(&events(1_000..2_000, true)).unwrap();
+    sleep(SECOND * 300).await;
+    relay.stop().await;
+    let calls = log.calls("crm.sync");
+    assert_eq!(calls.len(), 2_000);
+    // The claims of the first seconds overtake them, and a few are turned away again while the probe runs.
+    let old = calls[..1_300].iter().filter(|number| **number < 1_000).count();
+    assert!(old >= 990, "{old} of the first calls are for old events");
+}
+
 /// A broker whose destination `down` has no leader.
 struct PartlyDown(MemoryBroker);
 
@@ -191,10 +210,11 @@ async fn old_rows_of_a_tenant_that_is_down_are_given_up_without_a_call() {
 async fn idle_handlers_with_a_rate_share_their_claims() {
     let mut counts = Vec::new();
     for handlers in [2, 200] {
-        let (store, claims, calls) = (MemoryStore::default(), Arc::<AtomicUsize>::default(), Arc::default());
-        let counted = claims.clone();
-        let count = move |asked: Asked<'_>| {
-            counted.fetch_add(usize::from(matches!(asked, Asked::Claim | Asked::ClaimOrdered)), SeqCst);
+        let (store, requests, calls) =
+            (MemoryStore::default(), Arc::<AtomicUsize>::default(), Arc::default());
+        let counted = requests.clone();
+        let count = move |_: Asked<'_>| {
+            counted.fetch_add(1, SeqCst);
             None
         };
         let router = (0..handlers).fold(Router::builder(), |router, number| {
@@ -206,9 +226,9 @@ async fn idle_handlers_with_a_rate_share_their_claims() {
         let relay =
             Running::start(Relay::new(Interposed::new(store.clone(), count), router.build().unwrap()));
         sleep(SECOND * 10).await;
-        claims.store(0, SeqCst);
+        requests.store(0, SeqCst);
         sleep(SECOND * 60).await;
-        counts.push(claims.load(SeqCst));
+        counts.push(requests.load(SeqCst));
         store.append_envelopes(&steps(0..1, 1)).unwrap();
         sleep(SECOND * 5).await;
         assert_eq!(calls.load(SeqCst), handlers);

@@ -118,6 +118,7 @@ for_each_store! {
     retry::failing_rows_become_due_when_their_handler_works_again,
     retry::rows_that_only_wait_for_a_handler_become_due_whenever_they_began_to,
     retry::an_early_retry_keeps_a_requested_delay,
+    retry::the_rows_of_an_outage_are_claimed_oldest_first,
     retry::an_early_retry_keeps_the_order_of_a_key,
     retry::rows_that_fail_for_ten_minutes_are_reported,
     purge::age_alone_proves_nothing,

@@ -96,6 +96,25 @@ pub async fn rows_that_only_wait_for_a_handler_become_due_whenever_they_began_to
     assert_eq!(due(subject, &envelopes, 600).await, [true, true, false]);
 }
 
+pub async fn the_rows_of_an_outage_are_claimed_oldest_first(subject: &impl Subject) {
+    let ids = subject.append(&placed_many(4)).await;
+    // The first fails before the outage, the next two come back in the wrong order, and the last is never claimed.
+    for (second, minutes) in [(0, 30), (100, 50), (100, 40)] {
+        let (token, rows) = claim(subject, 1, at(second)).await;
+        let refused =
+            FailedAttempt { handler: Some("a.b".into()), class: ErrorClass::Unavailable, error: "no".into() };
+        let outcome = AttemptOutcome::new(Progress::new(), vec![refused]);
+        let later = Transition::Wait { delay: Duration::from_mins(minutes), outcome };
+        mark(subject, token, &rows, &later, at(second)).await;
+    }
+    assert_eq!(retry(subject, 60, 10, 150).await.rows, 3);
+    let mut claimed = Vec::new();
+    for _ in &ids {
+        claimed.extend(super::ids(&claim(subject, 1, at(150)).await.1));
+    }
+    assert_eq!(claimed, [ids[1], ids[2], ids[3], ids[0]]);
+}
+
 pub async fn an_early_retry_keeps_a_requested_delay(subject: &impl Subject) {
     let envelopes = placed_many(2);
     subject.append(&envelopes).await;

@@ -203,10 +203,13 @@ impl OutboxStore for MemoryStore {
     async fn retry_failing(&self, request: &RetryFailing<'_>) -> Result<RetryReport, StoreError> {
         let now = self.at(request.now);
         let latest = now + delta(request.longest_delay);
+        let is_of_outage = |row: &OutboxRow| {
+            row.failing_since.is_some_and(|since| now - since <= delta(request.failing_for))
+        };
         let is_failing = |row: &OutboxRow| match row.last_error {
             Some((class, _)) if class.uses_no_attempt() => true,
             Some((ErrorClass::Delayed, _)) => false,
-            _ => row.failing_since.is_some_and(|since| now - since <= delta(request.failing_for)),
+            _ => is_of_outage(row),
         };
         let is_waiting = |row: &&mut OutboxRow| {
             row.status == Status::Pending
@@ -218,7 +221,8 @@ impl OutboxStore for MemoryStore {
         let mut rows = 0;
         let mut tables = self.table(Table::of_events(request.events));
         for row in tables.rows.values_mut().filter(is_waiting).take(request.limit as usize) {
-            (row.available_at, row.turn_at) = (now, now);
+            row.available_at = now;
+            row.turn_at = if is_of_outage(row) { row.created_at.min(now) } else { now };
             row.attempts = row.attempts.saturating_sub(1);
             rows += 1;
         }
