@@ -80,6 +80,8 @@ pub(crate) const PROBATION: Duration = HEARTBEAT_INTERVAL;
 /// How long a relay stops claiming, at most, until it can run a row alone. Then it works as usual for the same time before it
 /// tries again.
 pub(crate) const MAX_DRAIN: Duration = PROBATION.saturating_mul(3);
+/// After so many such times in a row, the row runs beside the calls that are left.
+pub(crate) const MAX_DRAINS: u32 = 3;
 /// How long a stopping relay waits for its last marks, and for its maintenance.
 pub(crate) const LAST_WRITE: Duration = Duration::from_secs(5);
 /// How long it waits for what it can do without: aborted tasks, and the end of its announcement.

@@ -5,7 +5,7 @@ use super::{
     log::log_stop,
     mark::{Marks, PendingMark, Written},
     peers::Peers,
-    recovery::RecoverySchedule,
+    recovery::{Load, RecoverySchedule},
     report::PassReport,
     shared::Shared,
     shutdown::Shutdown,
@@ -165,7 +165,7 @@ impl<S: OutboxStore> Pump<S> {
             Some(due) if self.may_write() => Some(outage.not_before(due)),
             _ => None,
         };
-        let recover_at = if is_serving { self.recovery.due(self.is_idle()) } else { None };
+        let recover_at = if is_serving { self.recovery.due(self.load()) } else { None };
         let recover_at = recover_at.map(|due| outage.not_before(due));
         let give_up_at = if self.is_running() { self.handlers_until } else { self.marks_until };
         let [events, deliveries] = &mut self.feeds;
@@ -186,9 +186,14 @@ impl<S: OutboxStore> Pump<S> {
         self.feeds.iter().any(|feed| !feed.running.is_empty())
     }
 
-    /// Whether all claimed rows are handled and marked, except for rows that another transaction has locked.
-    fn is_idle(&self) -> bool {
-        !self.is_running() && self.marks.is_empty()
+    fn load(&self) -> Load {
+        if !self.marks.is_empty() || self.feeds.iter().any(|feed| feed.running.suspects > 0) {
+            Load::Busy
+        } else if self.is_running() {
+            Load::NoSuspects
+        } else {
+            Load::Idle
+        }
     }
 
     fn unmarked(&self) -> Unmarked {
@@ -267,7 +272,7 @@ impl<S: OutboxStore> Pump<S> {
         if !self.shared.outage.may_try() {
             return self.recovery.ended(false);
         }
-        let alone = self.recovery.begin(self.is_idle());
+        let alone = self.recovery.begin(self.load());
         let recovered = self.recover(alone).await;
         self.shared.record("recover rows", recovered);
     }

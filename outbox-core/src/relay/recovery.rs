@@ -1,8 +1,20 @@
 //! Schedules the recovery of rows of crashed relays, and the times when one of them runs alone.
 
-use crate::tuning::{CONTROL_INTERVAL, MAX_DRAIN, MIN_RECOVERY_INTERVAL, PROBATION, RECOVER_SOON};
+use crate::tuning::{
+    CONTROL_INTERVAL, MAX_DRAIN, MAX_DRAINS, MIN_RECOVERY_INTERVAL, PROBATION, RECOVER_SOON,
+};
 use std::time::Duration;
 use tokio::time::Instant;
+
+/// What a relay is doing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Load {
+    /// All claimed rows are handled and marked, except for rows that another transaction has locked.
+    Idle,
+    /// Rows are running, but none that was in a crash. All other rows are marked.
+    NoSuspects,
+    Busy,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
@@ -21,13 +33,22 @@ pub(crate) struct RecoverySchedule {
     interval: Duration,
     drain: Duration,
     no_drain_before: Instant,
+    /// The drains in a row, including the current one.
+    drains: u32,
 }
 
 impl RecoverySchedule {
     pub(crate) fn new(lease: Duration) -> Self {
         let now = Instant::now();
         let interval = (lease / 4).clamp(MIN_RECOVERY_INTERVAL, CONTROL_INTERVAL);
-        Self { state: State::Normal, next: now, interval, drain: lease.min(MAX_DRAIN), no_drain_before: now }
+        Self {
+            state: State::Normal,
+            next: now,
+            interval,
+            drain: lease.min(MAX_DRAIN),
+            no_drain_before: now,
+            drains: 0,
+        }
     }
 
     /// The schedule of a relay that has just started.
@@ -40,28 +61,33 @@ impl RecoverySchedule {
     }
 
     /// When to recover rows next. A draining relay does it as soon as it is idle.
-    pub(crate) fn due(&self, is_idle: bool) -> Option<Instant> {
+    pub(crate) fn due(&self, load: Load) -> Option<Instant> {
         match self.state {
             State::Normal => Some(self.next),
-            State::Draining { until } => Some(if is_idle { Instant::now() } else { until }),
-            State::Alone => is_idle.then(Instant::now),
+            State::Draining { until } => Some(if load == Load::Idle { Instant::now() } else { until }),
+            State::Alone => (load != Load::Busy).then(Instant::now),
         }
     }
 
     /// Begins a recovery. Returns whether it is for a row that runs alone.
-    pub(crate) fn begin(&mut self, is_idle: bool) -> bool {
-        let takes_one_alone = matches!(self.state, State::Draining { .. }) && is_idle;
-        if matches!(self.state, State::Draining { .. }) && !is_idle {
+    pub(crate) fn begin(&mut self, load: Load) -> bool {
+        let State::Draining { .. } = std::mem::replace(&mut self.state, State::Normal) else { return false };
+        // A relay with long calls may never be idle. They had no part in the crashes, so in the end the row runs beside them.
+        let is_drained = load == Load::Idle || (load == Load::NoSuspects && self.drains >= MAX_DRAINS);
+        if is_drained {
+            self.drains = 0;
+        } else {
             self.no_drain_before = Instant::now() + self.drain;
         }
-        self.state = State::Normal;
-        takes_one_alone
+        is_drained
     }
 
     /// A row waits for an idle relay.
     pub(crate) fn needs_idle(&mut self) {
         let now = Instant::now();
         if self.state == State::Normal && now >= self.no_drain_before {
+            let is_same_row = now < self.no_drain_before + MAX_DRAIN;
+            self.drains = if is_same_row { self.drains + 1 } else { 1 };
             self.state = State::Draining { until: now + self.drain };
         }
     }
@@ -86,17 +112,17 @@ mod tests {
         let mut schedule = RecoverySchedule::new(Duration::from_secs(90));
         schedule.needs_idle();
         assert!(!schedule.allows_claims());
-        let until = schedule.due(false).unwrap();
+        let until = schedule.due(Load::NoSuspects).unwrap();
         assert_eq!(until - Instant::now(), MAX_DRAIN);
         tokio::time::advance(MAX_DRAIN).await;
         // A handler takes longer: the relay works for a while before it drains again.
-        assert!(!schedule.begin(false));
+        assert!(!schedule.begin(Load::NoSuspects));
         schedule.needs_idle();
         assert!(schedule.allows_claims());
         tokio::time::advance(MAX_DRAIN).await;
         schedule.needs_idle();
-        assert!(schedule.begin(true));
+        assert!(schedule.begin(Load::Idle));
         schedule.runs_alone();
-        assert!(!schedule.allows_claims() && schedule.due(false).is_none());
+        assert!(!schedule.allows_claims() && schedule.due(Load::Busy).is_none());
     }
 }

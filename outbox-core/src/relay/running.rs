@@ -67,6 +67,8 @@ pub(super) struct Running<S> {
     rows: BTreeMap<u64, (Arc<Row>, Instant)>,
     next_number: u64,
     payload_bytes: u64,
+    /// Counts the rows that were running in a crash.
+    pub(super) suspects: usize,
     groups: Vec<Group>,
     group_of_route: Vec<usize>,
     to_loop: UnboundedSender<Message>,
@@ -96,6 +98,7 @@ impl<S: OutboxStore> Running<S> {
             rows: BTreeMap::new(),
             next_number: 0,
             payload_bytes: 0,
+            suspects: 0,
             to_loop,
             messages,
             skipped: VecDeque::new(),
@@ -178,6 +181,7 @@ impl<S: OutboxStore> Running<S> {
         let now = crate::clock::now();
         let own = |(number, NewRow { work, route, report, batching, roles })| {
             self.payload_bytes += work.claimed.envelope.payload.len() as u64;
+            self.suspects += usize::from(work.claimed.crashes > 0);
             let row = Arc::new(Row {
                 number,
                 run,
@@ -236,6 +240,7 @@ impl<S: OutboxStore> Running<S> {
 
     fn end(&mut self, row: &Row, transition: Option<Transition>) -> PendingMark {
         self.payload_bytes -= row.work.claimed.envelope.payload.len() as u64;
+        self.suspects -= usize::from(row.work.claimed.crashes > 0);
         let has_more = self.rows.range(row.run..).next().is_some_and(|(_, (next, _))| next.run == row.run);
         if let Some(group) = row.group_of_run
             && !has_more
@@ -359,12 +364,13 @@ impl<S: OutboxStore> Running<S> {
     /// What can be claimed of rows that were running in a crash.
     pub(super) fn recovery(&self) -> Recovery {
         let config = &self.shared.config;
-        let crashes =
-            self.rows.values().map(|(row, _)| row.work.claimed.crashes).filter(|crashes| *crashes > 0);
-        let is_isolated =
-            |crashes| isolation(crashes, config.max_crashes).is_some_and(|level| level >= Isolation::Single);
-        let single = !crashes.clone().any(is_isolated);
-        let slots = config.concurrency.saturating_sub(crashes.count());
+        let is_isolated = |row: &Row| {
+            let crashes = row.work.claimed.crashes;
+            crashes > 0
+                && isolation(crashes, config.max_crashes).is_some_and(|level| level >= Isolation::Single)
+        };
+        let single = self.suspects == 0 || !self.rows.values().any(|(row, _)| is_isolated(row));
+        let slots = config.concurrency.saturating_sub(self.suspects);
         Recovery::Beside { slots: u32::try_from(slots).unwrap_or(u32::MAX), single }
     }
 

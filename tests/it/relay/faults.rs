@@ -11,6 +11,7 @@ use outbox_tests::{
     events::{OrderPlaced, placed, placed_many, route},
     for_each_database,
     interposed::{Asked, Interposed},
+    running::Running,
     subject::{Sql, Subject},
     wait::{TIMEOUT, until},
 };
@@ -170,6 +171,33 @@ async fn a_row_that_was_running_in_several_crashes_runs_alone(database: &TestDat
     drop(stop);
     running.await.unwrap().unwrap();
     assert_eq!(beside.violations.load(SeqCst), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_row_that_must_run_alone_does_not_wait_for_a_call_of_an_hour() {
+    let (store, hour) = (MemoryStore::default(), Duration::from_hours(1));
+    store.append_envelopes(&[placed(1)]).unwrap();
+    let routes = [route::<OrderPlaced>()];
+    let vanished = ClaimRequest { lease: Duration::from_secs(5), routes: &routes, ..request(1, None) };
+    assert_eq!(store.claim(&vanished).await.unwrap().rows.len(), 1);
+    store.append_envelopes(&[placed(2)]).unwrap();
+    let export = move |order: OrderPlaced| async move {
+        if order.order_id == 2 {
+            tokio::time::sleep(hour).await;
+        }
+        Ok::<(), HandlerError>(())
+    };
+    let router = Router::builder().on("tests.export", export).timeout("tests.export", 2 * hour);
+    let config = RelayConfig { max_crashes: 2, ..RelayConfig::default() };
+    let relay = Running::start(Relay::new(store.clone(), router.build().unwrap()).with_config(config));
+    let states = || store.rows().iter().map(|row| row.status).collect::<Vec<_>>();
+    tokio::time::sleep(Duration::from_mins(2)).await;
+    assert_eq!(states(), [Status::Claimed; 2], "at first it waits for an idle relay");
+    tokio::time::sleep(Duration::from_mins(2)).await;
+    store.append_envelopes(&[placed(3)]).unwrap();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert_eq!(states(), [Status::Dispatched, Status::Claimed, Status::Dispatched]);
+    relay.stop().await;
 }
 
 async fn a_database_that_does_not_respond_does_not_delay_the_stop(database: &TestDatabase) {
