@@ -77,6 +77,7 @@
 //! | `notify` | wakes relays of other processes (PostgreSQL) |
 //! | [`entity`] | queries stored events with SeaORM |
 //! | [`OutboxOperator`], [`doctor`] | inspect and repair an outbox |
+//! | [`errors`], [`extend`] | types that few programs have to name |
 //!
 //! # Features
 //!
@@ -104,6 +105,8 @@ mod compat;
 mod connection;
 pub mod doctor;
 pub mod entity;
+pub mod errors;
+pub mod extend;
 mod handler_pool;
 mod handler_tx;
 mod inbox;
@@ -126,37 +129,38 @@ pub use compat::{InboxPurge, Transactions};
 pub use handler_pool::HandlerPool;
 pub use handler_tx::Tx;
 pub use inbox::{Inbox, InboxError, Once};
-pub use migration::{
-    MigrationState, migrate, migrate_for, migration_sql, migration_states, migrations, migrations_for,
-};
+pub use migration::{migrate, migrate_for, migrations};
 #[doc(inline)]
 pub use outbox_core::__private::{EventSet, OutboxEvent};
 #[cfg(feature = "opentelemetry")]
 pub use outbox_core::otel;
 pub use outbox_core::{
-    Appendable, AtMostOnce, Batch, BatchArgument, Call, CircuitPolicy, CodeLocation, ConfigError, DeadLetter,
-    DecodeError, DestinationErrors, DueTime, Envelope, ErrorClass, EventBuffer, EventDescriptor, EventError,
-    EventMetadata, EventName, FromMessage, Handler, HandlerError, HandlerFn, HealthStatus, InvalidEventName,
-    Lag, MessageContext, MessageId, Monitor, OrderingPolicy, OutboxOperator, OutboxRow, OutboxStore,
-    PassReport, Payload, PayloadSchemas, Raisable, Relay, RelayConfig, RelayError, RelayHandle, RelayHealth,
-    Requirement, ResultExt, Retention, RetryPolicy, Router, RouterBuilder, RouterError, RouterErrors, RowId,
-    Scheduled, State, Status, StoreError, StoreErrorKind, UnknownValue, Unordered, Upcast, consume,
+    Appendable, AtMostOnce, Batch, Call, CircuitPolicy, DeadLetter, DecodeError, DueTime, Envelope,
+    ErrorClass, EventBuffer, EventError, EventMetadata, EventName, FromMessage, Handler, HandlerError,
+    HealthStatus, Lag, MessageContext, MessageId, Monitor, OutboxOperator, OutboxRow, OutboxStore,
+    PassReport, Relay, RelayConfig, RelayHandle, RelayHealth, ResultExt, Retention, RetryPolicy, Router,
+    RouterBuilder, RouterError, RouterErrors, RowId, Scheduled, State, Status, Upcast, consume,
     dropped_events, observe, operate,
     publish::{self, Publication},
-    registered_events, sensitive, stop_signal, trace, wake_relays,
+    sensitive, stop_signal, trace, wake_relays,
 };
-#[cfg(feature = "tower")]
-pub use outbox_core::{CallError, HandlerService};
 #[doc(hidden)]
 pub use save::IsActiveModel;
 pub use save::{
-    Aggregate, Appended, Change, OnSaveEntity, Outbox, OutboxEntity, OutboxTransaction, Raise, Raising,
-    SaveError, ScheduleChange, Transaction, UnitOfWork, WithEvents, append, append_for, hooks, save_all,
-    without_events,
+    Aggregate, Appended, Change, Outbox, OutboxEntity, OutboxTransaction, Raise, Raising, SaveError,
+    ScheduleChange, UnitOfWork, WithEvents, append, append_for, hooks, save_all, without_events,
 };
 pub use sql::names::TableNames;
-pub use start::{StartError, start, start_for, start_with};
+pub use start::{start, start_for, start_with};
 pub use store::SeaOrmStore;
+
+// The documentation shows these names only in their modules.
+#[doc(hidden)]
+pub use errors::*;
+#[doc(hidden)]
+pub use extend::*;
+#[doc(hidden)]
+pub use migration::{MigrationState, migration_sql, migration_states, migrations_for};
 
 /// Makes a struct or an enum an event that can be stored in the outbox.
 ///
@@ -264,7 +268,7 @@ pub use outbox_derive::seaorm_handler as handler;
 /// * Code that would lose events doesn't compile: cloning the aggregate, moving its root out, passing the root to
 ///   `Entity::insert`, or saving on a connection that can't begin a transaction.
 ///
-/// In a transaction, saves take turns.
+/// In a transaction, saves run one at a time.
 ///
 /// # Attributes
 ///
