@@ -11,6 +11,7 @@
 //! | `tx` | the same for ordered events and a handler that inserts a row with `Tx` |
 //! | `usual-empty`, `usual-tx` | `ordered` and `tx` with payloads of 1 kB, and 1 ms more for each request to a server |
 //! | `usual-batch` | the same for batches of 100, each with one INSERT |
+//! | `one-key-empty`, `one-key-tx`, `one-key-batch` | those three with one key instead of 1,000 |
 //! | `latency` | median microseconds from a commit to the handler of its unordered event |
 //! | `beside` | as `ordered`, while a million deliveries of other events wait for an independent handler that is down |
 //! | `handing` | the same, and that handler is also owed each of the drained events |
@@ -105,7 +106,9 @@ async fn main() {
             "save" | "append" => produce(&db, events, work == "append").await,
             "unordered" | "ordered" | "tx" | "beside" | "handing" => drain(&db, events, work).await,
             "usual-empty" | "usual-tx" | "usual-batch" =>
-                usual(&db, url, events, &work["usual-".len()..]).await,
+                usual(&db, url, events, KEYS, &work["usual-".len()..]).await,
+            "one-key-empty" | "one-key-tx" | "one-key-batch" =>
+                usual(&db, url, events, 1, &work["one-key-".len()..]).await,
             "memory" => {
                 drain(&db, events, "beside").await;
                 peak_megabytes()
@@ -268,10 +271,10 @@ async fn drain(db: &DatabaseConnection, events: u32, work: &str) -> f64 {
     rate(db, events, work).await
 }
 
-async fn usual(db: &DatabaseConnection, url: &str, events: u32, work: &str) -> f64 {
+async fn usual(db: &DatabaseConnection, url: &str, events: u32, keys: u32, work: &str) -> f64 {
     let envelope = |number: u32| {
         let event = Placed { text: "x".repeat(1_000) };
-        Envelope::new(&event).expect("a small event").with_ordering_key(&(number % KEYS).to_string())
+        Envelope::new(&event).expect("a small event").with_ordering_key(&(number % keys).to_string())
     };
     for part in (0..events).map(envelope).collect::<Vec<_>>().chunks(512) {
         append(db, part).await;
