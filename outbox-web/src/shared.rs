@@ -185,11 +185,11 @@ impl Shared {
     pub(crate) async fn seen(self: &Arc<Self>) -> Seen {
         let is_away = self.last().seen.failure.is_some();
         let update = async {
-            let turn = self.reader.clone().acquire_owned().await;
+            let slot = self.reader.clone().acquire_owned().await;
             if self.last().next.is_none_or(|next| next <= Instant::now()) {
                 let shared = self.clone();
                 let reading = async move {
-                    let _turn = turn;
+                    let _slot = slot;
                     shared.read().await;
                     shared.count_fully();
                 };

@@ -57,17 +57,17 @@ impl Endpoints for BTreeMap<String, Endpoint> {
 
 pub(crate) struct Lookups<E> {
     pub(crate) endpoints: E,
-    turns: Semaphore,
+    slots: Semaphore,
 }
 
 impl<E> Lookups<E> {
     pub(crate) fn new(endpoints: E) -> Self {
-        Self { endpoints, turns: Semaphore::new(MAX_LOOKUPS) }
+        Self { endpoints, slots: Semaphore::new(MAX_LOOKUPS) }
     }
 
     /// Wait for it before each call of the endpoints.
-    pub(crate) async fn turn(&self) -> impl Sized + Send {
-        self.turns.acquire().await
+    pub(crate) async fn slot(&self) -> impl Sized + Send {
+        self.slots.acquire().await
     }
 }
 

@@ -24,7 +24,7 @@ impl<S: InboundStore, E> FanOut<S, E> {
 
 impl<S: InboundStore, E: Endpoints> Publisher for FanOut<S, E> {
     async fn publish(&self, event: Outgoing) -> Result<(), PublishError> {
-        let turn = self.lookups.turn().await;
+        let slot = self.lookups.slot().await;
         let ids = self.lookups.endpoints.of_event(&event).await.map_err(|error| {
             let text = format!("the endpoints of the event can't be found: {error}");
             if error.class().is_final() {
@@ -33,7 +33,7 @@ impl<S: InboundStore, E: Endpoints> Publisher for FanOut<S, E> {
                 PublishError::unavailable(text)
             }
         })?;
-        drop(turn);
+        drop(slot);
         let ids = Vec::from_iter(BTreeSet::from_iter(ids));
         if ids.iter().any(|id| id.is_empty() || id.len() > 200 || id.contains('\0')) {
             return Err(PublishError::rejected(

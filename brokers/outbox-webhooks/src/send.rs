@@ -30,7 +30,7 @@ impl<E: Endpoints> Sender<E> {
     }
 
     async fn try_once(&self, row: &MessageContext, endpoint: &str, id: &str) -> Result<(), HandlerError> {
-        let turn = self.endpoints.turn().await;
+        let slot = self.endpoints.slot().await;
         let Some(found) = self.endpoints.endpoints.find(endpoint).await? else {
             tracing::info!(
                 endpoint,
@@ -39,7 +39,7 @@ impl<E: Endpoints> Sender<E> {
             );
             return Ok(());
         };
-        drop(turn);
+        drop(slot);
         let Answer { status, retry_after } = match self.client.post(&found, id, request::body(row)).await {
             Ok(answer) => answer,
             Err(NoAnswer::Refused(text)) => return Err(HandlerError::terminal(text)),
@@ -49,7 +49,7 @@ impl<E: Endpoints> Sender<E> {
         let error = match status.as_u16() {
             200..300 => return Ok(()),
             410 => {
-                let _turn = self.endpoints.turn().await;
+                let _slot = self.endpoints.slot().await;
                 self.endpoints.endpoints.gone(endpoint).await?;
                 HandlerError::terminal(text)
             }

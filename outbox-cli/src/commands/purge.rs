@@ -66,7 +66,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::Purge) -> Result
     Ok(Exit::Success)
 }
 
-/// Deletes in short transactions. Relays purge too, and only one purge runs at a time, so it waits for its turns.
+/// Deletes in short transactions. Relays purge too, and only one purge runs at a time, so it waits for theirs.
 async fn delete(store: &SeaOrmStore, purge: Purge, noun: &str) -> Result<u64, Failure> {
     let (mut deleted, mut left) = (0, purge.limit);
     let mut last_turn = Instant::now();

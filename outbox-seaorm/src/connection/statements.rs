@@ -12,7 +12,7 @@ impl ConnectionTrait for WatchedPool {
     }
 
     async fn execute_raw(&self, statement: Statement) -> Result<ExecResult, DbErr> {
-        let _turn = self.writers().turn().await;
+        let _first_place = self.writers().line_up().await;
         self.watch(&start(&statement.sql), self.current().execute_raw(statement)).await
     }
 

@@ -3,7 +3,7 @@
 use super::{
     close::{Closing, breaks_when_dropped, cancel_safe, close},
     pool::{WatchedPool, is_silent},
-    writer::Turn,
+    writer::FirstPlace,
 };
 use crate::sql::{
     Dialect, explain_begin, immediate, is_read_only, lacks_named_locks, probe::start, tag::Tag,
@@ -49,7 +49,7 @@ pub(crate) struct GuardedTransaction {
     is_savepoint: bool,
     /// Restores the settings of the session, which the application uses next.
     restore: Option<&'static str>,
-    turn: Turn,
+    first_place: FirstPlace,
 }
 
 /// The connection of a transaction and its savepoints.
@@ -85,7 +85,7 @@ impl WatchedPool {
     }
 
     async fn begin_with(&self, options: TransactionOptions) -> Result<GuardedTransaction, DbErr> {
-        let turn = self.writers().turn().await;
+        let first_place = self.writers().line_up().await;
         let attempt = async || self.watch("BEGIN", self.current().begin_with_options(options)).await;
         let begun = match attempt().await {
             // Nothing has happened yet.
@@ -93,7 +93,7 @@ impl WatchedPool {
             begun => begun,
         };
         let mut tx = GuardedTransaction::new(begun.map_err(explain_begin)?, Some(self.clone()));
-        tx.turn = turn;
+        tx.first_place = first_place;
         Ok(tx)
     }
 
@@ -148,7 +148,7 @@ impl GuardedTransaction {
             session: Arc::new(session),
             is_savepoint: false,
             restore: None,
-            turn: None,
+            first_place: None,
         }
     }
 
@@ -160,7 +160,7 @@ impl GuardedTransaction {
             session: self.session.clone(),
             is_savepoint: true,
             restore: None,
-            turn: None,
+            first_place: None,
         })
     }
 

@@ -27,7 +27,7 @@ static FILES: std::sync::Mutex<BTreeMap<PathBuf, Weak<Mutex<()>>>> = std::sync::
 pub(super) struct Writers(Option<Arc<Mutex<()>>>);
 
 /// The first place in the line. Only SQLite's own lock protects data.
-pub(super) type Turn = Option<OwnedMutexGuard<()>>;
+pub(super) type FirstPlace = Option<OwnedMutexGuard<()>>;
 
 impl Writers {
     pub(super) fn of(db: &DatabaseConnection) -> Self {
@@ -40,7 +40,7 @@ impl Writers {
         }))
     }
 
-    pub(super) async fn turn(&self) -> Turn {
+    pub(super) async fn line_up(&self) -> FirstPlace {
         // Timers need Tokio.
         let line = self.0.clone().filter(|_| Handle::try_current().is_ok())?;
         timeout(PATIENCE, line.lock_owned()).await.ok()

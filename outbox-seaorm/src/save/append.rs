@@ -4,7 +4,7 @@ use crate::{
     save::{
         SaveError,
         insert::{KeyLocks, insert, insert_guarded, insert_once, is_split},
-        running::in_turn,
+        running::one_at_a_time,
         savepoint::{self, require_open},
         scope,
     },
@@ -171,7 +171,7 @@ impl Outbox {
             require_open(tx).await?;
             insert_once(tx, self.tables, &envelope).await
         };
-        let (row_id, is_new) = in_turn(tx, insert).await?;
+        let (row_id, is_new) = one_at_a_time(tx, insert).await?;
         Ok(Appended { row_id, is_new })
     }
 }
@@ -187,9 +187,9 @@ pub(super) async fn append_all(
     }
     // PostgreSQL commits nothing after an error.
     if tx.get_database_backend() == DbBackend::Postgres || !is_split(envelopes) {
-        return in_turn(tx, insert_if_open(tx, tables, envelopes)).await;
+        return one_at_a_time(tx, insert_if_open(tx, tables, envelopes)).await;
     }
-    in_turn(tx, savepoint::around(tx, insert(tx, tables, envelopes, KeyLocks::All))).await
+    one_at_a_time(tx, savepoint::around(tx, insert(tx, tables, envelopes, KeyLocks::All))).await
 }
 
 /// Whether this process has met a server that lacks the guard of its dialect. Until then, an append needs no second request.

@@ -5,7 +5,7 @@ use super::{
     insert::KeyLocks,
     key::key_text,
     root::{by_key, locked_model, require_root},
-    running::in_turn,
+    running::one_at_a_time,
     savepoint::require_open,
     scope,
     version::{stored_version, typed_version, version_column},
@@ -29,7 +29,7 @@ pub async fn append_for<M: ModelTrait<Entity = E>, E: OutboxEntity + EntityTrait
     event: impl Raisable,
 ) -> Result<MessageId, SaveError> {
     let envelope = Envelope::new(&event)?;
-    in_turn(tx, append_to_row::<E>(tx, model, envelope)).await
+    one_at_a_time(tx, append_to_row::<E>(tx, model, envelope)).await
 }
 
 async fn append_to_row<E: OutboxEntity>(

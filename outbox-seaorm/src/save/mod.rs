@@ -125,7 +125,9 @@ async fn run<C: TransactionTrait, M: Members<C::Transaction>>(
     db: &C,
     members: &mut M,
 ) -> Result<(), SaveError> {
-    running::in_turn(db, save_members(db, members)).instrument(tracing::debug_span!("outbox.save")).await
+    running::one_at_a_time(db, save_members(db, members))
+        .instrument(tracing::debug_span!("outbox.save"))
+        .await
 }
 
 /// Saves in one transaction, or in a savepoint of the caller's: then a failed save leaves nothing behind, even if the

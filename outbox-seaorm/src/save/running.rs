@@ -1,4 +1,4 @@
-//! The saves that are under way. They take turns in a transaction, and report events to the save around them.
+//! The saves that are under way. They run one at a time in a transaction, and report events to the save around them.
 
 use super::{is_executor, is_transaction, is_watched};
 use outbox_core::wake_relays;
@@ -14,13 +14,13 @@ use std::{
 use tokio::runtime::Handle;
 
 tokio::task_local! {
-    /// The addresses of the transactions whose turn this future has.
-    static TURNS: Vec<usize>;
+    /// The addresses of the transactions that this future has locked.
+    static LOCKED: Vec<usize>;
     /// Whether a hook has stored events within the innermost save.
     static HAS_EVENTS: AtomicBool;
 }
 
-/// The saves that have or want the turn in each transaction.
+/// The saves that have or want the lock of each transaction.
 static QUEUES: Mutex<BTreeMap<usize, Arc<tokio::sync::Mutex<()>>>> = Mutex::new(BTreeMap::new());
 
 fn queues() -> MutexGuard<'static, BTreeMap<usize, Arc<tokio::sync::Mutex<()>>>> {
@@ -50,18 +50,18 @@ impl Drop for Place {
 
 /// Runs work with a savepoint when no other has one open in this transaction. Otherwise the rollback of one would undo the
 /// other, as in `join!`.
-pub(super) fn in_turn<C, F: Future>(db: &C, work: F) -> impl Future<Output = F::Output> + use<C, F> {
+pub(super) fn one_at_a_time<C, F: Future>(db: &C, work: F) -> impl Future<Output = F::Output> + use<C, F> {
     let (address, work) = (address(db), Box::pin(work));
     async move {
-        let mut turns = TURNS.try_with(Vec::clone).unwrap_or_default();
-        if !(is_transaction::<C>() || is_executor::<C>()) || turns.contains(&address) {
+        let mut locked = LOCKED.try_with(Vec::clone).unwrap_or_default();
+        if !(is_transaction::<C>() || is_executor::<C>()) || locked.contains(&address) {
             return work.await;
         }
         let queue = queues().entry(address).or_default().clone();
         let _place = Place { address, queue: Some(queue.clone()) };
-        let _turn = queue.lock_owned().await;
-        turns.push(address);
-        TURNS.scope(turns, work).await
+        let _lock = queue.lock_owned().await;
+        locked.push(address);
+        LOCKED.scope(locked, work).await
     }
 }
 

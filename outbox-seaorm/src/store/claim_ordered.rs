@@ -54,7 +54,7 @@ use tokio::time::Instant;
 
 /// Up to so many rows are read without the settings of a search, which need three more statements. With a plan from when the
 /// table was empty, PostgreSQL reads all of it for each of these rows.
-const FEW_ROWS: usize = 5;
+const MAX_PLAIN_READ: usize = 5;
 
 /// How long no keys are claimed after all lanes were locked. Meanwhile, rows without a key don't wait for that lock.
 const LANES_PAUSE: Duration = Duration::from_secs(4);
@@ -189,13 +189,13 @@ async fn look(store: &SeaOrmStore, request: &ClaimRequest<'_>, window: usize) ->
     let has_backlog = store.claims().has_ordered_backlog.load(Ordering::Relaxed)
         || store.claims().has_backlog.load(Ordering::Relaxed);
     if !has_backlog {
-        let queue = read_queue(store, sql, request, window.min(FEW_ROWS), false).await?;
-        if queue.len < FEW_ROWS {
+        let queue = read_queue(store, sql, request, window.min(MAX_PLAIN_READ), false).await?;
+        if queue.len < MAX_PLAIN_READ {
             return Ok(queue);
         }
     }
     let queue = read_queue(store, sql, request, window, true).await?;
-    store.claims().has_ordered_backlog.store(queue.len >= FEW_ROWS, Ordering::Relaxed);
+    store.claims().has_ordered_backlog.store(queue.len >= MAX_PLAIN_READ, Ordering::Relaxed);
     Ok(queue)
 }
 

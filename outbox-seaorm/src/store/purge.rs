@@ -154,7 +154,7 @@ async fn old_ids(store: &SeaOrmStore, purge: &Purge) -> Result<Vec<i64>, DbErr> 
     first_column(&store.search(old_rows(purge.target).0, &params(store, purge, None)).await?)
 }
 
-/// Deletes old rows of one table. With `archived`, only those, and without waiting for its turn, which would archive them again.
+/// Deletes old rows of one table. With `archived`, only those, and without waiting for other purges, which would archive them again.
 async fn purge(
     store: &SeaOrmStore,
     purge: &Purge,

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::save::{
     Operation, Raising, SaveError, hooks::require_transaction, raising::as_seaorm_error, root::is_changed,
-    running::in_turn, savepoint, version::advance_version,
+    running::one_at_a_time, savepoint, version::advance_version,
 };
 use sea_orm::{ConnectionTrait, DbErr, IntoActiveModel, TryIntoModel};
 
@@ -36,7 +36,7 @@ pub async fn before_save<E: OnSaveEntity>(
         }
         Ok::<_, SaveError>(root)
     };
-    in_turn(db, write).await.map_err(as_seaorm_error)
+    one_at_a_time(db, write).await.map_err(as_seaorm_error)
 }
 
 pub async fn after_save<E: OnSaveEntity>(
@@ -74,7 +74,7 @@ pub async fn before_delete<E: OnSaveEntity>(
         links::before_delete::<E>(db, &stored);
         Ok(stored.into_active_model())
     };
-    in_turn(db, lock).await.map_err(as_seaorm_error)
+    one_at_a_time(db, lock).await.map_err(as_seaorm_error)
 }
 
 pub async fn after_delete<E: OnSaveEntity>(

@@ -56,7 +56,7 @@ use std::{cell::Cell, fmt, future::Future, pin::Pin, sync::Arc};
 ///
 /// `begin` on it creates a savepoint. Dropping it without a commit rolls back. SeaORM addresses savepoints by their depth,
 /// not by a handle, so end savepoints from the inside out. Any other order is an error, and the transaction can then only be
-/// rolled back. Saves in `join!` take turns by themselves.
+/// rolled back. Saves in `join!` run one at a time by themselves.
 ///
 /// # When it becomes unusable
 ///
