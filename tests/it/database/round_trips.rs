@@ -18,7 +18,10 @@ use outbox_tests::{
 };
 use sea_orm::{ConnectOptions, Database, DatabaseConnection, DbBackend, TransactionTrait};
 use serde_json::json;
-use std::sync::{Arc, Mutex};
+use std::{
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
 
 for_each_database! {
     a_single_row_with_a_key_needs_few_statements,
@@ -273,7 +276,7 @@ async fn writers_of_a_sqlite_file_wait_in_line() {
     append(&database.db, &(0..300).map(|order| keyed(order, &order.to_string())).collect::<Vec<_>>()).await;
     let mut options = ConnectOptions::new(&database.url);
     options.max_connections(4).sqlx_logging(false);
-    options.map_sqlx_sqlite_opts(|options| options.busy_timeout(std::time::Duration::ZERO));
+    options.map_sqlx_sqlite_opts(|options| options.busy_timeout(Duration::ZERO));
     let [db, handlers] =
         [Database::connect(options.clone()).await.unwrap(), Database::connect(options).await.unwrap()];
     let running = Running::start(super::booking(&db, &handlers));
@@ -358,5 +361,22 @@ async fn locked_lanes_hold_up_no_event_without_a_key() {
     holder.rollback().await.unwrap();
     until_unfinished(&database.db, 0).await;
     running.stop().await;
+    database.drop().await;
+}
+
+/// Otherwise each claim would wait for the lock again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_keys_are_claimed_for_a_while_after_the_lanes_were_locked() {
+    let database = TestDatabase::ready(Backend::Postgres, "round_trips::lanes_pause").await;
+    append(&database.db, &[keyed(0, "a")]).await;
+    let store = SeaOrmStore::new(database.db.clone());
+    let claim = async || store.claim_ordered(&request(10, None), BESIDE).await.unwrap().rows.len();
+    let holder = database.db.begin().await.unwrap();
+    execute(&holder, "LOCK TABLE outbox_lanes IN EXCLUSIVE MODE").await;
+    let began = Instant::now();
+    assert_eq!(claim().await, 0);
+    holder.rollback().await.unwrap();
+    until("the key is claimed", async || claim().await == 1).await;
+    assert!(began.elapsed() >= Duration::from_secs(4), "{:?}", began.elapsed());
     database.drop().await;
 }

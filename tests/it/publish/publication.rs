@@ -367,6 +367,19 @@ fn notes(count: usize) -> Vec<Envelope> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn old_events_without_a_destination_delay_no_retries_of_new_ones() {
+    let store = MemoryStore::default();
+    store.append_envelopes(&notes(20)).unwrap();
+    let running = Queues::default().publish_from(&store);
+    tokio::time::sleep(Duration::from_mins(5)).await;
+    store.append_envelopes(&placed_many(20)).unwrap();
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    running.stop().await;
+    let claims: Vec<_> = store.rows()[20..].iter().map(|row| row.claims).collect();
+    assert!(claims.iter().all(|claims| *claims >= 2), "{claims:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn events_follow_soon_when_their_destination_exists() {
     let (store, queues) = (MemoryStore::default(), Queues::default());
     store.append_envelopes(&notes(200)).unwrap();

@@ -179,6 +179,37 @@ async fn an_event_for_which_the_handler_is_unavailable_spoils_one_batch() {
     assert_eq!(calls.all().iter().filter(|numbers| !numbers.contains(&50)).flatten().count(), 99);
 }
 
+/// The events have one key, so only the first is a probe of the circuit.
+#[tokio::test(start_paused = true)]
+async fn the_events_of_a_failed_batch_join_no_other_one() {
+    let (store, calls) = (MemoryStore::default(), Calls::default());
+    store.append_envelopes(&steps(0..10, 1)).unwrap();
+    let picky = async |numbers: Vec<u32>| {
+        if numbers.contains(&5) { Err(HandlerError::unavailable("503")) } else { Ok(()) }
+    };
+    let relay = run(&store, "shop", calls.router(10, picky)).await;
+    until("the bad one is called alone", async || calls.all().contains(&vec![5])).await;
+    relay.stop().await;
+    let sizes: Vec<_> = calls.all().iter().map(Vec::len).filter(|size| *size > 1).collect();
+    assert_eq!(sizes, [10]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_that_runs_for_five_leases_runs_once() {
+    let (store, calls, lease) = (MemoryStore::default(), Calls::default(), Duration::from_secs(3));
+    store.append_envelopes(&steps(0..20, 10)).unwrap();
+    let slow = move |_| async move {
+        sleep(lease * 5).await;
+        Ok(())
+    };
+    let config = RelayConfig { lease, ..RelayConfig::default() };
+    let relay = Running::start(relay(&store, "shop", calls.router(100, slow)).with_config(config));
+    sleep(lease * 10).await;
+    relay.stop().await;
+    assert_eq!(calls.all(), [(0..20).collect::<Vec<_>>()]);
+    assert!(store.signals().await.unwrap().handlers.iter().all(|handler| handler.backlog() == 0));
+}
+
 #[tokio::test(start_paused = true)]
 async fn an_event_that_makes_batches_hang_fails_alone() {
     let (store, calls) = (MemoryStore::default(), Calls::default());

@@ -71,6 +71,19 @@ async fn events_that_always_fail_hold_up_no_others_of_their_handler() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn one_unavailable_event_right_after_a_success_opens_no_circuit() {
+    let store = MemoryStore::default();
+    store.append_envelopes(&placed_many(20)).unwrap();
+    let handler = |event: OrderPlaced| async move {
+        if event.order_id == 5 { Err(HandlerError::unavailable("503")) } else { Ok(()) }
+    };
+    let router = Router::builder().on("tests.mail", handler).build().unwrap();
+    let config = RelayConfig { concurrency: 1, ..RelayConfig::default() };
+    let report = Relay::new(store, router).with_config(config).pass().await.unwrap();
+    assert_eq!((report.dispatched, report.waiting), (19, 1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_unavailable_or_paused_handler_does_not_delay_the_others_of_its_event() {
     let store = MemoryStore::default();
     store.append_envelopes(&placed_many(5)).unwrap();

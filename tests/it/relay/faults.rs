@@ -289,12 +289,12 @@ async fn marks_that_cannot_be_written_now_are_written_later() {
     for kind in [StoreErrorKind::Unavailable, StoreErrorKind::Denied] {
         let store = MemoryStore::default();
         store.append_envelopes(&placed_many(3)).unwrap();
-        let tries = AtomicUsize::new(0);
+        // Long enough to give up a mark that the database rejects.
+        let works_at = tokio::time::Instant::now() + Duration::from_mins(2);
         let refuses = move |asked: Asked<'_>| {
-            let is_refused = matches!(asked, Asked::Mark(_)) && tries.fetch_add(1, SeqCst) < 10;
+            let is_refused = matches!(asked, Asked::Mark(_)) && tokio::time::Instant::now() < works_at;
             is_refused.then_some(kind)
         };
-        // Longer than all the pauses after ten errors.
         let config = RelayConfig { lease: Duration::from_hours(1), ..RelayConfig::default() };
         let relay = Relay::new(Interposed::new(store.clone(), refuses), accepting()).with_config(config);
         let all_done = async {

@@ -142,7 +142,7 @@ async fn during_an_outage_a_relay_is_unhealthy_and_tries_at_most_once_a_second()
 /// What the relay sends reaches the server, but neither an answer nor an error comes back.
 #[tokio::test(start_paused = true)]
 async fn a_relay_goes_on_after_its_database_stopped_answering() {
-    for lost in ["claimed", "marked"] {
+    for lost in ["claimed", "claimed-ordered", "recovered", "marked"] {
         let (store, is_silent) = (MemoryStore::default(), Arc::new(AtomicBool::new(false)));
         store.append_envelopes(&placed_many(10)).unwrap();
         let loses = {

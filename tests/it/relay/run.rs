@@ -261,7 +261,8 @@ async fn a_stopping_relay_finishes_running_rows_and_releases_the_rest(database: 
     let envelopes = placed_many(5);
     subject.append(&envelopes).await;
     let gate = Gate::closed();
-    let config = RelayConfig { concurrency: 2, ..fast() };
+    // After half a lease, rows that wait would be released anyway.
+    let config = RelayConfig { concurrency: 2, lease: Duration::from_hours(1), ..fast() };
     let running = Running::start(relay(database, gate.router()).with_config(config));
     gate.wait_for(2).await;
     let mut ended = tokio::spawn(running.stop());

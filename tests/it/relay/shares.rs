@@ -1,5 +1,7 @@
 use outbox_core::{
-    Envelope, HandlerError, MessageId, OutboxEvent, Relay, RelayConfig, Router, Status, testing::MemoryStore,
+    Envelope, HandlerError, MessageId, OutboxEvent, Relay, RelayConfig, Router, Status,
+    publish::{DestinationProblem, Outgoing, Publication, PublishError, Publisher},
+    testing::MemoryStore,
 };
 use outbox_tests::{
     events::{CustomerMoved, NoteTaken, OrderPlaced, OrderShipped, placed, placed_many},
@@ -43,7 +45,18 @@ async fn slow_events_leave_room_for_others() {
         assert!(stored.elapsed() < Duration::from_millis(100), "{:?}", stored.elapsed());
         sleep(Duration::from_millis(70)).await;
     }
+    let held = store.rows().iter().filter(|row| row.status == Status::Claimed).count();
+    assert!(held < 1_000, "most of the backlog is left to other relays, but this one holds {held} rows");
     drop(running);
+}
+
+#[tokio::test]
+async fn one_event_gets_three_quarters_of_a_claim() {
+    let store = MemoryStore::default();
+    store.append_envelopes(&placed_many(100)).unwrap();
+    let ignore = async |_: NoteTaken| Ok::<(), HandlerError>(());
+    let router = Router::builder().on("tests.note", ignore).on("tests.fast", accept).build().unwrap();
+    assert_eq!(Relay::new(store, router).pass().await.unwrap().claimed, 75);
 }
 
 #[tokio::test]
@@ -129,6 +142,28 @@ async fn events_that_wait_for_max_running_leave_room_for_others() {
     drop(running);
 }
 
+/// Each event has less than half of a batch, and together they have most of it.
+#[tokio::test(start_paused = true)]
+async fn events_that_wait_for_max_running_leave_room_in_the_next_claim() {
+    async fn endless<E>(_: E) -> Result<(), HandlerError> {
+        std::future::pending().await
+    }
+    let store = MemoryStore::default();
+    store.append_envelopes(&[placed_many(45), (0..45).map(|_| note()).collect()].concat()).unwrap();
+    let router = Router::builder()
+        .on("tests.note", endless::<NoteTaken>)
+        .on("tests.placed", endless::<OrderPlaced>)
+        .on("tests.fast", async |_: CustomerMoved| Ok::<(), HandlerError>(()))
+        .max_running("tests.note", 1)
+        .max_running("tests.placed", 1);
+    let running = Running::start(Relay::new(store.clone(), router.build().unwrap()).with_config(fast()));
+    until("all are claimed", async || store.rows().iter().all(|row| row.status == Status::Claimed)).await;
+    store.append_envelopes(&[Envelope::new(&CustomerMoved { customer_id: 1 }).unwrap()]).unwrap();
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(store.rows()[90].status, Status::Dispatched);
+    drop(running);
+}
+
 #[tokio::test(start_paused = true)]
 async fn events_that_wait_for_max_running_are_left_to_other_relays() {
     let store = MemoryStore::default();
@@ -137,7 +172,9 @@ async fn events_that_wait_for_max_running_are_left_to_other_relays() {
     let count = |status: Status| store.rows().iter().filter(|row| row.status == status).count();
     until("all are claimed", async || count(Status::Claimed) == 3).await;
     let idle = one_at_a_time(&store, "idle", Duration::ZERO, Duration::from_millis(10));
+    let claimed = Instant::now();
     until("the idle relay has handled two", async || count(Status::Dispatched) == 2).await;
+    assert!(claimed.elapsed() < RelayConfig::default().lease * 3 / 4, "{:?}", claimed.elapsed());
     idle.stop().await;
     drop(busy);
 }
@@ -156,6 +193,41 @@ async fn a_stopping_relay_starts_no_calls_that_wait_for_max_running() {
     assert_eq!(ended, [("dispatched", 1), released, released, released, released]);
 }
 
+/// A broker that confirms a message after this time.
+struct SlowBroker(Duration);
+
+impl Publisher for SlowBroker {
+    async fn publish(&self, _: Outgoing) -> Result<(), PublishError> {
+        sleep(self.0).await;
+        Ok(())
+    }
+
+    async fn check(&self, _: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+        Ok(Vec::new())
+    }
+}
+
+/// A publication takes no slot, so its rows wait only for its other calls.
+#[tokio::test(start_paused = true)]
+async fn a_publication_waits_for_max_running_until_half_a_lease_is_over_or_the_relay_stops() {
+    let relay = |store: &MemoryStore, lease| {
+        store.append_envelopes(&placed_many(3)).unwrap();
+        let publication = Publication::new("tests.publish", SlowBroker(Duration::from_secs(4)));
+        let router = Router::builder().publish(publication.event::<OrderPlaced>());
+        Relay::new(store.clone(), router.max_running("tests.publish", 1).build().unwrap())
+            .with_config(RelayConfig { lease, ..RelayConfig::default() })
+    };
+    let report = relay(&MemoryStore::default(), Duration::from_secs(6)).pass().await.unwrap();
+    assert_eq!((report.claimed, report.dispatched), (3, 1));
+
+    let store = MemoryStore::default();
+    let count = |status: Status| store.rows().iter().filter(|row| row.status == status).count();
+    let running = Running::start(relay(&store, Duration::from_hours(1)));
+    until("all are claimed", async || count(Status::Claimed) == 3).await;
+    running.stop().await;
+    assert_eq!((count(Status::Dispatched), count(Status::Pending)), (1, 2));
+}
+
 #[test]
 fn max_running_needs_a_known_handler_and_a_positive_limit() {
     let builder = Router::builder().on("tests.call", accept);
@@ -168,29 +240,37 @@ fn max_running_needs_a_known_handler_and_a_positive_limit() {
 
 #[tokio::test(start_paused = true)]
 async fn max_payload_bytes_limits_the_payload_of_claimed_rows() {
-    let store = MemoryStore::default();
-    let payload = || format!("{{\"order_id\":1,\"total_cents\":1,\"x\":{:?}}}", "x".repeat(100_000));
-    let large = |_| Envelope::stored(MessageId::new(), OrderPlaced::EVENT_TYPE.into(), 1, payload());
-    // Small events come first, so the relay can't predict the size of the next ones.
-    store.append_envelopes(&placed_many(300)).unwrap();
-    store.append_envelopes(&(0..100).map(large).collect::<Vec<_>>()).unwrap();
-    let most = Arc::new(AtomicUsize::new(0));
-    let handler = {
-        let (store, most) = (store.clone(), most.clone());
-        move |_: OrderPlaced| {
-            let rows = store.rows();
-            let claimed = rows.iter().filter(|row| row.status == Status::Claimed);
-            most.fetch_max(claimed.map(|row| row.envelope.payload.len()).sum(), SeqCst);
-            async { Ok::<(), HandlerError>(()) }
-        }
-    };
-    let router = Router::builder().on("tests.look", handler).build().unwrap();
-    let config = RelayConfig { max_payload_bytes: 1_000_000, ..fast() };
-    let running = Running::start(Relay::new(store.clone(), router).with_config(config));
-    until("all are dispatched", async || store.rows().iter().all(|row| row.status == Status::Dispatched))
-        .await;
-    running.stop().await;
-    let most = most.load(SeqCst);
-    // The last row of each claim can exceed the limit, and marks of rows that have ended may still be written.
-    assert!((500_000..2_300_000).contains(&most), "{most} bytes were claimed at once");
+    // Fast calls make claims grow, and slow ones keep their rows during the next claims.
+    for call in [Duration::ZERO, Duration::from_millis(100)] {
+        let store = MemoryStore::default();
+        let payload = || format!("{{\"order_id\":1,\"total_cents\":1,\"x\":{:?}}}", "x".repeat(100_000));
+        let large = |_| Envelope::stored(MessageId::new(), OrderPlaced::EVENT_TYPE.into(), 1, payload());
+        // Small events come first, so the relay can't predict the size of the next ones.
+        store.append_envelopes(&placed_many(300)).unwrap();
+        store.append_envelopes(&(0..100).map(large).collect::<Vec<_>>()).unwrap();
+        let most = Arc::new(AtomicUsize::new(0));
+        let handler = {
+            let (store, most) = (store.clone(), most.clone());
+            move |_: OrderPlaced| {
+                let rows = store.rows();
+                let claimed = rows.iter().filter(|row| row.status == Status::Claimed);
+                most.fetch_max(claimed.map(|row| row.envelope.payload.len()).sum(), SeqCst);
+                async move {
+                    if !call.is_zero() {
+                        sleep(call).await;
+                    }
+                    Ok::<(), HandlerError>(())
+                }
+            }
+        };
+        let router = Router::builder().on("tests.look", handler).build().unwrap();
+        let config = RelayConfig { max_payload_bytes: 1_000_000, ..fast() };
+        let running = Running::start(Relay::new(store.clone(), router).with_config(config));
+        until("all are dispatched", async || store.rows().iter().all(|row| row.status == Status::Dispatched))
+            .await;
+        running.stop().await;
+        let most = most.load(SeqCst);
+        // The last row of each claim can exceed the limit, and marks of rows that have ended may still be written.
+        assert!((500_000..2_300_000).contains(&most), "{call:?}: {most} bytes were claimed at once");
+    }
 }
