@@ -177,8 +177,8 @@ async fn a_row_that_was_running_in_several_crashes_runs_alone(database: &TestDat
 async fn a_row_that_must_run_alone_does_not_wait_for_a_call_of_an_hour() {
     let (store, hour) = (MemoryStore::default(), Duration::from_hours(1));
     store.append_envelopes(&[placed(1)]).unwrap();
-    let routes = [route::<OrderPlaced>()];
-    let vanished = ClaimRequest { lease: Duration::from_secs(5), routes: &routes, ..request(1, None) };
+    let events = [route::<OrderPlaced>()];
+    let vanished = ClaimRequest { lease: Duration::from_secs(5), routes: &events, ..request(1, None) };
     assert_eq!(store.claim(&vanished).await.unwrap().rows.len(), 1);
     store.append_envelopes(&[placed(2)]).unwrap();
     let export = move |order: OrderPlaced| async move {
