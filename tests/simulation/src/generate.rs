@@ -69,7 +69,9 @@ fn scenario() -> impl Strategy<Value = Scenario> {
     let mixed = (steps, vec(build(), BUILDS), settings(), any::<u64>().no_shrink()).prop_map(assemble);
     let one_trouble = (one_trouble::steps(), settings(), any::<bool>(), any::<u64>().no_shrink()).prop_map(
         |((steps, build), settings, has_default_backoff, noise)| {
-            assemble((steps, vec![build], one_trouble::settings(settings, has_default_backoff), noise))
+            let mut settings = one_trouble::settings(settings, has_default_backoff);
+            one_trouble::allow_probes(&mut settings, &steps, &build);
+            assemble((steps, vec![build], settings, noise))
         },
     );
     prop_oneof![92 => mixed, 8 => one_trouble]

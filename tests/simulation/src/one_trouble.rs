@@ -2,7 +2,7 @@
 
 use crate::{
     generate::millis,
-    scenario::{Build, Event, Handler, Kind, Mode, Outcome, Program, Rollout, Settings, Side, Step},
+    scenario::{Build, Event, Guard, Handler, Kind, Mode, Outcome, Program, Rollout, Settings, Side, Step},
 };
 use proptest::{bool::weighted, collection::vec, option, prelude::*, sample::select};
 use std::time::Duration;
@@ -39,6 +39,18 @@ pub(crate) fn settings(chosen: Settings, has_default_backoff: bool) -> Settings 
         has_default_backoff,
         has_one_trouble: true,
         ..chosen
+    }
+}
+
+/// Takes `AtMostOnce` from a handler without `circuit_by` whose calls for one tenant end without a result. Each probe of it would be
+/// a dead letter, so the manual promises no search for its healthy events.
+pub(crate) fn allow_probes(settings: &mut Settings, steps: &[(Duration, Step)], build: &Build) {
+    for (_, step) in steps {
+        if let Step::Calls { handler, tenant: Some(_), outcome: Outcome::Timeout | Outcome::Panic, .. } = step
+            && build.modes.get(handler) != Some(&Mode::Tenants)
+        {
+            settings.guards[*handler as usize].take_if(|guard| *guard == Guard::AtMostOnce);
+        }
     }
 }
 

@@ -182,12 +182,16 @@ impl Ledger {
         let is_in_turn = !account.repeated.contains(&handler) && !account.ended.contains(&handler);
         let is_first = account.effects.insert(handler, effect).is_none() && is_in_turn;
         let Some(key) = account.key().filter(|_| !account.passed.contains(&handler)) else { return Ok(()) };
-        // If an operator asks for an old event, `AtMostOnce` keeps the later ones from coming again.
-        let is_alone = !is_first && self.settings.guard(handler) == Some(Guard::AtMostOnce);
+        // `AtMostOnce` keeps the later events from coming again. So does `Tx` if a build without this event has passed it.
+        let is_alone = match self.settings.guard(handler) {
+            Some(Guard::AtMostOnce) => true,
+            Some(Guard::Tx) => is_first,
+            None => false,
+        };
         let last = self.last.entry((handler, key)).or_default();
         *last = if is_alone { place.max(*last) } else { place };
         let [_, mut later] = self.neighbours(place);
-        // A build without this event has passed it rightly. If its mark is lost, a build with the event repeats both.
+        // A build without this event has passed it rightly. If its mark is lost, a build with the event gets it after all.
         let overtook = |effect: &Effect| effect.kinds[self.events[place].event.kind as usize];
         match later.find(|later| is_first && later.effects.get(&handler).is_some_and(overtook)) {
             Some(Account { number: later, .. }) => {

@@ -83,6 +83,8 @@ pub(crate) struct Checker {
     guards: Guards,
     times: Times,
     fencing: Fencing,
+    /// When a token last revealed a late effect for a key. The same call can have had later events of that key.
+    rejected_at: BTreeMap<(Process, Handler, u8), Duration>,
     fairness: Fairness,
     /// The last call of each handler with a rate.
     rated: BTreeMap<(Side, Handler), Duration>,
@@ -95,6 +97,7 @@ impl Checker {
             guards: Guards::new(settings),
             times: Times::default(),
             fencing: Fencing::default(),
+            rejected_at: BTreeMap::new(),
             fairness: Fairness::default(),
             read: 0,
             events: BTreeMap::new(),
@@ -197,7 +200,7 @@ impl Checker {
                 }
             }
             Entry::Outlived(process, handler, number, token) => {
-                self.outlive(process, handler, number, token)?;
+                self.outlive(time, process, handler, number, token)?;
             }
             Entry::Committed(process, handler, number) => self.deliver(process, handler, number, true)?,
             Entry::Skipped(side, number, ref handlers) | Entry::GivenUp(side, number, ref handlers) => {
@@ -227,14 +230,20 @@ impl Checker {
     /// The exception of promise 3. A late effect has to keep the order, unless its token reveals it or the event has lost its place.
     fn outlive(
         &mut self,
+        time: Duration,
         process: Process,
         handler: Handler,
         number: usize,
         token: i64,
     ) -> Result<(), Violation> {
         let side = process.program.side();
-        if self.fencing.rejects(side, handler, number, token) || !self.ledger(side).has_place(handler, number)
-        {
+        let call = self.events[&number].key.map(|key| (process, handler, key));
+        let is_rejected = self.fencing.rejects(side, handler, number, token)
+            || call.is_some_and(|call| self.rejected_at.get(&call) == Some(&time));
+        if is_rejected {
+            self.rejected_at.extend(call.map(|call| (call, time)));
+        }
+        if is_rejected || !self.ledger(side).has_place(handler, number) {
             return Ok(());
         }
         self.deliver(process, handler, number, false)

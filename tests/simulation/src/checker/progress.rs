@@ -50,11 +50,10 @@ pub(super) fn check(
         for handler in Handler::ALL.into_iter().filter(|handler| !calm.down.contains(&(side, *handler))) {
             let queue = event.key.map(|key| (handler, key));
             let is_dead = |row: &OpenRow| (row.side, row.event) == (side, number) && row.status == "dead";
-            if account.passed.contains(&handler) && open.iter().any(is_dead) {
-                continue;
-            }
             if !relays().any(|relay| readers(relay, event).any(|own| own == handler)) {
                 stuck_handlers.extend(queue.filter(|_| is_open(Some(handler))));
+            } else if account.passed.contains(&handler) && open.iter().any(is_dead) {
+                // A dead letter that proceeds waits for its replay.
             } else if account.owed.contains(&handler)
                 && queue.is_none_or(|queue| !stuck_handlers.contains(&queue))
             {
