@@ -105,6 +105,8 @@ pub(crate) const MAX_CIRCUIT_WAIT: Duration = Duration::from_hours(1);
 /// How many new events an open circuit tries at once, and how many rows of a claim share one such probe, at least.
 pub(crate) const EARLY_PROBES: u32 = 100;
 pub(crate) const ROWS_OF_A_PROBE: usize = 10;
+/// For each slot of the relay, an open circuit tries so many of the newest rows one by one.
+pub(crate) const NEWEST_OF_A_SLOT: usize = 3;
 /// How many returning rows can fail right after a success before the circuit opens again.
 pub(crate) const MAX_FAILED_AGAIN: usize = 1_000;
 /// The shortest time between two early retries of a handler whose rows would mostly have to wait again.

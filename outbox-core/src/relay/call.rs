@@ -128,6 +128,7 @@ async fn invoke<'a, S: OutboxStore>(
     }
     gate.record(ticket, row, &mut result);
     if is_uncertain {
+        gate.stop_early_probes();
         result = result.map_err(|failure| uncertain(&failure));
     }
     vec![(owned, result)]

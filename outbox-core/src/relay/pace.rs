@@ -114,10 +114,8 @@ impl Paces {
             self.pause(handler, asked, permits.next);
             return None;
         }
-        // Rows that the gate turns away use no permit. While claims find such rows, they grow to get past them.
-        let turned_away = shared.gates.get(handler).take_turned_away();
-        let rows = (permits.left as usize).saturating_add(turned_away.saturating_mul(2));
-        let all_take_one = turned_away == 0 && shared.router.entry(handler).tenant_of.is_none();
+        let rows = shared.gates.get(handler).rows_for(permits.left as usize);
+        let all_take_one = rows == permits.left as usize && shared.router.entry(handler).tenant_of.is_none();
         Some(Allowance { rows, handler, asked, next_permit: all_take_one.then_some(permits.next) })
     }
 

@@ -106,6 +106,33 @@ async fn healthy_events_are_found_amid_a_thousand_that_fail() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn one_healthy_event_is_found_before_later_ones_that_fail() {
+    for (trouble, later) in [(Trouble::Transient, 1), (Trouble::Unavailable, 40)] {
+        let (store, healthy) = (MemoryStore::default(), Arc::default());
+        for numbers in [0..100, HEALTHY..HEALTHY + 1, 100..100 + later] {
+            store.append_envelopes(&events(numbers, true)).unwrap();
+        }
+        let relay = run(&store, "shop", router(trouble, true, &healthy)).await;
+        sleep(SECOND * 60).await;
+        assert_eq!(healthy.load(SeqCst), 1, "{trouble:?}");
+        relay.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handler_with_a_rate_gets_past_the_events_of_a_failing_customer() {
+    let (store, healthy) = (MemoryStore::default(), Arc::default());
+    store.append_envelopes(&events(0..400, false)).unwrap();
+    let limited = router(Trouble::Transient, false, &healthy).rate("crm.sync", 20, SECOND);
+    let relay = run(&store, "shop", limited).await;
+    sleep(SECOND * 3).await;
+    store.append_envelopes(&events(HEALTHY..HEALTHY + 20, false)).unwrap();
+    sleep(SECOND * 60).await;
+    assert_eq!(healthy.load(SeqCst), 20);
+    relay.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn after_an_outage_the_events_that_were_turned_away_come_before_newer_ones() {
     let (store, log) = (MemoryStore::default(), Log::default());
     log.set("crm.sync", Behaviour::BeDown);
@@ -119,9 +146,9 @@ async fn after_an_outage_the_events_that_were_turned_away_come_before_newer_ones
     relay.stop().await;
     let calls = log.calls("crm.sync");
     assert_eq!(calls.len(), 2_000);
-    // The claims of the first seconds overtake them, and a few are turned away again while the probe runs.
+    // The claims of the first seconds overtake them, and those that come back for a probe can be turned away again.
     let old = calls[..1_300].iter().filter(|number| **number < 1_000).count();
-    assert!(old >= 990, "{old} of the first calls are for old events");
+    assert!(old >= 850, "{old} of the first calls are for old events");
 }
 
 /// A broker whose destination `down` has no leader.

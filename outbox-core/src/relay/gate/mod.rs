@@ -26,7 +26,7 @@ use crate::{
         Pause,
         delivery::{Table, event_type_of},
     },
-    tuning::{DESTINATION_WAIT, MAX_REMEMBERED, PATIENCE, TENANT_PARTS},
+    tuning::{DESTINATION_WAIT, MAX_REMEMBERED, PATIENCE, ROWS_OF_A_PROBE, TENANT_PARTS},
 };
 use breaker::{Breaker, EndedCall, has_come_back};
 use circuit::Probes;
@@ -168,8 +168,8 @@ pub(super) struct Gate {
     policy: CircuitPolicy,
     /// The part of the relay's slots that one tenant can have, or the probes of a claim.
     share: usize,
-    /// Each failed call of such a handler can be a dead letter, so it gets no early probes.
-    is_once: bool,
+    concurrency: usize,
+    has_rate: bool,
     /// Publications wait for their broker, and have no slots for tenants.
     has_tenant_slots: bool,
     state: Mutex<State>,
@@ -211,7 +211,8 @@ impl Gate {
             id: entry.id.clone(),
             policy: config.circuit,
             share,
-            is_once: entry.is_once,
+            concurrency: config.concurrency,
+            has_rate: entry.rate.is_some(),
             has_tenant_slots: entry.publication.is_none(),
             state: Mutex::new(state),
             probed: Notify::new(),
@@ -246,7 +247,9 @@ impl Gate {
     pub(super) fn choose_probes(&self, rows: &[&ClaimedRow]) -> Vec<Role> {
         match &mut *self.lock() {
             State { breaker: Breaker { circuit: Some(circuit), .. }, search: Some(search), .. } => {
-                search.choose(circuit, rows)
+                // A handler with a rate gets so many rows for each permit; see `rows_for`.
+                let most = if self.has_rate { rows.len().div_ceil(ROWS_OF_A_PROBE) } else { rows.len() };
+                search.choose(circuit, rows, most)
             }
             _ => Vec::new(),
         }
@@ -303,7 +306,9 @@ impl Gate {
         }
         let wait = match &ticket.role {
             Some(Role::Probe(_)) if !circuit.is_held() => return Ok(()),
-            Some(Role::Follower(opening)) if circuit.is_of(opening) => circuit.comeback(row),
+            Some(Role::Follower(opening)) if circuit.is_of(opening) => {
+                search.until_probe(circuit, row.id).unwrap_or_else(|| circuit.comeback(row))
+            }
             // The row was claimed before the circuit opened. It comes back for a claim that chooses probes.
             _ => {
                 search.add_unseen(row.id);
@@ -352,13 +357,22 @@ impl Gate {
         }
         if breaker.circuit.is_none() {
             *search = None;
-        } else if search.is_none() {
-            *search = Some(Search::new((!self.is_once).then_some(self.policy.base), self.share));
+        } else {
+            let new = || Search::new(self.policy.base, self.share, self.concurrency);
+            let search = search.get_or_insert_with(new);
+            if !ticket.is_batch {
+                search.tried(row.id);
+            }
         }
         if call.probe.is_some() {
             drop(call);
             self.probed.notify_waiters();
         }
+    }
+
+    /// A call with `AtMostOnce` has ended as a dead letter. Each further probe could be one too.
+    pub(super) fn stop_early_probes(&self) {
+        self.lock().search.iter_mut().for_each(Search::stop_early_probes);
     }
 
     /// Remembers the rows of a batch that has failed.
@@ -375,8 +389,16 @@ impl Gate {
         self.lock().spoiled.contains(&row)
     }
 
-    pub(super) fn take_turned_away(&self) -> usize {
-        std::mem::take(&mut self.lock().turned_away)
+    /// How many rows are worth claiming for these permits. Rows that the gate turns away use none. While claims find such rows,
+    /// they grow to get past them.
+    pub(super) fn rows_for(&self, permits: usize) -> usize {
+        let mut state = self.lock();
+        let turned_away = std::mem::take(&mut state.turned_away);
+        if state.search.is_some() {
+            permits.saturating_mul(ROWS_OF_A_PROBE)
+        } else {
+            permits.saturating_add(turned_away.saturating_mul(2))
+        }
     }
 
     /// Whether the handler is neither paused nor down.

@@ -1,15 +1,18 @@
 //! Chooses probes among the claimed rows of a handler whose circuit is open.
 //!
-//! The handler may fail for only some events, such as those of one customer. So besides the probe after each pause, the newest
-//! row of each claim is tried, and a sample of the others. That needs rows which the circuit hasn't seen before, and is limited to
-//! one call in each `CircuitPolicy::base` after the first hundred.
+//! The handler may fail for only some events, such as those of one customer. So besides the probe after each pause, there are
+//! *early probes*: the newest row of each claim, a sample of the others, and by and by each of the newest rows that the circuit
+//! has seen. They are limited to one call in each `CircuitPolicy::base` after the first hundred.
 
 use super::circuit::{Circuit, Opening, Probe};
 use crate::{
     row::{ClaimedRow, RowId},
-    tuning::{EARLY_PROBES, MAX_REMEMBERED, ROWS_OF_A_PROBE},
+    tuning::{EARLY_PROBES, MAX_REMEMBERED, NEWEST_OF_A_SLOT, PATIENCE, ROWS_OF_A_PROBE},
 };
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use tokio::time::Instant;
 
 /// What a row does that was claimed while the circuit of its handler was open.
@@ -29,14 +32,30 @@ pub(super) struct Search {
     /// Each early probe adds an interval. There can be another one until this is far ahead.
     paid_until: Instant,
     /// The highest id of the claims so far. Rows with higher ones are new.
-    newest: u64,
+    highest: u64,
     /// Rows that were claimed just before the circuit opened, and come back soon. They are new too.
     unseen: BTreeSet<RowId>,
+    /// The ids of the newest rows, each with whether it has been called. The others come back soon, to be one.
+    newest: BTreeMap<u64, bool>,
+    most_newest: usize,
 }
 
 impl Search {
-    pub(super) fn new(interval: Option<Duration>, share: usize) -> Self {
-        Self { interval, share, paid_until: Instant::now(), newest: 0, unseen: BTreeSet::new() }
+    /// `slots` is the relay's concurrency.
+    pub(super) fn new(interval: Duration, share: usize, slots: usize) -> Self {
+        Self {
+            interval: Some(interval),
+            share,
+            paid_until: Instant::now(),
+            highest: 0,
+            unseen: BTreeSet::new(),
+            newest: BTreeMap::new(),
+            most_newest: slots.saturating_mul(NEWEST_OF_A_SLOT).min(EARLY_PROBES as usize),
+        }
+    }
+
+    pub(super) fn stop_early_probes(&mut self) {
+        self.interval = None;
     }
 
     /// Whether a claim could get a probe.
@@ -61,29 +80,42 @@ impl Search {
         }
     }
 
-    /// Returns the role of each row.
-    pub(super) fn choose(&mut self, circuit: &Circuit, rows: &[&ClaimedRow]) -> Vec<Role> {
-        let age = |place: &usize| rows[*place].id.0.unsigned_abs();
-        let untried: Vec<_> = (0..rows.len()).filter(|place| rows[*place].attempts <= 1).collect();
-        let mut new = untried.clone();
-        new.retain(|place| self.unseen.remove(&rows[*place].id) || age(place) > self.newest);
-        new.sort_unstable_by_key(|place| std::cmp::Reverse(age(place)));
-        self.newest = new.first().map_or(0, age).max(self.newest);
+    pub(super) fn tried(&mut self, row: RowId) {
+        self.newest.entry(row.0.unsigned_abs()).and_modify(|is_tried| *is_tried = true);
+    }
 
-        let mut roles: Vec<_> = rows.iter().map(|_| Role::Follower(circuit.opening())).collect();
-        let spacing =
-            new.len().div_ceil(self.share.saturating_sub(circuit.probes()).max(1)).max(ROWS_OF_A_PROBE);
-        let mut sample = new.iter().copied().step_by(spacing);
+    /// How long a row waits until it can be a probe. `None` if it isn't to be one.
+    pub(super) fn until_probe(&self, circuit: &Circuit, row: RowId) -> Option<Duration> {
+        let id = row.0.unsigned_abs();
+        if *self.newest.get(&id)? {
+            return None;
+        }
+        let Some(interval) = self.interval.filter(|_| !circuit.is_held()) else {
+            return Some(circuit.until_due());
+        };
+        let place = self.newest.range(id..).filter(|(_, is_tried)| !**is_tried).count();
+        let paid_until = self.paid_until.max(Instant::now()) + interval * u32::try_from(place).ok()?;
+        let wait = paid_until.saturating_duration_since(Instant::now() + interval * EARLY_PROBES);
+        Some(wait.max(interval.min(PATIENCE)))
+    }
+
+    /// Returns the role of each row. At most `most` are probes.
+    pub(super) fn choose(&mut self, circuit: &Circuit, rows: &[&ClaimedRow], most: usize) -> Vec<Role> {
+        let id = |place: usize| rows[place].id.0.unsigned_abs();
+        let mut untried: Vec<_> = (0..rows.len()).filter(|place| rows[*place].attempts <= 1).collect();
+        untried.sort_unstable_by_key(|place| std::cmp::Reverse(id(*place)));
+        let mut candidates = self.candidates(circuit, rows, &untried).into_iter().take(most);
+        let mut probes = Vec::new();
         if let Some(probe) = circuit.scheduled_probe() {
             let any = || fastrand::choice(&untried).copied().unwrap_or_else(|| fastrand::usize(..rows.len()));
-            roles[sample.next().unwrap_or_else(any)] = Role::Probe(probe);
+            probes.push((candidates.next().unwrap_or_else(any), probe));
         }
         let (could_probe, mut early) = (self.may_probe_early(circuit), 0);
-        for place in sample {
+        for place in candidates {
             if !self.may_probe_early(circuit) {
                 break;
             }
-            roles[place] = Role::Probe(circuit.early_probe());
+            probes.push((place, circuit.early_probe()));
             self.pay(1);
             early += 1;
         }
@@ -91,6 +123,30 @@ impl Search {
         if could_probe {
             self.pay(rows.len().div_ceil(100).saturating_sub(early));
         }
+        let mut roles: Vec<_> = rows.iter().map(|_| Role::Follower(circuit.opening())).collect();
+        for (place, probe) in probes {
+            roles[place] = Role::Probe(probe);
+        }
         roles
+    }
+
+    /// Notes the `untried` rows, which are sorted from the newest. Returns those that are worth a probe, the best first: a sample
+    /// of the new ones, and then those of the newest that have come back.
+    fn candidates(&mut self, circuit: &Circuit, rows: &[&ClaimedRow], untried: &[usize]) -> Vec<usize> {
+        let id = |place: &usize| rows[*place].id.0.unsigned_abs();
+        let (new, known): (Vec<usize>, Vec<usize>) = untried
+            .iter()
+            .partition(|place| self.unseen.remove(&rows[**place].id) || id(place) > self.highest);
+        self.highest = new.first().map_or(0, id).max(self.highest);
+        for place in untried {
+            self.newest.entry(id(place)).or_insert(false);
+        }
+        while self.newest.len() > self.most_newest {
+            self.newest.pop_first();
+        }
+        let spacing =
+            new.len().div_ceil(self.share.saturating_sub(circuit.probes()).max(1)).max(ROWS_OF_A_PROBE);
+        let back = known.into_iter().filter(|place| self.newest.get(&id(place)) == Some(&false));
+        new.into_iter().step_by(spacing).chain(back).collect()
     }
 }
