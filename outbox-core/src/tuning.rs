@@ -80,7 +80,7 @@ pub(crate) const PROBATION: Duration = HEARTBEAT_INTERVAL;
 /// How long a relay stops claiming, at most, until it can run a row alone. Then it works as usual for the same time before it
 /// tries again.
 pub(crate) const MAX_DRAIN: Duration = PROBATION.saturating_mul(3);
-/// After so many such times in a row, the row runs beside the calls that are left.
+/// How often in a row a relay stops claiming for a row. After the last time, the row runs beside the remaining calls.
 pub(crate) const MAX_DRAINS: u32 = 3;
 /// How long a stopping relay waits for its last marks, and for its maintenance.
 pub(crate) const LAST_WRITE: Duration = Duration::from_secs(5);
@@ -105,7 +105,7 @@ pub(crate) const MAX_CIRCUIT_WAIT: Duration = Duration::from_hours(1);
 /// How many new events an open circuit tries at once, and how many rows of a claim share one such probe, at least.
 pub(crate) const EARLY_PROBES: u32 = 100;
 pub(crate) const ROWS_OF_A_PROBE: usize = 10;
-/// For each slot of the relay, an open circuit tries so many of the newest rows one by one.
+/// How many of the newest rows an open circuit tries one by one, for each slot of the relay.
 pub(crate) const NEWEST_OF_A_SLOT: usize = 3;
 /// How many returning rows can fail right after a success before the circuit opens again.
 pub(crate) const MAX_FAILED_AGAIN: usize = 1_000;

@@ -10,8 +10,8 @@ use std::time::Duration;
 /// failed probe doubles it, up to `cap`. Up to a quarter is subtracted at random. If the handler asks for a longer pause with
 /// `retry_after`, it gets that.
 ///
-/// The handler may fail for only some events. So the newest events are tried during a pause too: at first up to a hundred, and then one
-/// in each `base`. Defaults: 10 events, 1 s and 1 min.
+/// The handler may fail for only some events. So the newest events are tried during a pause too: at first up to a hundred, and
+/// then one in each `base`. Defaults: 10 events, 1 s and 1 min.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CircuitPolicy {
     /// How many different events have to fail in a row; 1 to 1,000.

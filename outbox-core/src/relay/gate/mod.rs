@@ -247,7 +247,7 @@ impl Gate {
     pub(super) fn choose_probes(&self, rows: &[&ClaimedRow]) -> Vec<Role> {
         match &mut *self.lock() {
             State { breaker: Breaker { circuit: Some(circuit), .. }, search: Some(search), .. } => {
-                // A handler with a rate gets so many rows for each permit; see `rows_for`.
+                // Each probe needs a permit, and `rows_for` asks for `ROWS_OF_A_PROBE` rows for each permit.
                 let most = if self.has_rate { rows.len().div_ceil(ROWS_OF_A_PROBE) } else { rows.len() };
                 search.choose(circuit, rows, most)
             }

@@ -1,7 +1,7 @@
 //! Chooses probes among the claimed rows of a handler whose circuit is open.
 //!
 //! The handler may fail for only some events, such as those of one customer. So besides the probe after each pause, there are
-//! *early probes*: the newest row of each claim, a sample of the others, and by and by each of the newest rows that the circuit
+//! *early probes*: the newest row of each claim, a sample of the others, and, one by one, each of the newest rows that the circuit
 //! has seen. They are limited to one call in each `CircuitPolicy::base` after the first hundred.
 
 use super::circuit::{Circuit, Opening, Probe};
@@ -35,7 +35,7 @@ pub(super) struct Search {
     highest: u64,
     /// Rows that were claimed just before the circuit opened, and come back soon. They are new too.
     unseen: BTreeSet<RowId>,
-    /// The ids of the newest rows, each with whether it has been called. The others come back soon, to be one.
+    /// The ids of the newest rows, each with whether it has been called. Uncalled rows come back soon, to be probes.
     newest: BTreeMap<u64, bool>,
     most_newest: usize,
 }
@@ -84,7 +84,7 @@ impl Search {
         self.newest.entry(row.0.unsigned_abs()).and_modify(|is_tried| *is_tried = true);
     }
 
-    /// How long a row waits until it can be a probe. `None` if it isn't to be one.
+    /// How long a row waits until it can be a probe. `None` unless it is an uncalled row of `newest`.
     pub(super) fn until_probe(&self, circuit: &Circuit, row: RowId) -> Option<Duration> {
         let id = row.0.unsigned_abs();
         if *self.newest.get(&id)? {
@@ -130,8 +130,8 @@ impl Search {
         roles
     }
 
-    /// Notes the `untried` rows, which are sorted from the newest. Returns those that are worth a probe, the best first: a sample
-    /// of the new ones, and then those of the newest that have come back.
+    /// Notes the `untried` rows, which are sorted from the newest. Returns the rows that are worth a probe: first a sample of
+    /// the new rows, and then the rows that have come back and are still uncalled in `newest`.
     fn candidates(&mut self, circuit: &Circuit, rows: &[&ClaimedRow], untried: &[usize]) -> Vec<usize> {
         let id = |place: &usize| rows[*place].id.0.unsigned_abs();
         let (new, known): (Vec<usize>, Vec<usize>) = untried
