@@ -20,8 +20,16 @@ pub struct Proxy {
     state: watch::Sender<State>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+#[derive(Clone, Copy, Debug, Default)]
+struct State {
+    mode: Mode,
+    /// How often all connections were broken. A connection can miss a mode that ends soon, but not a new count.
+    breaks: u32,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Mode {
+    #[default]
     Open,
     Cut,
     Silent,
@@ -38,29 +46,36 @@ impl Proxy {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = url.replacen(server, &listener.local_addr().unwrap().to_string(), 1) + unencrypted(url);
         let armed = Arc::new(AtomicBool::new(false));
-        let (state, receiver) = watch::channel(State::Open);
+        let (state, receiver) = watch::channel(State::default());
         tokio::spawn(accept(listener, server.to_owned(), armed.clone(), receiver));
         Self { url, armed, state }
     }
 
     /// Breaks all connections, and new ones too, until [`fix`](Self::fix).
     pub fn cut(&self) {
-        self.state.send_replace(State::Cut);
+        self.change_to(Mode::Cut);
     }
 
     /// Drops everything that the server answers, until [`fix`](Self::fix). The server still receives what clients send.
     pub fn lose_answers(&self) {
-        self.state.send_replace(State::Silent);
+        self.change_to(Mode::Silent);
     }
 
     /// Accepts new connections again, and breaks those that have lost answers.
     pub fn fix(&self) {
-        self.state.send_replace(State::Open);
+        self.change_to(Mode::Open);
     }
 
     /// Lets the next COMMIT succeed, but breaks the connection before the client gets the result.
     pub fn lose_the_next_commits_answer(&self) {
         self.armed.store(true, SeqCst);
+    }
+
+    fn change_to(&self, mode: Mode) {
+        self.state.send_modify(|state| {
+            state.breaks += u32::from(mode == Mode::Cut || state.mode == Mode::Silent);
+            state.mode = mode;
+        });
     }
 }
 
@@ -88,30 +103,18 @@ async fn accept(
 ) {
     let own = listener.local_addr().unwrap().port();
     while let Ok((client, _)) = listener.accept().await {
-        if *state.borrow() == State::Cut {
+        let State { mode, breaks } = *state.borrow();
+        if mode == Mode::Cut {
             continue;
         }
         let connection = TcpStream::connect(&server).await.unwrap();
         let (armed, mut state, address) = (armed.clone(), state.clone(), Address::new(&server, own));
         tokio::spawn(async move {
-            let is_silent = state.clone();
             tokio::select! {
-                () = forward(client, connection, armed, is_silent, address) => {}
-                () = is_broken(&mut state) => {}
+                () = forward(client, connection, armed, state.clone(), breaks, address) => {}
+                _ = state.wait_for(|state| state.breaks != breaks) => {}
             }
         });
-    }
-}
-
-/// Waits until a connection must end.
-async fn is_broken(state: &mut watch::Receiver<State>) {
-    let mut last = *state.borrow_and_update();
-    while last != State::Cut && state.changed().await.is_ok() {
-        let now = *state.borrow_and_update();
-        if last == State::Silent {
-            return;
-        }
-        last = now;
     }
 }
 
@@ -149,6 +152,7 @@ async fn forward(
     mut server: TcpStream,
     armed: Arc<AtomicBool>,
     state: watch::Receiver<State>,
+    breaks: u32,
     address: Address,
 ) {
     let (mut up, mut down) = ([0; 16 * 1024], [0; 16 * 1024]);
@@ -156,7 +160,8 @@ async fn forward(
         tokio::select! {
             read = client.read(&mut up) => {
                 let Ok(bytes @ 1..) = read else { return };
-                if server.write_all(&up[..bytes]).await.is_err() {
+                // Nothing that the client sends after a break may pass, even if this task learns of both at once.
+                if state.borrow().breaks != breaks || server.write_all(&up[..bytes]).await.is_err() {
                     return;
                 }
                 let is_commit = has_commit(&up[..bytes]);
@@ -169,7 +174,7 @@ async fn forward(
             read = server.read(&mut down) => {
                 let Ok(bytes @ 1..) = read else { return };
                 address.replace(&mut down[..bytes]);
-                if *state.borrow() != State::Silent && client.write_all(&down[..bytes]).await.is_err() {
+                if state.borrow().mode != Mode::Silent && client.write_all(&down[..bytes]).await.is_err() {
                     return;
                 }
             }
