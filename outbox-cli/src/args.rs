@@ -84,6 +84,8 @@ Example:
     Release(Release),
     /// Delete old dispatched rows, resolved dead letters or failed attempts
     Purge(Purge),
+    /// Delete the events of one aggregate from all tables, also undelivered ones
+    Erase(Erase),
     /// Pause delivery of everything, one event or one handler
     Pause(Pause),
     /// End a pause
@@ -275,6 +277,19 @@ pub(crate) struct CatchUp {
     pub(crate) dry_run: bool,
     #[command(flatten)]
     pub(crate) operator: Operator,
+    /// Skip the confirmation prompt
+    #[arg(long)]
+    pub(crate) yes: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Erase {
+    /// The aggregate that raised the events, such as customer/7
+    #[arg(long, value_name = "TYPE/ID")]
+    pub(crate) aggregate: String,
+    /// Count the events without deleting them
+    #[arg(long)]
+    pub(crate) dry_run: bool,
     /// Skip the confirmation prompt
     #[arg(long)]
     pub(crate) yes: bool,

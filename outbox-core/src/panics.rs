@@ -1,6 +1,11 @@
 //! Catches panics of user code.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::{
+    future::poll_fn,
+    panic::{AssertUnwindSafe, catch_unwind},
+    pin::pin,
+    task::Poll,
+};
 
 /// Calls an observer. If it panics, the panic is logged and the caller continues.
 pub(crate) fn call_observer(observer: impl FnOnce()) {
@@ -25,4 +30,14 @@ pub(crate) fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, Option<String
         }
         text
     })
+}
+
+/// As [`catch_panic`], for a future.
+pub(crate) async fn catch_async_panic<T>(future: impl Future<Output = T>) -> Result<T, Option<String>> {
+    let mut future = pin!(future);
+    poll_fn(|cx| match catch_panic(|| future.as_mut().poll(cx)) {
+        Ok(poll) => poll.map(Ok),
+        Err(text) => Poll::Ready(Err(text)),
+    })
+    .await
 }

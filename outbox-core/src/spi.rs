@@ -26,8 +26,9 @@ pub use crate::{
         Ended, FENCE, HandlerSets, JUST_CLAIMED, LiveRelay, LockedRow, Mark, MarkReport, MarksHeldUp,
         OutboxStore, Pause, PauseEntry, PermitRequest, Permits, Purge, PurgeReport, PurgeTarget, Queue,
         QueuedRow, Rate, Registry, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
-        Selection, StoreError, StoreErrorKind, WITHOUT_TURN, delivery,
+        Selection, StoreError, StoreErrorKind, WITHOUT_TURN, catch_up, delivery, shown_as_uncertain,
+        with_time_limit,
     },
-    tuning::{MAX_LOOKS, MAX_RUN, MAX_WINDOW},
+    tuning::{MAX_LOOKS, MAX_RUN, MAX_WINDOW, STORE_TIMEOUT},
     wake::{LocalCommits, wake_local_relays},
 };

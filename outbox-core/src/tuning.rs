@@ -10,7 +10,7 @@ const MINUTE: Duration = Duration::from_mins(1);
 /// How long a failed call waits until its transaction is rolled back.
 pub(crate) const UNDO_TIMEOUT: Duration = Duration::from_secs(15);
 /// The time limit for queries other than claims and marks.
-pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(30);
+pub const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time limit for claims and marks, which can wait for locks. It is generous, because a cancelled statement costs its
 /// connection.
 pub(crate) const LOCK_TIMEOUT: Duration = STORE_TIMEOUT.saturating_mul(2);
@@ -134,6 +134,8 @@ pub(crate) const PATIENCE: Duration = SECOND;
 
 /// Maximum number of rows that a purge, an early retry, a retirement or a catch-up changes in one transaction.
 pub(crate) const CHUNK: u32 = 1_000;
+/// How long after the last step of a catch-up a relay continues it.
+pub(crate) const ABANDONED_AFTER: Duration = Duration::from_secs(30);
 /// The longest wait between purges. Early retries of failing rows end after this time too, because some fail again at once.
 pub(crate) const PURGE_INTERVAL: Duration = MINUTE;
 /// The longest wait for the first purge, so that a relay which is often restarted purges too.

@@ -184,6 +184,10 @@ impl<S: OutboxStore> OutboxStore for Interposed<S> {
         self.store.change_effect(change).await
     }
 
+    async fn catch_up_step(&self, step: &mut outbox_core::spi::catch_up::Step) -> Result<(), StoreError> {
+        self.store.catch_up_step(step).await
+    }
+
     async fn unfinished_events(&self) -> Result<BTreeSet<EventName>, StoreError> {
         self.store.unfinished_events().await
     }

@@ -27,7 +27,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::CatchUp) -> Resu
                 || summary(args, "would get", &counted),
                 || json::catch_up(&counted, args.since.0, true),
             );
-            return Ok(Exit::Success);
+            return if args.dry_run { Ok(Exit::Success) } else { check(&counted) };
         }
         context.console.confirm(&format!(
             "In {}, {}.\nIt runs again for those that it has already handled, which repeats their effects, also with `Tx`.",
@@ -38,7 +38,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::CatchUp) -> Resu
     request.dry_run = false;
     let report = context.target.store.catch_up(&request, &by, reason).await?;
     context.print(|| summary(args, "gets", &report), || json::catch_up(&report, args.since.0, false));
-    check_keys(&report.busy_keys).map(|()| Exit::Success)
+    check(&report)
 }
 
 fn summary(args: &args::CatchUp, verb: &str, report: &CatchUpReport) -> String {
@@ -46,15 +46,32 @@ fn summary(args: &args::CatchUp, verb: &str, report: &CatchUpReport) -> String {
         Some(at) => {
             format!("; the oldest was dispatched at {} UTC, and earlier ones may have been purged", time(at))
         }
-        None if report.events == 0 => "; none of its events since then is kept".to_owned(),
+        None if report.events == 0 && report.is_complete() => {
+            "; none of its events since then is kept".to_owned()
+        }
         None => String::new(),
+    };
+    let left_out = match report.left_out.count {
+        0 => String::new(),
+        _ => format!("; left out: {}", report.left_out),
     };
     let (handler, since) = (&args.handler, instant(args.since.0));
     format!(
-        "{handler} {verb} {}{} since {since}{reach}",
+        "{handler} {verb} {}{} since {since}{reach}{left_out}",
         count(report.events, "event"),
         only(args.event.as_deref())
     )
+}
+
+fn check(report: &CatchUpReport) -> Result<Exit, Failure> {
+    check_keys(&report.busy_keys)?;
+    if report.is_complete() {
+        return Ok(Exit::Success);
+    }
+    Err(Failure::refused(format!(
+        "{} left out, although still kept; `outbox show ID` shows each, and `outbox process-again ID` gives it to all handlers",
+        count(report.left_out.count, "event")
+    )))
 }
 
 fn check_keys(busy: &[String]) -> Result<(), Failure> {
@@ -63,7 +80,7 @@ fn check_keys(busy: &[String]) -> Result<(), Failure> {
     }
     let named: Vec<_> = busy.iter().take(NAMED_KEYS).map(|key| cell(key)).collect();
     Err(Failure::refused(format!(
-        "events of {} are missing, because relays were handling them for a minute: {}{}; repeat the command, if necessary after `outbox pause --all`",
+        "events of {} are missing, because relays were handling them for a minute: {}{}; relays keep trying, and `outbox doctor` reports it until they succeed",
         count(busy.len() as u64, "ordering key"),
         named.join(", "),
         if busy.len() > NAMED_KEYS { " and more" } else { "" }
@@ -79,6 +96,6 @@ mod tests {
         assert!(check_keys(&[]).is_ok());
         let failure = check_keys(&["order/7".to_owned()]).unwrap_err();
         assert_eq!(failure.exit(), Exit::Refused);
-        assert!(failure.to_string().contains("order/7; repeat the command"), "{failure}");
+        assert!(failure.to_string().contains("order/7; relays keep trying"), "{failure}");
     }
 }

@@ -2,6 +2,7 @@
 
 mod catch_up;
 mod doctor;
+mod erase;
 mod events;
 mod filter;
 mod handlers;
@@ -50,6 +51,7 @@ pub(crate) async fn run(cli: &Cli, console: &mut Console) -> Result<Exit, Failur
     match &cli.command {
         Command::Replay(args) => replay::check(args)?,
         Command::List(args) => drop(filter::parse(&args.filter)?),
+        Command::Erase(args) => drop(erase::aggregate(args)?),
         Command::Skip(args) => rows::check_skip(args)?,
         Command::Migrate(Migrate { action: MigrateAction::Sql { backend, from } }) => {
             return migrate::print_sql(console, &cli.global, *backend, *from);
@@ -73,6 +75,7 @@ pub(crate) async fn run(cli: &Cli, console: &mut Console) -> Result<Exit, Failur
         Command::RetryNow(args) => rows::retry_now(&mut context, args).await,
         Command::Release(args) => rows::release(&mut context, args).await,
         Command::Purge(args) => purge::run(&mut context, args).await,
+        Command::Erase(args) => erase::run(&mut context, args).await,
         Command::Pause(args) => pause::pause(&mut context, args).await,
         Command::Resume(target) => pause::resume(&mut context, target).await,
         Command::Forget { program, yes } => retire::forget(&mut context, program, *yes).await,

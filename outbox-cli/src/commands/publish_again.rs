@@ -7,7 +7,10 @@ use crate::{
     json,
     table::{count, instant, only},
 };
-use outbox_core::{OutboxOperator, operate::PublishAgain};
+use outbox_core::{
+    OutboxOperator,
+    operate::{OperateError, PublishAgain},
+};
 use serde_json::json;
 
 pub(super) async fn run(context: &mut Context<'_>, args: &args::PublishAgain) -> Result<Exit, Failure> {
@@ -35,9 +38,14 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::PublishAgain) ->
     if args.dry_run || !args.yes {
         let n = context.target.store.publish_again(&request, &by, reason).await?;
         if args.dry_run || n == 0 {
-            let text = || format!("{publication} would publish {} again: {range}", count(n, "event"));
+            let left_out = request.count(&context.target.store, &by).await?.left_out;
+            let named = if left_out.count == 0 { String::new() } else { format!("; left out: {left_out}") };
+            let text = || format!("{publication} would publish {} again: {range}{named}", count(n, "event"));
             context.print(text, || json(n, true));
-            return Ok(Exit::Success);
+            if args.dry_run || left_out.count == 0 {
+                return Ok(Exit::Success);
+            }
+            return Err(OperateError::LeftOut { events: 0, left_out }.into());
         }
         context.console.confirm(&format!(
             "{publication} will publish {} in {} again: {range}. Consumers ignore those that they still have, by default for 7 days.",

@@ -76,7 +76,7 @@ async fn delete(store: &SeaOrmStore, purge: Purge, noun: &str) -> Result<u64, Fa
         if purged.busy {
             if last_turn.elapsed() > PATIENCE {
                 return Err(Failure::refused(format!(
-                    "another purge is running; this one deleted {} so far; try again later, or run `outbox doctor` if this persists",
+                    "another purge is running, or a catch-up needs the events; this one deleted {} so far; try again later, or run `outbox doctor` if this persists",
                     count(deleted, noun)
                 )));
             }

@@ -6,9 +6,12 @@ mod allowed;
 mod blocked;
 mod both_tables;
 mod catch_up;
+mod erase;
+mod error;
 mod event_signals;
 mod failures;
 mod handlers;
+mod left_out;
 mod list;
 mod parse;
 mod publish_again;
@@ -19,6 +22,7 @@ pub use crate::{
     row::{HandlerState, Lease, OperatorAction, Progress, UnreadableRow},
     store::{
         Effect, EffectState, HandlerSets, LiveRelay, Pause, PauseEntry, Purge, PurgeReport, PurgeTarget,
+        catch_up::Omission,
     },
 };
 pub use absence::Absence;
@@ -26,14 +30,16 @@ pub use allowed::{Refusal, RowState};
 pub use blocked::{BlockCause, BlockedKey};
 #[doc(hidden)]
 pub use both_tables::{list_both, only_for_events};
+pub(crate) use catch_up::finish as finish_catch_up;
 pub use catch_up::{CatchUp, CatchUpReport};
-#[doc(hidden)]
-pub use catch_up::{CatchUpStep, PastDelivery, PastRow};
+pub use erase::{Erase, EraseReport};
+pub use error::OperateError;
 pub use event_signals::EventSignals;
 pub use failures::HandlerFailures;
 pub use handlers::HandlerSignals;
 #[doc(hidden)]
 pub use handlers::update_fully;
+pub use left_out::LeftOut;
 pub use list::{
     ListFilter, ListPage, ListRequest, ListedAttempt, ListedRow, RowContents, RowDetails, StateFilter,
 };
@@ -43,10 +49,7 @@ pub use replay_plan::{ReplayPlan, ReplayReport};
 pub use signals::{BlockedSignals, Signals, Throughput};
 
 use crate::store::{OutboxStore, StoreError, StoreErrorKind};
-use crate::{
-    event::EventName,
-    row::{MAX_REASON, RowId, Status},
-};
+use crate::{event::MessageId, row::RowId};
 use chrono::{DateTime, Utc};
 use std::future::Future;
 
@@ -56,6 +59,8 @@ use std::future::Future;
 pub trait OutboxOperator: OutboxStore {
     /// Delivers a dead letter again, to the handlers that haven't succeeded yet. Returns the new row. It has the same
     /// `message_id`, so receivers recognise a copy. The dead letter is resolved once the replay is dispatched.
+    ///
+    /// If its class is `uncertain`, this is the consent to repeat the calls with `AtMostOnce` that it shows as uncertain.
     ///
     /// # Errors
     ///
@@ -101,7 +106,8 @@ pub trait OutboxOperator: OutboxStore {
     ///
     /// # Errors
     ///
-    /// [`OperateError::Publication`], [`OperateError::TooMany`], [`OperateError::BusyKeys`]; the store's error.
+    /// [`OperateError::Publication`], [`OperateError::TooMany`], [`OperateError::BusyKeys`], [`OperateError::LeftOut`]; the
+    /// store's error.
     fn publish_again(
         &self,
         request: &PublishAgain<'_>,
@@ -113,12 +119,14 @@ pub trait OutboxOperator: OutboxStore {
     /// effects of those that it had already,** also with `Tx`. Other handlers don't run again.
     ///
     /// The events become deliveries, in the order of their keys and without `give_up_after`. New events of these keys come
-    /// after them. Events that the handler is still owed, or that an operator skipped, are left out.
+    /// after them. **Check [`CatchUpReport::is_complete`]:** some events can be left out, such as those that an operator skipped.
+    ///
+    /// The catch-up is stored. No events are purged until it has ended, and a relay finishes it if this call fails or is dropped.
     ///
     /// # Errors
     ///
-    /// [`OperateError::Handler`], [`OperateError::NotOwed`], [`OperateError::OldRelays`]; the store's error. Then some
-    /// deliveries may exist; repeat the call.
+    /// [`OperateError::Handler`], [`OperateError::NotOwed`], [`OperateError::OldRelays`], [`OperateError::TakenOver`]; the store's
+    /// error.
     fn catch_up(
         &self,
         request: &CatchUp<'_>,
@@ -128,15 +136,26 @@ pub trait OutboxOperator: OutboxStore {
         catch_up::catch_up(self, request, by, reason)
     }
 
-    /// Reads the next rows for a catch-up, and adds the deliveries that it chooses. Returns whether there may be more rows.
+    /// Deletes the events of an aggregate from all tables, with their deliveries, failed attempts and receipts. **Unfinished
+    /// ones are never delivered,** and no archive gets any. Events that a relay is handling stay, and are reported.
+    ///
+    /// It reads the whole outbox, because no index has the aggregate.
+    ///
+    /// # Errors
+    ///
+    /// [`OperateError::Text`]; the store's error. Then some events may be deleted; repeat the call.
+    fn erase(&self, request: &Erase<'_>) -> impl Future<Output = Result<EraseReport, OperateError>> + Send {
+        erase::erase(self, request)
+    }
+
+    /// Deletes everything of those messages of an aggregate of which no relay has a row. Returns their number.
     #[doc(hidden)]
-    fn catch_up_step(
+    fn erase_messages(
         &self,
-        _step: &mut CatchUpStep<'_>,
-    ) -> impl Future<Output = Result<bool, StoreError>> + Send {
-        async {
-            Err(StoreError::new(StoreErrorKind::Setup, "this store has no deliveries, so it can't catch up"))
-        }
+        _request: &Erase<'_>,
+        _messages: &[MessageId],
+    ) -> impl Future<Output = Result<u64, StoreError>> + Send {
+        std::future::ready(Err(StoreError::new(StoreErrorKind::Setup, "this store can't erase events")))
     }
 
     /// Ends the subscription of a handler to one event, or to all: it is owed no more of them, and **its deliveries are
@@ -292,154 +311,4 @@ pub trait OutboxOperator: OutboxStore {
     ///
     /// The store's error.
     fn resume(&self, pause: &Pause) -> impl Future<Output = Result<bool, OperateError>> + Send;
-}
-
-/// An operator action that was refused or failed.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum OperateError {
-    /// The row doesn't exist.
-    #[error("outbox row {0} not found; it may have been purged")]
-    NotFound(RowId),
-    /// The row's state doesn't allow the action.
-    #[error("outbox row {id} is {status}, {problem}")]
-    State {
-        /// The row.
-        id: RowId,
-        /// Its status.
-        status: Status,
-        /// Why the action is not allowed, and what to do instead.
-        problem: &'static str,
-    },
-    /// The operator's name, the reason or the paused name cannot be stored.
-    #[error("{what} must have 1 to {limit} characters and no NUL")]
-    Text {
-        /// Which text.
-        what: &'static str,
-        /// Maximum length.
-        limit: usize,
-    },
-    /// A pause named a single version of an event.
-    #[error("all versions of an event are paused together; use {} instead of {event}", event.name)]
-    Version {
-        /// The event.
-        event: EventName,
-    },
-    /// No live relay has this publication, or it doesn't send the event.
-    #[error("no live relay has a publication {id:?}{}; check the name, and start a relay with it",
-        event.as_ref().map(|event| format!(" that sends {event}")).unwrap_or_default())]
-    Publication {
-        /// The id.
-        id: String,
-        /// The wanted event.
-        event: Option<String>,
-    },
-    /// More events match than the limit allows.
-    #[error(
-        "more than {limit} events match, so nothing was changed; choose a shorter time, or raise the limit"
-    )]
-    TooMany {
-        /// The limit.
-        limit: u32,
-    },
-    /// The store failed.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    /// No handler has this id.
-    #[error("no relay has registered a handler {id:?}; {}", instead(nearest.as_deref(), "start a relay with it"))]
-    Handler {
-        /// The id.
-        id: String,
-        /// The most similar one that is known.
-        nearest: Option<String>,
-    },
-    /// The handler isn't owed this event, or is retired.
-    #[error("handler {id} isn't subscribed to {}; {}", event.as_deref().unwrap_or("any event"),
-        instead(nearest.as_deref(), "start a relay with it"))]
-    NotOwed {
-        /// The handler.
-        id: String,
-        /// The wanted event.
-        event: Option<String>,
-        /// The most similar one that it reads.
-        nearest: Option<String>,
-    },
-    /// A handler can't be retired, because it runs.
-    #[error(
-        "a running relay still has handler {id}; deploy a build without it first, or pause it with `outbox pause`"
-    )]
-    Running {
-        /// The handler.
-        id: String,
-    },
-    /// Deliveries can't be made, because relays run that would overtake them.
-    #[error("relays of an older version of this library are running ({}); upgrade or stop them first", relays.join(", "))]
-    OldRelays {
-        /// Their names.
-        relays: Vec<String>,
-    },
-    /// Some events weren't published again.
-    #[error("{events} events are published again, but not all of {} ordering keys, which relays were handling for a minute; repeat the command", keys.len())]
-    BusyKeys {
-        /// The number of events that are published again.
-        events: u64,
-        /// The keys.
-        keys: Vec<String>,
-    },
-    /// A pause named a pattern, which would pause nothing.
-    #[error(
-        "{name:?} is a pattern, and a pause needs a whole name; `outbox pause` pauses each name that matches"
-    )]
-    Pattern {
-        /// The pattern.
-        name: String,
-    },
-}
-
-fn instead(nearest: Option<&str>, otherwise: &str) -> String {
-    nearest.map_or_else(|| otherwise.to_owned(), |nearest| format!("did you mean {nearest:?}?"))
-}
-
-/// Maximum length of an operator's name, in characters.
-const MAX_BY: usize = 200;
-/// Maximum length of an event name or a handler id, in bytes.
-const MAX_PAUSED: usize = 200;
-
-impl OperateError {
-    /// Checks the operator's name and reason before anything is written.
-    ///
-    /// # Errors
-    ///
-    /// [`OperateError::Text`].
-    #[doc(hidden)]
-    pub fn check_texts(by: &str, reason: Option<&str>) -> Result<(), Self> {
-        let fits = |text: &str, limit| (1..=limit).contains(&text.chars().count()) && !text.contains('\0');
-        if !fits(by, MAX_BY) {
-            return Err(Self::Text { what: "the operator's name", limit: MAX_BY });
-        }
-        if reason.is_some_and(|reason| !fits(reason, MAX_REASON)) {
-            return Err(Self::Text { what: "the reason", limit: MAX_REASON });
-        }
-        Ok(())
-    }
-
-    /// Rejects names that can't match any event or handler, so that no pause is silently without effect.
-    ///
-    /// # Errors
-    ///
-    /// [`OperateError::Text`], [`OperateError::Version`].
-    #[doc(hidden)]
-    pub fn check_pause(pause: &Pause) -> Result<(), Self> {
-        let name = pause.name();
-        if !(1..=MAX_PAUSED).contains(&name.len()) || name.contains('\0') {
-            return Err(Self::Text { what: "the paused name", limit: MAX_PAUSED });
-        }
-        if *pause != Pause::All && name.contains('*') {
-            return Err(Self::Pattern { name: name.to_owned() });
-        }
-        match name.parse() {
-            Ok(event) if matches!(pause, Pause::Event(_)) => Err(Self::Version { event }),
-            _ => Ok(()),
-        }
-    }
 }

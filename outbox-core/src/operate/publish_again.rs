@@ -1,6 +1,6 @@
 //! Publishes delivered events again.
 
-use super::{CatchUp, OperateError, OutboxOperator};
+use super::{CatchUp, CatchUpReport, OperateError, OutboxOperator};
 use crate::{event::EventName, store::Control};
 use chrono::{DateTime, Utc};
 use std::collections::BTreeSet;
@@ -65,20 +65,35 @@ impl<'a> PublishAgain<'a> {
         by: &str,
         reason: Option<&str>,
     ) -> Result<u64, OperateError> {
-        let Self { publication: handler, event, since, until, now, .. } = *self;
         OperateError::check_texts(by, reason)?;
-        self.events(&store.control(now).await?)?;
-        let request = CatchUp { handler, event, since, until, dry_run: true, now };
-        let counted = store.catch_up(&request, by, reason).await?.events;
+        self.events(&store.control(self.now).await?)?;
+        let counted = self.count(store, by).await?.events;
         self.check(usize::try_from(counted).unwrap_or(usize::MAX))?;
         if self.dry_run {
             return Ok(counted);
         }
-        let report = store.catch_up(&CatchUp { dry_run: false, ..request }, by, reason).await?;
-        if report.busy_keys.is_empty() {
-            return Ok(report.events);
+        match store.catch_up(&self.request(false), by, reason).await? {
+            report if report.is_complete() => Ok(report.events),
+            CatchUpReport { events, busy_keys, left_out, .. } if busy_keys.is_empty() => {
+                Err(OperateError::LeftOut { events, left_out })
+            }
+            CatchUpReport { events, busy_keys: keys, .. } => Err(OperateError::BusyKeys { events, keys }),
         }
-        Err(OperateError::BusyKeys { events: report.events, keys: report.busy_keys })
+    }
+
+    /// Counts the events as a catch-up does. For stores.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`OutboxOperator::catch_up`].
+    #[doc(hidden)]
+    pub async fn count(&self, store: &impl OutboxOperator, by: &str) -> Result<CatchUpReport, OperateError> {
+        store.catch_up(&self.request(true), by, None).await
+    }
+
+    fn request(&self, dry_run: bool) -> CatchUp<'a> {
+        let Self { publication: handler, event, since, until, now, .. } = *self;
+        CatchUp { handler, event, since, until, dry_run, now }
     }
 
     /// Checks the number of events before anything is written. For stores.

@@ -346,7 +346,7 @@ impl<S: OutboxStore> Feed<S> {
                 .extend(with_time_limit(LOCK_TIMEOUT, shared.store.claim_ordered(&request, recovery)).await?);
         }
         let rows = claimed.rows.len();
-        if rows + claimed.unreadable.len() + claimed.dead.len() > 0 || claimed.needs_idle_relay {
+        if rows + claimed.unreadable.len() > 0 || claimed.needs_idle_relay {
             self.start(claimed, request.token, asked).await;
         }
         Ok(rows)

@@ -1,6 +1,7 @@
 //! Checks the destinations of all publications when a relay starts.
 
 use crate::{
+    panics::catch_async_panic,
     publish::{CHECK_TIMEOUT, DestinationProblem, PublishError},
     router::Router,
 };
@@ -51,7 +52,11 @@ pub(super) async fn check(router: &Router) -> Result<(), DestinationErrors> {
     let mut problems = Vec::new();
     for (id, publication) in router.publication_entries() {
         let late = |_| Err(PublishError::unavailable(format!("it didn't answer within {CHECK_TIMEOUT:?}")));
-        match timeout(CHECK_TIMEOUT, publication.check()).await.unwrap_or_else(late) {
+        let panicked = |text: Option<String>| {
+            Err(PublishError::unavailable(format!("it panicked: {}", text.unwrap_or_default())))
+        };
+        let check = async { timeout(CHECK_TIMEOUT, publication.check()).await.unwrap_or_else(late) };
+        match catch_async_panic(check).await.unwrap_or_else(panicked) {
             Ok(found) => problems.extend(found.into_iter().map(|problem| (id.to_owned(), problem))),
             // The handlers and the other publications don't need this broker.
             Err(error) => tracing::warn!(

@@ -1,4 +1,6 @@
 //! Calls handlers with [`AtMostOnce`]: records each call before it begins, and decides what an unfinished record means.
+//!
+//! A record with an uncertain effect stops every call. Only an operator's replay of the dead letter that shows it deletes it.
 
 use super::shared::Shared;
 use crate::{
@@ -94,12 +96,10 @@ impl<S: OutboxStore> Once<'_, S> {
         }
     }
 
-    /// Returns `None` if the handler may be called in spite of an earlier record.
+    /// Returns `None` if the provider says that the earlier call had no effect.
     async fn instead_of_a_call(&self, earlier: Effect) -> Option<(Result<(), Failure>, bool)> {
         let failure = match (earlier.state, &self.entry.ask) {
             (EffectState::Done, _) => return Some((Ok(()), false)),
-            // An operator has seen the dead letter.
-            (EffectState::Uncertain, _) if self.message.row().replay > earlier.replay => return None,
             (EffectState::Started, Some(ask)) => {
                 let answer = AtMostOnce::default();
                 match self.invoke(&**ask, &answer).await {

@@ -116,7 +116,6 @@ impl<S: OutboxStore> Running<S> {
     pub(super) fn count(&mut self, claimed: &Claimed, token: LeaseToken) {
         self.report.claimed += (claimed.rows.len() + claimed.unreadable.len()) as u64;
         self.report.add_recovered(claimed.rows.iter().filter(|row| row.crashes > 0).count() as u64);
-        self.report.dead += claimed.dead.len() as u64;
         for row in &claimed.unreadable {
             let transition = decide_unreadable(row, &self.shared.config.retry, fastrand::f64());
             tracing::error!(

@@ -10,11 +10,12 @@ use super::{
 };
 use crate::{
     event::EventName,
-    observe::{AttemptResult, Observed},
+    observe::Observed,
+    panics::catch_panic,
     router::Router,
     row::{
         AttemptOutcome, ClaimedRow, ErrorClass, Failure, HandlerReport, HandlerState, LeaseToken, Transition,
-        UnreadableRow,
+        UnreadableRow, decide_after_crashes, isolation,
     },
     store::{
         Claimed, OutboxStore,
@@ -59,18 +60,21 @@ pub(super) async fn start<S: OutboxStore>(peers: &Peers<S>, running: &mut Runnin
             && !is_behind(&row, &unreadable)
             && !key.as_ref().is_some_and(|key| ended_keys.contains(key));
         let delivery_of = if table == Table::Deliveries { take_handler(&mut row.envelope) } else { None };
-        let unstarted = if row.time_left == Some(Duration::ZERO) {
-            Some(Box::pin(too_late(shared, &shared.router.pending(table, route, &row), &row)).await)
-        } else {
-            (!can_start).then_some(Transition::Release)
-        };
-        let hand_over = match (&mut hand_overs, route, &unstarted) {
-            (Some(hand_overs), Some(route), None) if table == Table::Outbox => {
+        let is_too_late = row.time_left == Some(Duration::ZERO);
+        let hand_over = match (&mut hand_overs, route) {
+            (Some(hand_overs), Some(route)) if table == Table::Outbox && can_start && !is_too_late => {
                 hand_overs.take(route, &mut row)
             }
             _ => Vec::new(),
         };
         let handlers = shared.router.pending(table, route, &row);
+        let kills_relays =
+            !handlers.is_empty() && isolation(row.crashes, shared.config.max_crashes).is_none();
+        let unstarted = if is_too_late || (kills_relays && can_start) {
+            Some(Box::pin(end_without_calls(shared, &handlers, &row)).await)
+        } else {
+            (!can_start).then_some(Transition::Release)
+        };
         let work = Work { claimed: Arc::new(row), token, handlers, delivery_of, hand_over };
         if let Some(transition) = unstarted {
             if transition != Transition::TooLate {
@@ -94,13 +98,6 @@ pub(super) async fn start<S: OutboxStore>(peers: &Peers<S>, running: &mut Runnin
 fn observe<S>(shared: &Shared<S>, claimed: &Claimed, asked: Instant) {
     let rows = (claimed.rows.len() + claimed.unreadable.len()) as u64;
     shared.observers.notify(&Observed::Claimed { rows, took: asked.elapsed() });
-    for letter in &claimed.dead {
-        tracing::error!(
-            id = letter.id.0,
-            "a row became a dead letter: it was running alone when its relay crashed"
-        );
-        shared.observers.notify(&Observed::Ended(&AttemptResult::Dead(letter.clone())));
-    }
 }
 
 /// Whether a row has to wait for an earlier one of its key that can't be read.
@@ -110,10 +107,15 @@ fn is_behind(row: &ClaimedRow, unreadable: &[UnreadableRow]) -> bool {
     key.is_some() && unreadable.iter().any(|first| first.ordering_key == *key && is_earlier(first))
 }
 
-/// The end of a row whose `give_up_after` is over. If a handler has refused it, or may have had an effect that mustn't repeat, an
-/// operator has to see that.
-async fn too_late<S: OutboxStore>(shared: &Shared<S>, handlers: &[usize], row: &ClaimedRow) -> Transition {
+/// The end of a row whose `give_up_after` is over, or that was running in too many crashes. If a handler has refused it, or may
+/// have had an effect that mustn't repeat, an operator has to see that.
+async fn end_without_calls<S: OutboxStore>(
+    shared: &Shared<S>,
+    handlers: &[usize],
+    row: &ClaimedRow,
+) -> Transition {
     match unfinished_calls(shared, handlers, row).await {
+        Ok(reports) if row.time_left != Some(Duration::ZERO) => decide_after_crashes(row, reports),
         Ok(reports) if !reports.is_empty() => next_state(shared, row, &reports),
         Ok(_) if row.progress.values().any(|state| *state == HandlerState::Refused) => {
             Transition::Dead(AttemptOutcome::default())
@@ -159,7 +161,8 @@ fn batching<S>(shared: &Shared<S>, work: &Work) -> Option<Batching> {
         let fits = work.delivery_of.is_some() && !shared.gates.get(handler).is_spoiled(row.id);
         return fits.then_some(Batching { handler, fewest: 2, most, mixes_keys: true });
     }
-    let keeps_order = entry.publication.as_ref()?.keeps_order();
+    let publication = entry.publication.as_ref()?;
+    let keeps_order = catch_panic(|| publication.keeps_order()).unwrap_or(false);
     keeps_order.then_some(Batching { handler, fewest: MIN_PUBLISHED_RUN, most: MAX_RUN, mixes_keys: false })
 }
 

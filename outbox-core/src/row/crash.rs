@@ -3,6 +3,7 @@
 //! Usually the relay was killed, and its rows have nothing to do with it: they run again at full speed. But a row can
 //! be the reason, for example because its handler uses up the memory. So a row that was running in several crashes in a
 //! row is isolated step by step, until it is certain which row kills its relay. Only that row becomes a dead letter.
+//! It is claimed once more for that, because the relay knows its independent handlers and the calls that mustn't repeat.
 
 /// How a row runs after crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,7 +51,7 @@ pub enum Recovered {
     Leave,
     /// It leaves the row, which waits for a relay that runs nothing else.
     NeedsIdleRelay,
-    /// The row is a dead letter.
+    /// It claims the row, which needs no slot: the relay makes it a dead letter without a call.
     Dead,
 }
 

@@ -9,7 +9,8 @@
 //! claimed  --its `give_up_after` is over-->              dead and resolved
 //! claimed  --release: not started-->                     pending, attempt doesn't count
 //! claimed  --renew: its handlers still run-->            claimed, for longer
-//! claimed  --lease expired-->                            claimed again, isolated after several crashes, or dead
+//! claimed  --lease expired-->                            claimed again, and isolated after several crashes
+//! claimed  --too many crashes-->                         dead
 //! ```
 
 use crate::row::{ClaimedRow, ErrorClass, HandlerState, Progress, RetryPolicy, UnreadableRow};
@@ -227,6 +228,16 @@ pub fn decide(row: &ClaimedRow, reports: &[HandlerReport], policy: &RetryPolicy,
     } else {
         Transition::Dead(outcome)
     }
+}
+
+/// Decides the end of a row that was running in too many crashes. `unfinished` are its calls that mustn't repeat.
+pub(crate) fn decide_after_crashes(row: &ClaimedRow, mut unfinished: Vec<HandlerReport>) -> Transition {
+    let lost = Failure::new(ErrorClass::LeaseExpired, LEASE_EXPIRED);
+    unfinished.push(HandlerReport { handler: None, result: Err(lost) });
+    let mut outcome = outcome(row, &unfinished);
+    // The claim has added the crash to the history.
+    outcome.failed.pop();
+    Transition::Dead(outcome)
 }
 
 fn outcome(row: &ClaimedRow, reports: &[HandlerReport]) -> AttemptOutcome {

@@ -2,11 +2,12 @@
 
 use super::{
     delivery::split_queue_name,
+    job::Job,
     registry::{Ended, Evidence, HandlerSets, Registered, Registry, suggestion},
 };
 use crate::{
     event::{EventName, matches},
-    tuning::{CHUNK, LINGER},
+    tuning::{ABANDONED_AFTER, CHUNK, LINGER},
 };
 use chrono::{DateTime, Utc};
 use std::{
@@ -148,6 +149,9 @@ pub struct Control {
     pub old_relays: BTreeSet<String>,
     /// The handlers of the program [`FENCE`], which exists while there are queues.
     pub fence: HandlerSets,
+    /// The catch-ups that haven't ended.
+    #[doc(hidden)]
+    pub catch_ups: Vec<Job>,
     /// The handlers of live relays without a program. They are owed events only while they run.
     strays: Registry,
 }
@@ -229,6 +233,11 @@ impl Control {
     /// How long ago something was.
     pub(crate) fn age(&self, time: DateTime<Utc>) -> Duration {
         (self.at - time).to_std().unwrap_or_default()
+    }
+
+    /// The catch-ups that no process seems to work on.
+    pub(crate) fn abandoned_catch_ups(&self) -> impl Iterator<Item = &Job> {
+        self.catch_ups.iter().filter(|job| self.age(job.stored_at) >= ABANDONED_AFTER)
     }
 
     /// Whether queues can be opened. An old relay would deliver past the first one until it has seen the fence.

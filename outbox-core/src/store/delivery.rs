@@ -50,10 +50,6 @@ impl Table {
     pub fn claimed(self, mut claimed: Claimed) -> Claimed {
         claimed.rows.iter_mut().for_each(|row| row.id = self.id(row.id));
         claimed.unreadable.iter_mut().for_each(|row| row.id = self.id(row.id));
-        for letter in claimed.dead.iter_mut().filter(|_| self == Self::Deliveries) {
-            letter.id = self.id(letter.id);
-            letter.handler = letter.message.as_deref_mut().and_then(take_handler);
-        }
         claimed
     }
 

@@ -1,6 +1,9 @@
 //! The records of calls that mustn't repeat.
 
-use crate::{event::MessageId, row::LeaseToken};
+use crate::{
+    event::MessageId,
+    row::{ErrorClass, HandlerState, LeaseToken, Progress},
+};
 use chrono::{DateTime, Utc};
 
 /// What is known of the call of a handler with [`AtMostOnce`](crate::AtMostOnce) for one message.
@@ -18,7 +21,7 @@ pub struct Effect {
     /// A change names it, so that a relay which is late can't replace the record of a newer call.
     #[doc(hidden)]
     pub token: LeaseToken,
-    /// The replay that has written the record. After `Uncertain`, only a later one repeats the call.
+    /// The replay that has written the record. Relays of release `6fa3949` repeat an uncertain call in a later one.
     #[doc(hidden)]
     pub replay: u32,
 }
@@ -30,6 +33,13 @@ impl Effect {
         let (state, token) = (EffectState::Started, LeaseToken::new());
         Self { handler: handler.to_owned(), state, receipt: None, started_at, token, replay }
     }
+}
+
+/// The handlers whose uncertain effects a dead letter shows. Its replay is the operator's consent to repeat them, so a store
+/// deletes their records of the state `Uncertain` in the same transaction.
+pub fn shown_as_uncertain(class: Option<ErrorClass>, progress: &Progress) -> Vec<String> {
+    let refused = progress.iter().filter(|(_, state)| **state == HandlerState::Refused);
+    refused.filter(|_| class == Some(ErrorClass::Uncertain)).map(|(handler, _)| handler.clone()).collect()
 }
 
 /// How far a call has come. One that has failed without an effect has no record.

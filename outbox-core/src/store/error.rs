@@ -69,7 +69,11 @@ pub struct MarksHeldUp {
 }
 
 /// Limits how long a store may take, so that one hanging call doesn't block the caller forever.
-pub(crate) async fn with_time_limit<T>(
+///
+/// # Errors
+///
+/// That of the operation, or [`StoreErrorKind::Unavailable`] if it takes too long.
+pub async fn with_time_limit<T>(
     limit: Duration,
     operation: impl Future<Output = Result<T, StoreError>>,
 ) -> Result<T, StoreError> {

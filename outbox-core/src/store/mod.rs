@@ -2,10 +2,12 @@
 //!
 //! `outbox-seaorm` implements it with SQL and `testing::MemoryStore` in memory. One conformance suite tests both.
 
+pub mod catch_up;
 mod control;
 pub mod delivery;
 mod effect;
 mod error;
+mod job;
 mod permits;
 mod queue;
 mod registry;
@@ -14,9 +16,8 @@ mod registry;
 pub use crate::compat::store::*;
 pub(crate) use crate::tuning::{LOCK_TIMEOUT, STORE_TIMEOUT};
 pub use control::{Announcement, Control, FENCE, LiveRelay, Pause, PauseEntry, RegistryUpdate};
-pub use effect::{Effect, EffectChange, EffectState};
-pub(crate) use error::with_time_limit;
-pub use error::{MarksHeldUp, StoreError, StoreErrorKind};
+pub use effect::{Effect, EffectChange, EffectState, shown_as_uncertain};
+pub use error::{MarksHeldUp, StoreError, StoreErrorKind, with_time_limit};
 pub use permits::{PermitRequest, Permits, Rate};
 pub use queue::{BLOCKED, Behind, JUST_CLAIMED, LockedRow, Queue, QueuedRow, Selection, WITHOUT_TURN};
 pub use registry::{Ended, HandlerSets, Registry};
@@ -24,7 +25,7 @@ pub(crate) use registry::{Evidence, Registered, suggestion};
 
 use crate::{
     event::{EventName, MessageId},
-    row::{ClaimedRow, DeadLetter, LeaseToken, OutboxRow, Recovery, RowId, Transition, UnreadableRow},
+    row::{ClaimedRow, LeaseToken, OutboxRow, Recovery, RowId, Transition, UnreadableRow},
 };
 use chrono::{DateTime, Utc};
 use std::{collections::BTreeSet, future::Future, time::Duration};
@@ -138,12 +139,30 @@ pub trait OutboxStore: Send + Sync + 'static {
         request: &RetryFailing<'_>,
     ) -> impl Future<Output = Result<RetryReport, StoreError>> + Send;
 
-    /// Deletes finished rows that are older than `older_than`. Only one purge runs at a time.
+    /// Deletes finished rows that are older than `older_than`. Only one purge runs at a time, and none deletes events while a
+    /// [catch-up](catch_up) is stored.
     ///
     /// # Errors
     ///
     /// The database's error.
     fn purge(&self, purge: &Purge) -> impl Future<Output = Result<PurgeReport, StoreError>> + Send;
+
+    /// Whether a purge waits for an archive. Then the store limits the time of its statements, and a relay sets no limit for the
+    /// whole purge. Default: no.
+    #[doc(hidden)]
+    fn has_archive(&self) -> bool {
+        false
+    }
+
+    /// Reads the next rows for a catch-up, adds the deliveries that it chooses, and [stores its job](catch_up::Step::advance).
+    #[doc(hidden)]
+    fn catch_up_step(
+        &self,
+        _step: &mut catch_up::Step,
+    ) -> impl Future<Output = Result<(), StoreError>> + Send {
+        let text = "this store has no deliveries, so it can't catch up";
+        std::future::ready(Err(StoreError::new(StoreErrorKind::Setup, text)))
+    }
 
     /// Announces the handlers of a relay to the others, until the announcement expires.
     ///
@@ -256,7 +275,7 @@ pub struct ClaimRequest<'a> {
     pub event_limit: u32,
     /// The claim stops after this many bytes of payload, but takes at least one row.
     pub max_bytes: u64,
-    /// Crashes in a row after which a row is a dead letter.
+    /// Crashes in a row after which the relay makes a row a dead letter.
     pub max_crashes: u32,
     /// The events to claim: either of the outbox, or [of deliveries](delivery::queue_name).
     pub routes: &'a [EventName],
@@ -276,8 +295,6 @@ pub struct Claimed {
     pub rows: Vec<ClaimedRow>,
     /// Rows that this version can't read. They are claimed too, and fail without touching the others.
     pub unreadable: Vec<UnreadableRow>,
-    /// Rows that are dead letters now, because they were running in too many crashes.
-    pub dead: Vec<DeadLetter>,
     /// Whether a row waits for a relay that runs nothing else.
     pub needs_idle_relay: bool,
     /// When the oldest row that the claim saw became due. Later claims can start there.
@@ -291,7 +308,6 @@ impl Claimed {
     pub fn extend(&mut self, later: Self) {
         self.rows.extend(later.rows);
         self.unreadable.extend(later.unreadable);
-        self.dead.extend(later.dead);
         self.needs_idle_relay |= later.needs_idle_relay;
         self.oldest = self.oldest.or(later.oldest);
         self.relays_version = later.relays_version.or(self.relays_version.take());
@@ -398,6 +414,6 @@ pub struct Purge {
 pub struct PurgeReport {
     /// Deleted rows.
     pub rows: u64,
-    /// Another purge was running, so this one did nothing.
+    /// Another purge or a catch-up was running, so this one did nothing.
     pub busy: bool,
 }

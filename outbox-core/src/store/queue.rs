@@ -161,9 +161,7 @@ pub struct Selection<'a> {
     pub claimed: Vec<RowId>,
     /// Those of them that were running when their relay crashed.
     pub crashed: Vec<RowId>,
-    /// Rows that are dead letters now.
-    pub dead: Vec<RowId>,
-    /// Rows that a crashed relay had claimed and not started: they are pending again.
+    /// Rows that get their attempt back: a crashed relay had claimed and not started them, or this claim won't start them.
     pub reset: Vec<RowId>,
     /// Keys whose first row is claimed or can be. Those behind it keep their turns for a while.
     pub served: BTreeSet<String>,
@@ -186,7 +184,6 @@ impl<'a> Selection<'a> {
             only_suspects: recovery == Recovery::Alone,
             claimed: Vec::new(),
             crashed: Vec::new(),
-            dead: Vec::new(),
             reset: Vec::new(),
             served: BTreeSet::new(),
             emptied: BTreeMap::new(),
@@ -266,11 +263,14 @@ impl<'a> Selection<'a> {
         let decision = self.recovery.take(crashes + u32::from(is_expired), self.request.max_crashes);
         match decision {
             Recovered::Claim if is_expired => self.crashed.push(id),
-            Recovered::Dead => self.dead.push(id),
+            Recovered::Dead if is_expired => {
+                self.crashed.push(id);
+                self.reset.push(id);
+            }
             Recovered::NeedsIdleRelay => self.needs_idle_relay = true,
             _ => {}
         }
-        decision == Recovered::Claim
+        matches!(decision, Recovered::Claim | Recovered::Dead)
     }
 
     fn is_ready(&self, row: &LockedRow) -> bool {

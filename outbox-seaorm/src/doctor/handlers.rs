@@ -12,7 +12,8 @@ use sea_orm::ConnectionTrait;
 const MAX_READ: i64 = 200_000;
 const MAX_NAMED: i64 = 20;
 
-/// A purge deletes the oldest rows first. So it hasn't deleted an event that was stored after a kept one was dispatched.
+/// Purges and marks record up to when they have deleted events, so they haven't deleted a later one. And a purge deletes the oldest
+/// rows first, so it hasn't deleted an event that was stored after a kept one was dispatched.
 const ERASED: &str = "SELECT d.id,
         CASE WHEN d.resolved_at IS NULL AND (SELECT 1 FROM {deliveries} AS r WHERE {open_replay d}) IS NULL
              THEN d.id END AS open_id
@@ -20,8 +21,10 @@ const ERASED: &str = "SELECT d.id,
         SELECT DISTINCT f.message_id
           FROM (SELECT message_id, replay, created_at FROM {deliveries} ORDER BY id LIMIT :read) AS f
          WHERE f.replay = 0 AND NOT EXISTS (SELECT 1 FROM {outbox} AS o WHERE o.message_id = f.message_id)
-           AND f.created_at > (SELECT finished_at FROM {outbox} WHERE finished_at IS NOT NULL AND status = 'dispatched'
-                                ORDER BY finished_at LIMIT 1)
+           AND (NOT EXISTS (SELECT 1 FROM {control} AS c
+                             WHERE c.kind = 'deleted' AND c.name <> 'erase' AND c.updated_at >= f.created_at)
+                OR f.created_at > (SELECT finished_at FROM {outbox} WHERE finished_at IS NOT NULL AND status = 'dispatched'
+                                    ORDER BY finished_at LIMIT 1))
          LIMIT :limit) AS gone ON gone.message_id = d.message_id
      ORDER BY d.id";
 

@@ -14,6 +14,7 @@
 //!
 //! The codes are listed in `docs/cli.md`.
 
+mod catch_ups;
 mod delivery;
 mod finding;
 mod handlers;
@@ -103,6 +104,7 @@ pub async fn examine(store: &SeaOrmStore, options: &DoctorOptions) -> Result<Dia
     relays::check(&cx, &mut diagnosis).await;
     delivery::check(&cx, &mut diagnosis).await;
     diagnosis.add("deliveries of deleted events", handlers::erased(&cx).await);
+    diagnosis.add("catch-ups", catch_ups::unfinished(&cx).await);
     diagnosis.sort();
     Ok(diagnosis)
 }

@@ -1,18 +1,20 @@
-//! One step of a catch-up. `outbox_core::operate::CatchUpStep` chooses the events.
+//! One step of a catch-up. `outbox_core::spi::catch_up` chooses the events.
 
 use super::{
     SeaOrmStore,
     conflict::retried,
     convert::{event_name, progress, store_error},
-    deliveries::{hand_over, open_queues},
+    deletions,
+    deliveries::{free_ids, hand_over, open_queues},
+    jobs,
     turns::{keys_params, places},
 };
 use crate::{connection::GuardedTransaction, sql::template::Params};
 use outbox_core::{
-    RowId, StoreError,
-    operate::{CatchUpStep, PastDelivery, PastRow},
+    ErrorClass, RowId, StoreError,
     spi::{
         StoreErrorKind,
+        catch_up::{Past, PastRow, Reached, Step},
         delivery::{Table, queue_name},
     },
 };
@@ -34,10 +36,10 @@ const FIRST: &str = "SELECT MIN(id) AS id FROM (
                     WHERE finished_at IS NULL AND (claims > 0 OR handler_progress IS NOT NULL)) AS firsts";
 
 /// The first rows of the next messages, each with the state of its newest row.
-const ROWS: &str = "SELECT o.id, o.event_type, o.event_version, o.ordering_key, o.lease_token IS NOT NULL AS leased,
-        CASE WHEN o.status = 'dead' THEN o.resolved_at ELSE o.finished_at END AS finished,
-        n.status, {text n.handler_progress} AS handler_progress
-      FROM (SELECT id, message_id, event_type, event_version, ordering_key, lease_token, status, resolved_at, finished_at
+const ROWS: &str = "SELECT o.id, o.event_type, o.event_version, o.ordering_key, o.status = 'dead' AS is_dead, o.finished_at,
+        o.resolved_at, n.lease_token IS NOT NULL AS leased, n.status = 'dispatched' OR n.resolved_at IS NOT NULL AS ended,
+        n.error_class, n.operated_by, {text n.handler_progress} AS handler_progress
+      FROM (SELECT id, message_id, event_type, event_version, ordering_key, status, resolved_at, finished_at
               FROM {outbox} WHERE id > :after AND replay = 0 ORDER BY id LIMIT :limit) AS o
       JOIN {outbox} AS n ON n.id = CASE WHEN o.status = 'dead'
            THEN (SELECT r.id FROM {outbox} AS r WHERE r.message_id = o.message_id ORDER BY r.replay DESC LIMIT 1) ELSE o.id END
@@ -51,95 +53,114 @@ const LEASED: &str = "SELECT {bigint r.n} AS n, (
 
 /// The deliveries that the handler has of some events.
 const DELIVERIES: &str = "SELECT o.id, d.id AS delivery, d.lease_token IS NOT NULL AS leased, d.error_class,
-        d.resolved_at IS NOT NULL AS resolved, d.operated_by IS NOT NULL AS operated
+        d.resolved_at IS NOT NULL AS ended, d.operated_by
       FROM {outbox} AS o JOIN {deliveries} AS d ON d.message_id = o.message_id AND d.event_type = {queue_name o.event_type}
-     WHERE o.id {ids} ORDER BY d.replay";
+     WHERE o.id {ids} AND d.occurred_at = o.occurred_at ORDER BY d.replay";
 
 const DELETE: &str = "{delete outbox} FROM {with_ids outbox} AND lease_token IS NULL";
 
 const KEPT: &str = "SELECT id FROM {outbox} WHERE id {ids}";
 
-pub(super) async fn step(store: &SeaOrmStore, step: &mut CatchUpStep<'_>) -> Result<bool, StoreError> {
-    let Some(after) = (match step.after {
+/// For each event that has a delivery: the state of its newest row, and all its rows.
+type Deliveries = BTreeMap<RowId, (Past, Vec<i64>)>;
+
+pub(super) async fn step(store: &SeaOrmStore, step: &mut Step) -> Result<(), StoreError> {
+    let after = match step.job.after {
         None => before_first(store, step).await.map_err(failed)?,
         after => after,
-    }) else {
-        return Ok(false);
     };
-    let params = Params::default().with("after", after.0).with("limit", i64::from(CatchUpStep::ROWS));
-    let mut rows = past_rows(&store.search(ROWS, &params).await.map_err(failed)?)?;
-    if rows.iter().any(|row| step.wants(row)) {
-        let started = Instant::now();
-        (*step, rows) = retried(|| add_deliveries(store, step.clone(), &params, &rows)).await?;
-        if !step.request.dry_run {
-            // Claims of ordered rows get half of the time.
-            sleep(started.elapsed()).await;
-        }
+    let params =
+        Params::default().with("after", after.unwrap_or(i64::MAX)).with("limit", i64::from(step.rows));
+    let seen = past_rows(&store.search(ROWS, &params).await.map_err(failed)?).map_err(failed)?;
+    let (started, locks_lanes) = (Instant::now(), !step.dry_run && seen.iter().any(|row| step.wants(row)));
+    *step = retried(|| make_step(store, step.clone(), &params, &seen)).await?;
+    if locks_lanes {
+        // Claims of ordered rows get half of the time.
+        sleep(started.elapsed()).await;
     }
-    step.after = rows.last().map(|row| row.id).or(Some(after));
-    Ok(rows.len() == CatchUpStep::ROWS as usize)
+    Ok(())
 }
 
-async fn before_first(store: &SeaOrmStore, step: &CatchUpStep<'_>) -> Result<Option<RowId>, DbErr> {
+async fn before_first(store: &SeaOrmStore, step: &Step) -> Result<Option<i64>, DbErr> {
     let rows =
-        store.search(FIRST, &Params::default().with("since", store.dialect.time(step.request.since))).await?;
+        store.search(FIRST, &Params::default().with("since", store.dialect.time(step.job.since))).await?;
     let first = rows.first().map(|row| row.try_get::<Option<i64>>("", "id")).transpose()?;
-    Ok(first.flatten().map(|id| RowId(id - 1)))
+    Ok(first.flatten().map(|id| id - 1))
 }
 
-/// Returns the next state of the catch-up, and the rows that it has read. `seen` are the same rows before the lanes were locked.
-async fn add_deliveries<'a>(
+/// Returns the next step. `seen` are its rows before the lanes were locked.
+async fn make_step(
     store: &SeaOrmStore,
-    mut step: CatchUpStep<'a>,
+    mut step: Step,
     params: &Params,
     seen: &[PastRow],
-) -> Result<(CatchUpStep<'a>, Vec<PastRow>), StoreError> {
-    let (handler, is_dry) = (step.request.handler.to_owned(), step.request.dry_run);
+) -> Result<Step, StoreError> {
     let tx = store.begin_search().await.map_err(failed)?;
-    let (mut rows, started) = (seen.to_vec(), Instant::now());
-    if !is_dry {
-        if open_queues(store, &tx, &[&handler].into()).await.map_err(failed)?.is_empty() {
-            return Err(failed(DbErr::Custom(format!(
-                "the queue of {handler} was closed meanwhile; try again"
-            ))));
-        }
-        store.lock_lanes(&tx, (0..=u8::MAX).collect()).await.map_err(failed)?;
+    if !step.dry_run && !jobs::lock(store, &tx, &step).await.map_err(failed)? {
+        tx.rollback().await.map_err(failed)?;
+        step.reached = Reached::TakenOver;
+        return Ok(step);
     }
-    let (busy, known) = loop {
-        if !is_dry {
-            rows = past_rows(&tx.query_all_raw(store.statement(ROWS, params)).await.map_err(failed)?)?;
+    let (was_stored, mut rows) = (step.is_stored, seen.to_vec());
+    if rows.iter().any(|row| step.wants(row)) {
+        let (busy, known) = look(store, &tx, &step, params, &mut rows).await.map_err(failed)?;
+        let deleted_until = deletions::dispatched_until(store, &tx).await.map_err(failed)?;
+        let chosen = step.choose(&rows, &busy, deleted_until, |id| known.get(&id).map(|(state, _)| *state));
+        if !step.dry_run && !replace(store, &tx, &step, &chosen, &known).await.map_err(failed)? {
+            tx.rollback().await.map_err(failed)?;
+            let text = "cannot catch up, because a purge keeps deleting the events; choose a later start";
+            return Err(StoreError::new(StoreErrorKind::Conflict, text));
         }
+    }
+    step.advance(&rows);
+    if was_stored || step.is_stored {
+        jobs::write(store, &tx, &step).await.map_err(failed)?;
+    }
+    tx.commit().await.map_err(failed)?;
+    Ok(step)
+}
+
+/// Locks all lanes and reads the rows again. Returns the keys of which relays have rows, and the handler's deliveries.
+async fn look(
+    store: &SeaOrmStore,
+    tx: &GuardedTransaction,
+    step: &Step,
+    params: &Params,
+    rows: &mut Vec<PastRow>,
+) -> Result<(BTreeSet<String>, Deliveries), DbErr> {
+    let (handler, started) = (&step.job.handler, Instant::now());
+    if step.dry_run {
         let wanted: Vec<_> = rows.iter().filter(|row| step.wants(row)).collect();
-        let known = deliveries_of(store, &tx, &handler, &wanted).await.map_err(failed)?;
-        let busy =
-            if is_dry { BTreeSet::new() } else { leased_keys(store, &tx, &wanted).await.map_err(failed)? };
-        let is_idle = busy.is_empty() && known.values().all(|(state, _)| *state != PastDelivery::Leased);
+        return Ok((BTreeSet::new(), deliveries_of(store, tx, handler, &wanted).await?));
+    }
+    if open_queues(store, tx, &[handler].into()).await?.is_empty() {
+        return Err(DbErr::Custom(format!("the queue of {handler} was closed meanwhile; try again")));
+    }
+    store.lock_lanes(tx, (0..=u8::MAX).collect()).await?;
+    loop {
+        *rows = past_rows(&tx.query_all_raw(store.statement(ROWS, params)).await?)?;
+        let wanted: Vec<_> = rows.iter().filter(|row| step.wants(row)).collect();
+        let known = deliveries_of(store, tx, handler, &wanted).await?;
+        let busy = leased_keys(store, tx, &wanted).await?;
+        let is_idle = busy.is_empty() && known.values().all(|(state, _)| *state != Past::Leased);
         // On SQLite, this transaction would keep the relays from marking their rows.
         let may_wait =
             step.is_repeated() && store.dialect.backend != DbBackend::Sqlite && started.elapsed() < MAX_WAIT;
         if is_idle || !may_wait {
-            break (busy, known);
+            return Ok((busy, known));
         }
         sleep(MAX_WAIT / 50).await;
-    };
-    let chosen = step.choose(&rows, &busy, |id| known.get(&id).map(|(state, _)| *state));
-    if !is_dry && !replace(store, &tx, &step, &chosen, &known).await.map_err(failed)? {
-        tx.rollback().await.map_err(failed)?;
-        let text = "cannot catch up, because a purge keeps deleting the events; choose a later start";
-        return Err(StoreError::new(StoreErrorKind::Conflict, text));
     }
-    tx.commit().await.map_err(failed)?;
-    Ok((step, rows))
 }
 
-/// Gives the chosen events new deliveries in place of those that they have. Returns `false` if such an event was purged
-/// meanwhile, which leaves it without any.
+/// Gives the chosen events new deliveries in place of those that they have. Returns `false` if such an event was deleted
+/// meanwhile, which leaves it without any. A relay of an earlier release can do that, because its purges ignore catch-ups.
 async fn replace(
     store: &SeaOrmStore,
     tx: &GuardedTransaction,
-    step: &CatchUpStep<'_>,
+    step: &Step,
     chosen: &[RowId],
-    known: &BTreeMap<RowId, (PastDelivery, Vec<i64>)>,
+    known: &Deliveries,
 ) -> Result<bool, DbErr> {
     let events: Vec<_> = chosen.iter().filter(|id| known.contains_key(id)).collect();
     if !events.is_empty() {
@@ -147,7 +168,8 @@ async fn replace(
         let params = Params::default().with("ids", store.dialect.ids(rows));
         store.of(Table::Deliveries).execute(tx, DELETE, &params).await?;
     }
-    hand_over(store, tx, step.request.handler, chosen, Some((step.by, step.reason))).await?;
+    free_ids(store, tx, chosen).await?;
+    hand_over(store, tx, &step.job.handler, chosen, Some((&step.job.by, step.job.reason.as_deref()))).await?;
     if events.is_empty() {
         return Ok(true);
     }
@@ -166,13 +188,12 @@ async fn leased_keys(
     Ok(leased.into_iter().map(|(place, _)| keys[place].clone()).collect())
 }
 
-/// For each event that has a delivery: the state of its newest row, and all its rows.
 async fn deliveries_of(
     store: &SeaOrmStore,
     tx: &GuardedTransaction,
     handler: &str,
     rows: &[&PastRow],
-) -> Result<BTreeMap<RowId, (PastDelivery, Vec<i64>)>, DbErr> {
+) -> Result<Deliveries, DbErr> {
     let mut known = BTreeMap::new();
     if rows.is_empty() {
         return Ok(known);
@@ -180,9 +201,7 @@ async fn deliveries_of(
     let ids = store.dialect.ids(rows.iter().map(|row| row.id.0));
     let params = Params::default().with("ids", ids).with("queue", queue_name(handler, ""));
     for row in tx.query_all_raw(store.statement(DELIVERIES, &params)).await? {
-        let class = row.try_get::<Option<String>>("", "error_class")?.and_then(|class| class.parse().ok());
-        let is = |column| row.try_get("", column);
-        let newest = PastDelivery::of(is("leased")?, is("resolved")?, is("operated")?, class);
+        let newest = state(&row)?;
         let (state, rows) = known.entry(RowId(row.try_get("", "id")?)).or_insert((newest, Vec::new()));
         *state = newest;
         rows.push(row.try_get("", "delivery")?);
@@ -190,21 +209,34 @@ async fn deliveries_of(
     Ok(known)
 }
 
-fn past_rows(rows: &[QueryResult]) -> Result<Vec<PastRow>, StoreError> {
+fn state(row: &QueryResult) -> Result<Past, DbErr> {
+    let text = |column| row.try_get::<Option<String>>("", column);
+    // A class that this version doesn't know still shows that the row is a dead letter.
+    let class = text("error_class")?.map(|class| class.parse().unwrap_or(ErrorClass::Unreadable));
+    Ok(Past::of(
+        row.try_get("", "leased")?,
+        row.try_get("", "ended")?,
+        class,
+        text("operated_by")?.as_deref(),
+    ))
+}
+
+fn past_rows(rows: &[QueryResult]) -> Result<Vec<PastRow>, DbErr> {
     let past = |row: &QueryResult| {
-        let id = RowId(row.try_get("", "id")?);
+        let (id, is_dead) = (RowId(row.try_get("", "id")?), row.try_get("", "is_dead")?);
+        let finished_at: Option<_> = row.try_get("", "finished_at")?;
         Ok(PastRow {
             id,
             event: event_name(row)?,
             key: row.try_get("", "ordering_key")?,
-            finished_at: row.try_get("", "finished")?,
-            is_dispatched: row.try_get::<String>("", "status")? == "dispatched",
+            ended_at: if is_dead { row.try_get("", "resolved_at")? } else { finished_at },
+            died_at: finished_at.filter(|_| is_dead),
+            state: state(row)?,
             // A row whose progress can't be read isn't dispatched, so its handlers are still owed it.
             progress: progress(row, id).unwrap_or_default(),
-            is_leased: row.try_get("", "leased")?,
         })
     };
-    rows.iter().map(past).collect::<Result<_, DbErr>>().map_err(failed)
+    rows.iter().map(past).collect()
 }
 
 fn failed(error: DbErr) -> StoreError {

@@ -126,15 +126,9 @@ pub(super) async fn claim(
         let is_full = queue.len >= window;
         let mut has_moved = false;
         if queue.needs_claim() {
-            match claim_keys(store, request, recovery, &queue).await {
-                Ok((part, moved)) => {
-                    has_moved = moved || !part.dead.is_empty();
-                    claimed.extend(part);
-                }
-                // What an earlier look has committed must be reported.
-                Err(_) if !claimed.dead.is_empty() => break,
-                Err(error) => return Err(error),
-            }
+            let (part, moved) = claim_keys(store, request, recovery, &queue).await?;
+            has_moved = moved;
+            claimed.extend(part);
         }
         if !is_full || !claimed.rows.is_empty() || !claimed.unreadable.is_empty() || is_paused(store) {
             break;
@@ -176,7 +170,7 @@ async fn claim_hidden(
         free.sort_unstable_by_key(|(_, id)| *id);
         let keys = free.into_iter().map(|(place, _)| keys[place].clone()).collect();
         let (claimed, _) = claim_keys(store, request, recovery, &Queue::of_keys(keys)).await?;
-        if !claimed.rows.is_empty() || !claimed.unreadable.is_empty() || !claimed.dead.is_empty() {
+        if !claimed.rows.is_empty() || !claimed.unreadable.is_empty() {
             return Ok(claimed);
         }
     }

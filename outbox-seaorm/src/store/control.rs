@@ -4,8 +4,7 @@ use super::SeaOrmStore;
 use crate::{sql::template::Param, store::convert::store_error};
 use outbox_core::{
     MessageId, StoreError,
-    spi::delivery::Table,
-    spi::{Announcement, Control, HandlerSets, LiveRelay, Pause, PauseEntry},
+    spi::{Announcement, Control, HandlerSets, LiveRelay, Pause, PauseEntry, catch_up::Job, delivery::Table},
 };
 use sea_orm::{ConnectionTrait, DbErr, QueryResult, Statement};
 use serde::Deserialize;
@@ -51,7 +50,7 @@ pub(super) const WITHDRAW: &str = "DELETE FROM {control} WHERE kind = 'relay' AN
 
 const READ: &str =
     "SELECT kind, name, {text value} AS value, set_by, reason, updated_at, :clock AS at FROM {control}
-     WHERE kind IN ('pause-all', 'pause-event', 'pause-handler', 'version', 'program', 'registry', 'queue')
+     WHERE kind IN ('pause-all', 'pause-event', 'pause-handler', 'version', 'program', 'registry', 'queue', 'catch-up')
         OR (kind = 'relay' AND expires_at > :now)
      ORDER BY kind, name";
 
@@ -132,6 +131,14 @@ fn add(control: &mut Control, row: &QueryResult) -> Result<(), DbErr> {
         match &*kind {
             "version" => control.version = value.clone().unwrap_or_default(),
             "queue" => drop(control.queues.insert(name.clone())),
+            // One that this version can't read is left to the relays that can.
+            "catch-up" => {
+                if let Some(mut job) = value.as_ref().and_then(|text| serde_json::from_str::<Job>(text).ok())
+                {
+                    job.stored_at = row.try_get("", "updated_at")?;
+                    control.catch_ups.push(job);
+                }
+            }
             // Unlike an announcement, it can't be ignored: its handlers would miss their events.
             "registry" => {
                 control.registry = serde_json::from_str(value.as_deref().unwrap_or("{}")).map_err(|error| {

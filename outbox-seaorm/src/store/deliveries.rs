@@ -12,11 +12,12 @@ use crate::{
     },
 };
 use outbox_core::{
-    RowId,
+    MessageId, RowId,
     spi::delivery::{queue_key, queue_name},
 };
 use sea_orm::{ConnectionTrait, DbErr};
 use std::collections::BTreeSet;
+use uuid::Uuid;
 
 /// The ids follow those of the outbox, and so does the order of each key. `claims` continues to grow, because it is the fencing
 /// token.
@@ -28,6 +29,18 @@ const COPY: &str = "INSERT INTO {deliveries} (message_id, event_type, event_vers
            o.payload_bytes, o.claims, o.headers, o.payload, :now, :now, :rest
       FROM {outbox} AS o{by_id} WHERE o.id {ids} ORDER BY o.id
     {unless_stored}";
+
+/// Events whose message id an earlier event had, which is purged and has left deliveries.
+const REUSED: &str = "SELECT o.id, o.message_id, (
+        SELECT e.handler_id FROM {effects} AS e WHERE e.message_id = o.message_id LIMIT 1) IS NOT NULL AS has_effects
+      FROM {outbox} AS o{by_id} WHERE o.id {ids} AND (
+        SELECT d.id FROM {deliveries} AS d WHERE d.message_id = o.message_id AND d.occurred_at <> o.occurred_at LIMIT 1) IS NOT NULL";
+
+const RENAME: &str = "UPDATE {deliveries} SET message_id = :new
+     WHERE message_id = :old AND occurred_at <> (SELECT occurred_at FROM {outbox} WHERE id = :id)";
+
+const COPY_EFFECTS: &str = "INSERT INTO {effects} (message_id, handler_id, state, token, replay, receipt, started_at)
+    SELECT :new, handler_id, state, token, replay, receipt, started_at FROM {effects} WHERE message_id = :old";
 
 /// The lock keeps a queue from being closed before its new deliveries are committed.
 const QUEUES: &str = "SELECT name FROM {control} WHERE kind = 'queue' AND name IN (:handlers){share}";
@@ -54,6 +67,30 @@ pub(super) async fn open_queues(
         .iter()
         .map(|row| row.try_get("", "name"))
         .collect()
+}
+
+/// Call it before rows are handed over. If their message ids were used before, the deliveries of those earlier events get new
+/// ids, because they would count as deliveries of these rows. They keep the records of their calls.
+pub(super) async fn free_ids(
+    store: &SeaOrmStore,
+    tx: &GuardedTransaction,
+    rows: &[RowId],
+) -> Result<(), DbErr> {
+    if rows.is_empty() {
+        return Ok(());
+    }
+    let params = Params::default().with("ids", store.dialect.ids(rows.iter().map(|id| id.0)));
+    for row in tx.query_all_raw(store.statement(REUSED, &params)).await? {
+        let params = Params::default()
+            .with("id", row.try_get::<i64>("", "id")?)
+            .with("old", row.try_get::<Uuid>("", "message_id")?)
+            .with("new", MessageId::new().as_uuid());
+        store.execute(tx, RENAME, &params).await?;
+        if row.try_get("", "has_effects")? {
+            store.execute(tx, COPY_EFFECTS, &params).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Copies rows of the outbox for a handler, except those of which it has a delivery. With an operator and a reason, the copies

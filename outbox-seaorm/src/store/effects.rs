@@ -6,7 +6,7 @@ use outbox_core::{
     MessageId,
     spi::{Effect, EffectChange, EffectState, LeaseToken, Purge},
 };
-use sea_orm::{DbErr, QueryResult};
+use sea_orm::{ConnectionTrait, DbErr, QueryResult};
 use uuid::Uuid;
 
 const ADD: &str = "INSERT INTO {effects} (message_id, handler_id, state, token, replay, receipt, started_at)
@@ -19,6 +19,8 @@ const REPLACE: &str = "UPDATE {effects}
 
 const DELETE: &str =
     "DELETE FROM {effects} WHERE message_id = :message_id AND handler_id = :handler AND token = :from";
+
+const ALLOW_REPEATS: &str = "DELETE FROM {effects} WHERE message_id = :message_id AND handler_id IN (:handlers) AND state = 'uncertain'";
 
 const OF_MESSAGE: &str = "SELECT handler_id, state, token, replay, receipt, started_at FROM {effects}
      WHERE message_id = :message_id ORDER BY handler_id";
@@ -54,6 +56,22 @@ pub(super) async fn change(store: &SeaOrmStore, change: &EffectChange<'_>) -> Re
         return Ok(to.cloned());
     }
     Ok(of_message(store, message_id).await?.into_iter().find(|effect| effect.handler == handler))
+}
+
+/// Lets these handlers be called again, although their effects are uncertain.
+pub(super) async fn allow_repeats(
+    store: &SeaOrmStore,
+    tx: &impl ConnectionTrait,
+    message: MessageId,
+    handlers: &[String],
+) -> Result<(), DbErr> {
+    if handlers.is_empty() {
+        return Ok(());
+    }
+    let params = Params::default()
+        .with("message_id", message.as_uuid())
+        .with("handlers", one_of(handlers.iter().map(String::as_str)));
+    store.execute(tx, ALLOW_REPEATS, &params).await.map(drop)
 }
 
 pub(super) async fn of_message(store: &SeaOrmStore, id: MessageId) -> Result<Vec<Effect>, DbErr> {

@@ -8,7 +8,7 @@
 use super::{
     SeaOrmStore,
     conflict::retry_conflicts,
-    deliveries::{hand_over, open_queues},
+    deliveries::{free_ids, hand_over, open_queues},
     history::record,
     turns::lock_free,
     with_own_plan,
@@ -266,7 +266,9 @@ fn fit(error: &mut String, rejected: RejectedText) {
 }
 
 async fn write_locked(store: &SeaOrmStore, marks: &[&Mark]) -> Result<u64, DbErr> {
-    let searches = marks.iter().any(|mark| statement_of(&mark.transition).is_some());
+    let searches = marks
+        .iter()
+        .any(|mark| statement_of(&mark.transition).is_some() || !mark.transition.handed_over().is_empty());
     let tx = store.db.begin(Limits::BRIEF, store.dialect.prepare_search.filter(|_| searches)).await?;
     let (writable, lost) = lock_and_hand_over(store, &tx, marks).await?;
     for sql in [DISPATCHED, DELETED, RELEASED] {
@@ -312,6 +314,8 @@ async fn lock_and_hand_over(
         keys.get(&id.0).map(|key| MarkedRow { key: key.clone(), is_leased: leased.contains(&id.0) })
     };
     let (writable, lost) = writable_marks(marks, row, &queues);
+    let handed = writable.iter().filter(|mark| !mark.transition.handed_over().is_empty());
+    free_ids(store, tx, &handed.map(|mark| mark.id).collect::<Vec<_>>()).await?;
     for handler in &queues {
         let rows = writable.iter().filter(|mark| mark.transition.handed_over().contains(handler));
         hand_over(store, tx, handler, &rows.map(|mark| mark.id).collect::<Vec<_>>(), None).await?;

@@ -14,8 +14,10 @@ pub(crate) mod convert;
 mod deletions;
 mod deliveries;
 mod effects;
+mod erase;
 mod history;
 mod inbound;
+mod jobs;
 mod list;
 mod mark;
 mod operate;
@@ -48,7 +50,7 @@ use outbox_core::{
     spi::{
         Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, Mark, MarkReport, PermitRequest,
         Permits, Purge, PurgeReport, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
-        RetryReport, delivery::Table,
+        RetryReport, catch_up::Step, delivery::Table,
     },
 };
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, QueryResult, Statement, Value};
@@ -378,6 +380,14 @@ impl OutboxStore for SeaOrmStore {
 
     async fn purge(&self, purge: &Purge) -> Result<PurgeReport, StoreError> {
         purge::all(&self.at(purge.now), purge).await
+    }
+
+    fn has_archive(&self) -> bool {
+        self.archive.is_some()
+    }
+
+    async fn catch_up_step(&self, step: &mut Step) -> Result<(), StoreError> {
+        catch_up::step(&self.at(step.now), step).await
     }
 
     async fn announce(&self, announcement: &Announcement<'_>) -> Result<(), StoreError> {

@@ -2,8 +2,9 @@
 
 use super::{
     SeaOrmStore,
-    conflict::retried_action,
+    conflict::{retried, retried_action},
     control::{self, kind_of},
+    effects,
     history::record,
 };
 use crate::{
@@ -16,12 +17,12 @@ use chrono::{DateTime, Utc};
 use outbox_core::{
     ErrorClass, MessageId, OutboxOperator, RowId, Status, StoreError,
     operate::{
-        BlockedKey, CatchUpStep, ListPage, ListRequest, OperateError, PublishAgain, Refusal, RowDetails,
-        RowState, Signals, list_both, only_for_events,
+        BlockedKey, Erase, ListPage, ListRequest, OperateError, PublishAgain, Refusal, RowDetails, RowState,
+        Signals, list_both, only_for_events,
     },
     spi::{
         FailedAttempt, HandlerState, OperatorAction, Pause, Progress, SKIPPED, StoreErrorKind,
-        delivery::Table,
+        delivery::Table, shown_as_uncertain,
     },
 };
 use sea_orm::{ConnectionTrait, DbErr};
@@ -32,7 +33,7 @@ const STATE: &str = "SELECT o.status, o.resolved_at IS NOT NULL AS resolved,
         COALESCE(o.lease_expires_at <= :now, FALSE) AS lease_expired,
         EXISTS (SELECT 1 FROM {outbox} AS r WHERE {open_replay o}) AS replayed,
         (SELECT MAX(r.replay) FROM {outbox} AS r WHERE r.message_id = o.message_id AND r.event_type = o.event_type) AS last_replay,
-        {text o.handler_progress} AS handler_progress, o.operated_by, o.operator_reason
+        {text o.handler_progress} AS handler_progress, o.error_class, o.operated_by, o.operator_reason
       FROM {outbox} AS o WHERE o.id = :id";
 
 /// Copies a row. `identity` has the values of the first columns.
@@ -84,6 +85,7 @@ pub(super) struct RowMessage {
 struct Locked {
     status: Status,
     progress: Progress,
+    class: Option<ErrorClass>,
     message: RowMessage,
     /// The number of the newest row of the message.
     last_replay: i16,
@@ -105,8 +107,10 @@ impl SeaOrmStore {
         let (table, store) = (Table::of(id), &*self.of(Table::of(id)));
         let (id, replay) = (table.id(id), RowState::replay);
         retried_action(|| async move {
-            let (tx, Locked { mut progress, message, last_replay, .. }) =
+            let (tx, Locked { mut progress, class, message, last_replay, .. }) =
                 store.locked(id, replay, false).await?;
+            let shown = shown_as_uncertain(class, &progress);
+            effects::allow_repeats(store, &tx, message.id, &shown).await.map_err(failed)?;
             progress.retain(|_, state| !all_handlers && *state != HandlerState::Refused);
             let progress = (!progress.is_empty()).then(|| serde_json::json!(progress).to_string());
             let identity = (
@@ -172,8 +176,10 @@ impl OutboxOperator for SeaOrmStore {
         }
     }
 
-    async fn catch_up_step(&self, step: &mut CatchUpStep<'_>) -> Result<bool, StoreError> {
-        super::catch_up::step(&self.at(step.now), step).await
+    async fn erase_messages(&self, request: &Erase<'_>, messages: &[MessageId]) -> Result<u64, StoreError> {
+        let store = self.at(request.now);
+        let failed = |error| store_error("erase events", error);
+        retried(|| async { super::erase::erase(&store, request, messages).await.map_err(failed) }).await
     }
 
     async fn skip_at(
@@ -330,7 +336,8 @@ impl SeaOrmStore {
         let reason = text("operator_reason")?;
         let earlier = text("operated_by")?.map(|by| OperatorAction { by, reason });
         let last_replay = row.try_get("", "last_replay").map_err(failed)?;
-        Ok(Locked { status, progress: progress(&row, id)?, message, last_replay, earlier })
+        let class = text("error_class")?.and_then(|class| class.parse().ok());
+        Ok(Locked { status, progress: progress(&row, id)?, class, message, last_replay, earlier })
     }
 
     /// Returns the message of a row.

@@ -40,7 +40,8 @@ pub(super) async fn reopen_rows(
 ) -> Result<u64, OperateError> {
     let events = request.events(&store.control(request.now).await?)?;
     let now = clock(store, request.now).await.map_err(failed)?;
-    retried_action(|| async {
+    let counted = request.count(store, by).await?;
+    let events = retried_action(|| async {
         let tx = store.begin().await.map_err(failed)?;
         let rows = delivered(&tx, store, request, &events, now).await.map_err(failed)?;
         let count = request.check(rows.len());
@@ -53,7 +54,11 @@ pub(super) async fn reopen_rows(
         tx.commit().await.map_err(commit_failed)?;
         count
     })
-    .await
+    .await?;
+    // A row that was skipped after its publication can't become pending, because that would end the skip.
+    let mut left_out = counted.left_out;
+    left_out.count += counted.events.saturating_sub(events);
+    if left_out.count == 0 { Ok(events) } else { Err(OperateError::LeftOut { events, left_out }) }
 }
 
 async fn delivered(

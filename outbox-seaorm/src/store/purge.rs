@@ -4,7 +4,7 @@ use super::{
     SeaOrmStore,
     archive::{self, Archive},
     conflict::retried,
-    deletions, effects, list, records,
+    deletions, effects, jobs, list, records,
 };
 use crate::{
     sql::{
@@ -15,7 +15,7 @@ use crate::{
 };
 use outbox_core::{
     StoreError,
-    spi::{Purge, PurgeReport, PurgeTarget, StoreErrorKind, delivery::Table},
+    spi::{Purge, PurgeReport, PurgeTarget, STORE_TIMEOUT, delivery::Table, with_time_limit},
 };
 use sea_orm::{ConnectionTrait, DbErr, QueryResult, TryGetable};
 use std::sync::atomic::Ordering::Relaxed;
@@ -56,84 +56,88 @@ fn old_rows(target: PurgeTarget) -> (&'static str, &'static str) {
 /// One purge runs at a time.
 const LOCK: &str = "SELECT name FROM {control} WHERE kind = 'lock' AND name = 'purge'{skip_locked}";
 
-/// The payloads of one call of the archive.
-const MAX_BYTES: i64 = 8 * 1024 * 1024;
-
 const SIZES: &str = "SELECT o.id, o.payload_bytes FROM {outbox} AS o{by_id} WHERE o.id {ids} ORDER BY o.id";
 
 /// Purges all tables of a target, up to the limit.
 pub(super) async fn all(store: &SeaOrmStore, request: &Purge) -> Result<PurgeReport, StoreError> {
-    let mut report = of_table(store, request).await?;
-    if let Some(rest) = rest(request, report.rows).filter(|_| !report.busy) {
-        report.rows += of_table(&store.of(Table::Deliveries), &rest).await?.rows;
+    let Some(archive) = &store.archive else { return without_archive(store, request).await };
+    if !archive::covers(request.target) {
+        return with_time_limit(STORE_TIMEOUT, without_archive(store, request)).await;
     }
-    if let Some(rest) =
-        rest(request, report.rows).filter(|rest| !report.busy && rest.target == PurgeTarget::History)
-    {
+    let mut report = Box::pin(archive_and_purge(store, archive, request)).await?;
+    if let Some(rest) = rest(request, report.rows).filter(|_| !report.busy) {
+        report.rows += Box::pin(archive_and_purge(&store.of(Table::Deliveries), archive, &rest)).await?.rows;
+    }
+    Ok(report)
+}
+
+async fn without_archive(store: &SeaOrmStore, request: &Purge) -> Result<PurgeReport, StoreError> {
+    let mut report = retried(|| purge(store, request, None)).await?;
+    if report.busy {
+        return Ok(report);
+    }
+    if let Some(rest) = rest(request, report.rows) {
+        let deliveries = store.of(Table::Deliveries);
+        report.rows += retried(|| purge(&deliveries, &rest, None)).await?.rows;
+    }
+    let rest = |rows| rest(request, rows).filter(|rest| rest.target == PurgeTarget::History);
+    if let Some(rest) = rest(report.rows) {
         report.rows += retried(|| async { effects::purge(store, &rest).await.map_err(failed) }).await?;
     }
-    let has_records = request.target == PurgeTarget::History && store.keeps_records.load(Relaxed);
-    if has_records
-        && !report.busy
-        && let Some(rest) = rest(request, report.rows)
-    {
+    if let Some(rest) = rest(report.rows).filter(|_| store.keeps_records.load(Relaxed)) {
         report.rows += retried(|| async { records::purge(store, &rest).await.map_err(failed) }).await?;
     }
     Ok(report)
 }
 
-async fn of_table(store: &SeaOrmStore, request: &Purge) -> Result<PurgeReport, StoreError> {
-    match store.archive.as_deref().filter(|_| archive::covers(request.target)) {
-        Some(function) => Box::pin(archive_and_purge(store, function, request)).await,
-        None => retried(|| purge(store, request, None)).await,
-    }
-}
-
-/// Deletes old rows of one table after the archive has stored them.
+/// Deletes old rows of one table, each part after the archive has stored it. The database and the archive have their own time
+/// limits, so an error names the one that is slow.
 async fn archive_and_purge(
     store: &SeaOrmStore,
     archive: &Archive,
     request: &Purge,
 ) -> Result<PurgeReport, StoreError> {
-    archive::require(store).await?;
-    let mut report = PurgeReport::default();
-    for ids in parts(store, request).await.map_err(failed)? {
-        let rows = list::whole(store, &ids).await?;
-        if rows.is_empty() {
-            continue; // Another purge was faster.
+    let find = async {
+        archive::require(store).await?;
+        let sizes = old_sizes(store, request).await.map_err(failed)?;
+        let busy = waits_for_catch_up(store, &store.db, request).await.map_err(failed)?;
+        Ok((sizes, PurgeReport { rows: 0, busy }))
+    };
+    let (sizes, mut report) = with_time_limit(STORE_TIMEOUT, find).await?;
+    let mut left = &sizes[..];
+    while !left.is_empty() && !report.busy {
+        let ids = archive.next_part(left);
+        let rows = with_time_limit(STORE_TIMEOUT, list::whole(store, &ids)).await?;
+        // Without rows, another purge was faster.
+        if rows.is_empty() || archive.store(rows).await? {
+            let purged =
+                with_time_limit(STORE_TIMEOUT, retried(|| purge(store, request, Some(&ids)))).await?;
+            report = PurgeReport { rows: report.rows + purged.rows, ..purged };
+            left = &left[ids.len()..];
         }
-        archive(rows).await.map_err(|error| {
-            StoreError::new(StoreErrorKind::Other, "the archive has failed, so its rows were not purged")
-                .with_source(error)
-        })?;
-        report.rows += retried(|| purge(store, request, Some(&ids))).await?.rows;
     }
     Ok(report)
 }
 
-/// The ids of the old rows, for each call.
-async fn parts(store: &SeaOrmStore, purge: &Purge) -> Result<Vec<Vec<i64>>, DbErr> {
-    let (mut parts, old) = (Vec::new(), old_ids(store, purge).await?);
-    for ids in old.chunks(1_000) {
-        let sizes = store
-            .search(SIZES, &Params::default().with("ids", store.dialect.ids(ids.iter().copied())))
-            .await?;
-        let read = |row: &QueryResult| {
-            Ok::<_, DbErr>((row.try_get("", "id")?, row.try_get::<i32>("", "payload_bytes")?))
-        };
-        let (mut part, mut bytes) = (Vec::new(), 0);
-        for row in &sizes {
-            let (id, size) = read(row)?;
-            part.push(id);
-            bytes += i64::from(size);
-            if bytes >= MAX_BYTES {
-                parts.push(std::mem::take(&mut part));
-                bytes = 0;
-            }
+/// The ids of the old rows, with the sizes of their payloads.
+async fn old_sizes(store: &SeaOrmStore, purge: &Purge) -> Result<Vec<(i64, i32)>, DbErr> {
+    let mut sizes = Vec::new();
+    for ids in old_ids(store, purge).await?.chunks(1_000) {
+        let params = Params::default().with("ids", store.dialect.ids(ids.iter().copied()));
+        for row in store.search(SIZES, &params).await? {
+            sizes.push((row.try_get("", "id")?, row.try_get("", "payload_bytes")?));
         }
-        parts.extend(Some(part).filter(|part| !part.is_empty()));
     }
-    Ok(parts)
+    Ok(sizes)
+}
+
+/// Whether the purge would delete events that a catch-up may still have to read.
+async fn waits_for_catch_up(
+    store: &SeaOrmStore,
+    db: &impl ConnectionTrait,
+    purge: &Purge,
+) -> Result<bool, DbErr> {
+    Ok(archive::covers(purge.target) && store.names.table == Table::Outbox && jobs::any(store, db).await?)
 }
 
 fn params(store: &SeaOrmStore, purge: &Purge, only: Option<&[i64]>) -> Params {
@@ -154,7 +158,7 @@ async fn old_ids(store: &SeaOrmStore, purge: &Purge) -> Result<Vec<i64>, DbErr> 
     first_column(&store.search(old_rows(purge.target).0, &params(store, purge, None)).await?)
 }
 
-/// Deletes old rows of one table. With `archived`, only those, and without waiting for other purges, which would archive them again.
+/// Deletes old rows of one table. With `archived`, only those, and after other purges: giving way would archive them again.
 async fn purge(
     store: &SeaOrmStore,
     purge: &Purge,
@@ -163,7 +167,10 @@ async fn purge(
     let ((find, delete), params) = (old_rows(purge.target), params(store, purge, archived));
     let purged: Result<Option<PurgeReport>, DbErr> = async {
         let tx = store.begin().await?;
-        if archived.is_none() && tx.query_one_raw(store.statement(LOCK, &params)).await?.is_none() {
+        let lock = if archived.is_some() { jobs::LOCK_PURGES } else { LOCK };
+        if tx.query_one_raw(store.statement(lock, &params)).await?.is_none()
+            || waits_for_catch_up(store, &tx, purge).await?
+        {
             tx.rollback().await?;
             return Ok(Some(PurgeReport { rows: 0, busy: true }));
         }
@@ -183,8 +190,9 @@ async fn purge(
                 Params::default().with("ids", store.dialect.ids(first_column::<i64>(&found)?.into_iter()))
             };
             rows = store.execute(&tx, delete, &params).await?;
-            if purge.target == PurgeTarget::Dispatched && store.names.table == Table::Outbox {
-                deletions::with_purge(store, &tx, store.earlier(purge.older_than)).await?;
+            if archive::covers(purge.target) && store.names.table == Table::Outbox {
+                let by = if purge.target == PurgeTarget::Dispatched { "purge" } else { "resolved" };
+                deletions::note(store, &tx, by, store.earlier(purge.older_than)).await?;
             }
         }
         tx.commit().await?;

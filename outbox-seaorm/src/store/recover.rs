@@ -7,12 +7,12 @@ use super::{
 };
 use crate::{
     connection::GuardedTransaction,
-    sql::template::Param,
-    store::convert::{add_claimed, claimed_row, store_error, unreadable_row},
+    sql::template::{Param, Params},
+    store::convert::{add_claimed, claimed_row, store_error},
 };
 use chrono::{DateTime, Utc};
 use outbox_core::{
-    DeadLetter, RowId, StoreError,
+    RowId, StoreError,
     spi::{ClaimRequest, Claimed, FailedAttempt, Recovery, Selection},
 };
 use sea_orm::{ConnectionTrait, DbErr};
@@ -51,11 +51,6 @@ pub(super) const RESET: &str = "UPDATE {outbox}{by_id}
      WHERE id {ids}";
 
 const COUNT_CRASH: &str = "UPDATE {outbox}{by_id} SET crashes = crashes + 1 WHERE id {ids}";
-
-const MARK_DEAD: &str = "UPDATE {outbox}{by_id}
-       SET status = 'dead', finished_at = :now, claimed_by = NULL, lease_token = NULL, lease_expires_at = NULL,
-           error_class = :class, last_error = :error
-     WHERE id {ids}";
 
 pub(super) async fn recover(
     store: &SeaOrmStore,
@@ -121,28 +116,13 @@ pub(super) async fn settle(
         if rows.is_empty() {
             return Ok(());
         }
-        let ids = store.dialect.ids(rows.iter().map(|id| id.0));
-        let params = store.now().with("ids", ids);
-        let params = params.with("class", lost.class.as_str()).with("error", lost.error.as_str());
+        let params = Params::default().with("ids", store.dialect.ids(rows.iter().map(|id| id.0)));
         store.execute(tx, sql, &params).await.map(drop).map_err(failed)
     };
-    let suspects = selection.crashed.iter().chain(&selection.dead);
-    let suspects: Vec<_> = suspects.map(|id| (*id, &lost)).collect();
+    let suspects: Vec<_> = selection.crashed.iter().map(|id| (*id, &lost)).collect();
     record(store, tx, &suspects).await.map_err(failed)?;
     write(RESET, &selection.reset).await?;
-    write(COUNT_CRASH, &selection.crashed).await?;
-    if !selection.dead.is_empty() {
-        let params = store.now().with("ids", store.dialect.ids(selection.dead.iter().map(|id| id.0)));
-        let rows =
-            tx.query_all_raw(store.statement("SELECT {claimed} FROM {outbox} WHERE id {ids}", &params)).await;
-        for row in &rows.map_err(failed)? {
-            claimed.dead.push(match claimed_row(row) {
-                Ok(row) => DeadLetter::of(&row, lost.class, &lost.error),
-                Err(error) => DeadLetter::unreadable(&unreadable_row(row, &error)?),
-            });
-        }
-    }
-    write(MARK_DEAD, &selection.dead).await
+    write(COUNT_CRASH, &selection.crashed).await
 }
 
 fn failed(error: DbErr) -> StoreError {

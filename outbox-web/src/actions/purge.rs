@@ -91,7 +91,7 @@ async fn delete(store: &SeaOrmStore, mut purge: Purge, mut left: u32) -> (u64, O
             continue;
         }
         if report.busy {
-            let text = "another purge is running.";
+            let text = "another purge is running, or a catch-up needs the events.";
             return (deleted, Some(Failure::new(StatusCode::CONFLICT, "Try again later", text)));
         }
         deleted += report.rows;

@@ -1,5 +1,5 @@
 use outbox_core::{
-    HandlerError, OutboxOperator, OutboxStore, Relay, Router, RouterBuilder,
+    HandlerError, HealthStatus, OutboxOperator, OutboxStore, Relay, Router, RouterBuilder,
     operate::{ListedRow, Purge, PurgeTarget},
 };
 use outbox_seaorm::SeaOrmStore;
@@ -58,6 +58,8 @@ for_each_database!(
     only_rows_that_the_archive_has_are_deleted,
     no_relay_deletes_a_row_past_the_archive,
     resolved_deliveries_are_archived,
+    an_archive_that_panics_stops_no_relay,
+    a_slow_archive_gets_each_row_once on [sqlite], // It takes longer than a relay waits for a database.
     a_killed_command_loses_no_row,
 );
 
@@ -109,6 +111,51 @@ async fn no_relay_deletes_a_row_past_the_archive(database: &TestDatabase) {
     until("the relay has purged", || async { database.count("outbox").await == 0 }).await;
     running.stop().await;
     assert_eq!(archived.lock().unwrap().len(), 2);
+}
+
+fn purging(store: SeaOrmStore) -> Relay<SeaOrmStore> {
+    let mut config = fast();
+    config.retention.dispatched = Some(Duration::ZERO);
+    Relay::new(store, router(|| Ok(())).build().unwrap()).with_config(config)
+}
+
+async fn an_archive_that_panics_stops_no_relay(database: &TestDatabase) {
+    dispatched(database, 1).await;
+    let archive = |_| -> std::future::Ready<Result<(), String>> { panic!("no bucket") };
+    let relay = purging(SeaOrmStore::new(database.db.clone()).with_archive(archive));
+    let (health, running) = (relay.health(), Running::start(relay));
+    let names_archive = |error: &str| error.contains("the archive has failed") && error.contains("no bucket");
+    until(
+        "the archive is blamed",
+        async || matches!(health.status(), HealthStatus::Failing { error, .. } if names_archive(&error)),
+    )
+    .await;
+    append(&database.db, &[placed(2)]).await;
+    until("the relay delivers", async || database.count("outbox WHERE status = 'dispatched'").await == 2)
+        .await;
+    running.stop().await;
+}
+
+async fn a_slow_archive_gets_each_row_once(database: &TestDatabase) {
+    dispatched(database, 800).await;
+    let (uploaded, mut uploads) = tokio::sync::mpsc::unbounded_channel();
+    let archive = move |rows: Vec<ListedRow>| {
+        let uploaded = uploaded.clone();
+        async move {
+            for row in rows {
+                tokio::time::sleep(Duration::from_millis(40)).await;
+                uploaded.send(row.id.0).unwrap();
+            }
+            Ok::<_, String>(())
+        }
+    };
+    let running = Running::start(purging(SeaOrmStore::new(database.db.clone()).with_archive(archive)));
+    for id in 1..=800 {
+        assert_eq!(uploads.recv().await, Some(id));
+    }
+    until("all are purged", async || database.count("outbox").await == 0).await;
+    running.stop().await;
+    assert!(uploads.is_empty());
 }
 
 async fn resolved_deliveries_are_archived(database: &TestDatabase) {

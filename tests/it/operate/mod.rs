@@ -11,6 +11,7 @@ mod observe;
 
 /// OpenTelemetry metrics and traces, and the alerts in the docs.
 mod otel;
+mod repairs;
 
 /// The archive before a purge.
 mod archive;

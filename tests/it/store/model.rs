@@ -1,7 +1,7 @@
 use chrono::{DateTime, Utc};
 use outbox_core::{
-    DeadLetter, Envelope, ErrorClass, EventName, MessageId, OutboxOperator, OutboxRow, OutboxStore,
-    RetryPolicy, RowId, Status,
+    Envelope, ErrorClass, EventName, MessageId, OutboxOperator, OutboxRow, OutboxStore, RetryPolicy, RowId,
+    Status,
     operate::OperateError,
     spi::{
         ClaimRequest, Claimed, ClaimedRow, Failure, HandlerReport, LeaseToken, Mark, Purge, PurgeTarget,
@@ -225,12 +225,8 @@ impl Model<'_> {
         self.same(request.token, &memory, &sql);
     }
 
-    /// Both stores must have found the same dead letters, and claimed the same rows.
+    /// Both stores must have claimed the same rows.
     fn same(&mut self, token: LeaseToken, memory: &Claimed, sql: &Claimed) {
-        let dead = |store: usize, letters: &[DeadLetter]| {
-            letters.iter().map(|letter| self.twin_of(store, letter.id)).collect::<Vec<_>>()
-        };
-        assert_eq!(dead(0, &memory.dead), dead(1, &sql.dead));
         assert_eq!(memory.needs_idle_relay, sql.needs_idle_relay);
         self.hold(token, [&memory.rows, &sql.rows]);
     }

@@ -4,13 +4,13 @@ use outbox_core::{
     RowId, StoreError,
     consume::{InboundStore, PositionChange, Positions},
     operate::{
-        BlockedKey, CatchUp, CatchUpReport, ListPage, ListRequest, OperateError, PublishAgain, RowDetails,
-        Signals,
+        BlockedKey, CatchUp, CatchUpReport, Erase, EraseReport, ListPage, ListRequest, OperateError,
+        PublishAgain, RowDetails, Signals,
     },
     spi::{
-        Announcement, ClaimRequest, Claimed, Control, Mark, MarkReport, Pause, PermitRequest, Permits, Purge,
-        PurgeReport, PurgeTarget, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
-        RetryReport, StoreErrorKind,
+        Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, Mark, MarkReport, Pause,
+        PermitRequest, Permits, Purge, PurgeReport, PurgeTarget, Recovery, RegistryUpdate, Renewal,
+        RenewalReport, RetryFailing, RetryReport, StoreErrorKind, catch_up::Step,
     },
     testing::{HistoryEntry, Inspect},
 };
@@ -71,6 +71,8 @@ impl OutboxStore for ByRole {
         relay: update_registry(update: &RegistryUpdate<'_>) -> Result<u64, StoreError>;
         relay: open_queue_keys(keys: &BTreeSet<String>) -> Result<BTreeSet<String>, StoreError>;
         relay: take_permits(request: &PermitRequest<'_>) -> Result<Permits, StoreError>;
+        relay: catch_up_step(step: &mut Step) -> Result<(), StoreError>;
+        relay: change_effect(change: &EffectChange<'_>) -> Result<Option<Effect>, StoreError>;
         relay: unfinished_events() -> Result<BTreeSet<EventName>, StoreError>;
         relay: find(id: MessageId) -> Result<Option<OutboxRow>, StoreError>;
     }
@@ -82,6 +84,7 @@ impl OutboxOperator for ByRole {
         operator: process_again(id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError>;
         operator: publish_again(request: &PublishAgain<'_>, by: &str, reason: Option<&str>) -> Result<u64, OperateError>;
         operator: catch_up(request: &CatchUp<'_>, by: &str, reason: Option<&str>) -> Result<CatchUpReport, OperateError>;
+        operator: erase(request: &Erase<'_>) -> Result<EraseReport, OperateError>;
         operator: retire(handler: &str, event: Option<&str>, by: &str) -> Result<u64, OperateError>;
         operator: skip_at(id: RowId, by: &str, reason: Option<&str>, now: Option<Time>) -> Result<(), OperateError>;
         operator: retry_now_at(id: RowId, now: Option<Time>) -> Result<(), OperateError>;

@@ -14,7 +14,7 @@ use outbox_core::{
     spi::{
         Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, HandledRow, Mark, MarkReport,
         PermitRequest, Permits, Purge, PurgeReport, Recovery, RegistryUpdate, Renewal, RenewalReport,
-        RetryFailing, RetryReport, Transition, delivery::split_queue_name,
+        RetryFailing, RetryReport, Transition, catch_up::Step, delivery::split_queue_name,
     },
 };
 use std::collections::BTreeSet;
@@ -141,7 +141,6 @@ impl<D: Database> FaultyStore<D> {
                 stage.record(Entry::Claimed(self.process, handler, event));
             }
         }
-        self.tables.record_dead(&claimed.dead.iter().map(|letter| letter.id).collect::<Vec<_>>()).await;
         Ok(claimed)
     }
 
@@ -186,7 +185,8 @@ impl<D: Database> FaultyStore<D> {
         });
         let is_final =
             |mark: &&Mark| matches!(mark.transition.of_row(), Transition::Dead(_) | Transition::TooLate);
-        self.tables.record_dead(&marks.iter().filter(is_final).map(|mark| mark.id).collect::<Vec<_>>()).await;
+        let ids: Vec<_> = marks.iter().filter(is_final).map(|mark| mark.id).collect();
+        self.tables.record_dead(&ids, Some(self.process).filter(|_| report.lost == 0)).await;
         Ok(report)
     }
 }
@@ -253,6 +253,10 @@ impl<D: Database> OutboxStore for FaultyStore<D> {
 
     async fn purge(&self, purge: &Purge) -> Answer<PurgeReport> {
         self.call(StoreCall::Other, self.tables.purge(purge)).await
+    }
+
+    async fn catch_up_step(&self, step: &mut Step) -> Answer<()> {
+        self.call(StoreCall::Other, self.tables.catch_up_step(step)).await
     }
 
     async fn announce(&self, announcement: &Announcement<'_>) -> Answer<()> {

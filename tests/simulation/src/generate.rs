@@ -210,7 +210,31 @@ fn steps(mix: Mix, has_consumer: bool) -> impl Strategy<Value = Vec<(Duration, S
         programs.map(|(program, build)| (Duration::ZERO, Step::Deploy(program, build, Rollout::StopFirst)))
     });
     let first = first.prop_map(Vec::from_iter);
-    (vec((wait(), step(mix, programs)), 0..32), first).prop_map(|(steps, first)| [first, steps].concat())
+    let crashes = prop_oneof![9 => Just(Vec::new()), 1 => crash_loop()];
+    (vec((wait(), step(mix, programs)), 0..32), first, crashes)
+        .prop_map(|(steps, first, crashes)| [first, crashes, steps].concat())
+}
+
+/// One handler of some events kills its process for long enough to make dead letters, and another one can end uncertain.
+fn crash_loop() -> impl Strategy<Value = Vec<(Duration, Step)>> {
+    use Handler::{Broker, Mail, Search, Sms};
+    let handlers = select(&[(Mail, Sms), (Sms, Mail), (Mail, Broker), (Search, Broker)][..]);
+    let outcome = select(&[Outcome::Ok, Outcome::Uncertain, Outcome::Uncertain, Outcome::Panic][..]);
+    (handlers, outcome, vec(event(), 1..4)).prop_map(|((other, killer), outcome, events)| {
+        let calls = |handler, outcome, times| Step::Calls {
+            side: Side::Outbox,
+            handler,
+            tenant: None,
+            outcome,
+            times,
+        };
+        vec![
+            (Duration::ZERO, calls(other, outcome, Some(1))),
+            (Duration::ZERO, calls(killer, Outcome::Kill, None)),
+            (Duration::from_secs(1), Step::Save(events)),
+            (Duration::from_secs(100), calls(killer, Outcome::Ok, None)),
+        ]
+    })
 }
 
 fn step(mix: Mix, programs: &'static [Program]) -> impl Strategy<Value = Step> {
@@ -226,7 +250,7 @@ fn step(mix: Mix, programs: &'static [Program]) -> impl Strategy<Value = Step> {
         2 => (0..3_usize, weighted(0.7)).prop_map(|(nth, restarts)| Step::Crash { nth, restarts }),
     ];
     let times = select(&[Some(1), Some(1), Some(2), Some(5), None, None][..]);
-    let catch_up = prop_oneof![4 => handler().prop_map(Command::CatchUp), 1 => Just(Command::PublishAgain)];
+    let catch_up = prop_oneof![3 => handler().prop_map(Command::CatchUp), 1 => handler().prop_map(Command::KilledCatchUp), 1 => Just(Command::PublishAgain)];
     let store = prop_oneof![
         8 => store_fault(side.clone(), other_call()),
         1 => (side.clone(), fault_time()).prop_map(|(side, time)| Step::Outage(side, time)),

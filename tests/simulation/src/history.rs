@@ -41,6 +41,8 @@ pub(crate) enum Entry {
     Claimed(Process, Option<Handler>, usize),
     /// The event has become a dead letter for these handlers.
     Died(Side, usize, Vec<Handler>),
+    /// This relay has made the event a dead letter, and these handlers have had neither a call nor a delivery.
+    Withheld(Process, usize, Vec<Handler>),
     /// The event has become a dead letter of class `too-late` for these handlers.
     GivenUp(Side, usize, Vec<Handler>),
     /// An operator has skipped the event for these handlers.
@@ -48,7 +50,7 @@ pub(crate) enum Entry {
     Retired(Side, Handler),
     /// An operator asks for earlier events again.
     RepeatBegins(Side, Handler),
-    /// The command that began at this place in the history has ended, and promises these events.
+    /// The catch-up that began at this place in the history has ended, and promises these events.
     RepeatEnds {
         side: Side,
         handler: Handler,
@@ -119,6 +121,9 @@ impl fmt::Display for Entry {
             }
             Self::Died(side, event, handlers) => {
                 write!(f, "{side:?}: event {event} is dead for {handlers:?}")
+            }
+            Self::Withheld(process, event, handlers) => {
+                write!(f, "{process} keeps event {event} from {handlers:?}")
             }
             Self::GivenUp(side, event, handlers) => {
                 write!(f, "{side:?}: event {event} is too late for {handlers:?}")

@@ -4,6 +4,7 @@
 //! judges. [`shrink`] reduces a scenario that fails.
 
 mod actor;
+mod catch_ups;
 mod checker;
 mod database;
 mod events;

@@ -3,7 +3,7 @@
 use crate::{
     database::Database,
     events,
-    history::{Entry, OpenRow},
+    history::{Entry, OpenRow, Process},
     scenario::{Command, Handler, Paused},
     tables::Tables,
 };
@@ -12,6 +12,7 @@ use outbox_core::{
     OutboxOperator, RowId, Status,
     operate::{CatchUp, ListFilter, ListRequest, ListedRow, OperateError, Pause, PublishAgain, StateFilter},
 };
+use tokio::time::timeout;
 
 const BY: &str = "simulation";
 
@@ -32,8 +33,9 @@ impl<D: Database> Tables<D> {
                 let retired = self.retire(handler.id(), None, BY).await;
                 retired.map(|_| self.stage.record(Entry::Retired(self.side, handler)))
             }
-            Command::PublishAgain => return self.start_repeat(Handler::Broker, command),
-            Command::CatchUp(handler) => return self.start_repeat(handler, command),
+            Command::PublishAgain | Command::CatchUp(_) | Command::KilledCatchUp(_) => {
+                return self.start_repeat(command);
+            }
         };
         self.report(command, result);
     }
@@ -62,7 +64,7 @@ impl<D: Database> Tables<D> {
             Command::Release(_) => self.release(row.id).await,
             _ => {
                 self.skip(row.id, BY, None).await?;
-                self.stage.record(Entry::Skipped(self.side, event(row), self.handlers_of(row).await));
+                self.stage.record(Entry::Skipped(self.side, event(row), self.waiting_for(row).await));
                 Ok(())
             }
         }
@@ -79,17 +81,31 @@ impl<D: Database> Tables<D> {
         Handler::ALL.into_iter().filter(|handler| !has_delivery(*handler)).collect()
     }
 
-    /// Records those of the rows that an operator now sees as dead letters.
-    pub(crate) async fn record_dead(&self, ids: &[RowId]) {
+    /// Those of them that haven't handled the event.
+    async fn waiting_for(&self, row: &ListedRow) -> Vec<Handler> {
+        let mut handlers = self.handlers_of(row).await;
+        handlers.retain(|handler| progress(row, *handler).as_deref() != Some("done"));
+        handlers
+    }
+
+    /// Records those of the rows that an operator now sees as dead letters, and the relay that has marked them, if it is known.
+    pub(crate) async fn record_dead(&self, ids: &[RowId], by: Option<Process>) {
         if ids.is_empty() {
             return;
         }
         for row in
             self.rows(&[StateFilter::Status(Status::Dead)]).await.iter().filter(|row| ids.contains(&row.id))
         {
-            let entry =
-                if row.error_class.as_deref() == Some("too-late") { Entry::GivenUp } else { Entry::Died };
-            self.stage.record(entry(self.side, event(row), self.handlers_of(row).await));
+            if row.error_class.as_deref() == Some("too-late") {
+                self.stage.record(Entry::GivenUp(self.side, event(row), self.waiting_for(row).await));
+                continue;
+            }
+            let mut handlers = self.handlers_of(row).await;
+            self.stage.record(Entry::Died(self.side, event(row), handlers.clone()));
+            if let Some(process) = by.filter(|_| row.handler.is_none()) {
+                handlers.retain(|handler| progress(row, *handler).is_none());
+                self.stage.record(Entry::Withheld(process, event(row), handlers));
+            }
         }
     }
 
@@ -106,37 +122,25 @@ impl<D: Database> Tables<D> {
     }
 
     /// A catch-up waits for busy keys, so the scenario goes on beside it.
-    fn start_repeat(&self, handler: Handler, command: Command) {
-        let tables = self.clone();
-        self.stage.spawn(async move { tables.report(command, tables.repeat(handler, command).await) });
-    }
-
-    async fn repeat(&self, handler: Handler, command: Command) -> Result<(), OperateError> {
-        let Self { stage, side, .. } = self;
-        let dispatched = self.rows(&[StateFilter::Status(Status::Dispatched)]).await;
-        let open = self.open_rows().await;
-        // A delivery without a key needs no new place, so it stays as it is.
-        let stays = |row: &ListedRow| {
-            row.ordering_key.is_none()
-                && open.iter().any(|open| (open.event, open.handler) == (event(row), Some(handler)))
+    fn start_repeat(&self, command: Command) {
+        let (tables, since) = (self.clone(), DateTime::UNIX_EPOCH);
+        let catch_up = async |tables: &Self, handler: Handler| {
+            tables.catch_up(&CatchUp::new(handler.id(), DateTime::UNIX_EPOCH), BY, None).await.map(drop)
         };
-        // With a retention, a row can be purged before the command reads it.
-        let kept = dispatched
-            .iter()
-            .filter(|row| stage.settings.retention.is_none() && !stays(row))
-            .map(event)
-            .collect();
-        let (began, since) = (stage.state().history.len(), DateTime::UNIX_EPOCH);
-        stage.record(Entry::RepeatBegins(*side, handler));
-        let is_complete = if command == Command::PublishAgain {
-            self.publish_again(&PublishAgain::new(handler.id(), since), BY, None).await.map(|_| true)
-        } else {
-            let report = self.catch_up(&CatchUp::new(handler.id(), since), BY, None).await;
-            report.map(|report| report.busy_keys.is_empty())
-        };
-        let events = if matches!(is_complete, Ok(true)) { kept } else { Vec::new() };
-        stage.record(Entry::RepeatEnds { side: *side, handler, began, events });
-        is_complete.map(drop)
+        self.stage.spawn(async move {
+            let result = match command {
+                Command::CatchUp(handler) => catch_up(&tables, handler).await,
+                Command::KilledCatchUp(handler) => {
+                    let life = tables.stage.up_to(tables.stage.settings.store_time * 2);
+                    timeout(life, catch_up(&tables, handler)).await.unwrap_or(Ok(()))
+                }
+                _ => tables
+                    .publish_again(&PublishAgain::new(Handler::Broker.id(), since), BY, None)
+                    .await
+                    .map(drop),
+            };
+            tables.report(command, result);
+        });
     }
 
     /// Replays all dead letters that are chosen.
@@ -166,7 +170,7 @@ impl<D: Database> Tables<D> {
         OpenRow { side: self.side, id: row.id.0, event: event(row), handler, status, is_uncertain }
     }
 
-    async fn rows(&self, states: &[StateFilter]) -> Vec<ListedRow> {
+    pub(crate) async fn rows(&self, states: &[StateFilter]) -> Vec<ListedRow> {
         let mut rows = Vec::new();
         for state in states {
             let mut filter = ListFilter::default();
@@ -187,6 +191,12 @@ fn pause(paused: Paused) -> Pause {
     }
 }
 
-fn event(row: &ListedRow) -> usize {
+/// What a row has stored of a handler: `done` or `refused`.
+pub(crate) fn progress(row: &ListedRow, handler: Handler) -> Option<String> {
+    let progress: serde_json::Value = serde_json::from_str(row.handler_progress.as_deref()?).ok()?;
+    progress[handler.id()].as_str().map(str::to_owned)
+}
+
+pub(crate) fn event(row: &ListedRow) -> usize {
     events::number(&row.contents.as_ref().expect("the list has contents").payload)
 }

@@ -183,8 +183,11 @@ impl<D: Database> Run<D> {
             |_, _| true,
             |run, open| {
                 run.checker.check_end(open)?;
-                if run.processes.is_steady()
-                    && run.stage.state().background.iter().all(JoinHandle::is_finished)
+                let is_steady = run.processes.is_steady();
+                let state = run.stage.state();
+                if is_steady
+                    && state.catch_ups.is_empty()
+                    && state.background.iter().all(JoinHandle::is_finished)
                 {
                     return Ok(());
                 }

@@ -342,6 +342,8 @@ pub(crate) enum Command {
     Resume,
     PublishAgain,
     CatchUp(Handler),
+    /// Its command is killed after a few steps.
+    KilledCatchUp(Handler),
     Retire(Handler),
 }
 

@@ -1,6 +1,7 @@
 //! The state that all parts of a run share: the history, and the faults that wait for a call.
 
 use crate::{
+    catch_ups::Promise,
     history::{Entry, Process},
     scenario::{Event, Fault, Handler, Outcome, Settings, Side, StoreCall},
 };
@@ -55,6 +56,8 @@ pub(crate) struct State {
     /// Processes that a handler has killed.
     pub(crate) killed: Vec<Process>,
     pub(crate) started: Vec<Process>,
+    /// The catch-ups that haven't ended, by their ids.
+    pub(crate) catch_ups: BTreeMap<String, Promise>,
     noise: Option<fastrand::Rng>,
 }
 

@@ -11,14 +11,11 @@ use chrono::{DateTime, Utc};
 use outbox_core::{
     DueTime, Envelope, EventName, MessageId, OutboxOperator, OutboxRow, OutboxStore, RowId, StoreError,
     consume::{InboundStore, PositionChange, Positions},
-    operate::{
-        BlockedKey, CatchUpStep, ListPage, ListRequest, OperateError, Pause, PublishAgain, RowDetails,
-        Signals,
-    },
+    operate::{BlockedKey, ListPage, ListRequest, OperateError, Pause, PublishAgain, RowDetails, Signals},
     spi::{
         Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, Mark, MarkReport, PermitRequest,
         Permits, Purge, PurgeReport, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
-        RetryReport,
+        RetryReport, catch_up::Step,
     },
 };
 use std::{collections::BTreeSet, sync::Arc};
@@ -105,6 +102,14 @@ impl<D: Database> OutboxStore for Tables<D> {
         forward!(self.purge(&Purge { now: self.now(), ..*purge }))
     }
 
+    async fn catch_up_step(&self, step: &mut Step) -> Answer<()> {
+        (step.now, step.rows) = (self.now(), self.stage.settings.batch_size);
+        self.before_step(step).await;
+        forward!(self.catch_up_step(step))?;
+        self.after_step(step).await;
+        Ok(())
+    }
+
     async fn announce(&self, announcement: &Announcement<'_>) -> Answer<()> {
         forward!(self.announce(&Announcement { now: self.now(), ..*announcement }))
     }
@@ -178,12 +183,6 @@ impl<D: Database> OutboxOperator for Tables<D> {
         reason: Option<&str>,
     ) -> Operated<u64> {
         request.catch_up(self, by, reason).await
-    }
-
-    async fn catch_up_step(&self, step: &mut CatchUpStep<'_>) -> Answer<bool> {
-        self.stage.travel().await;
-        step.now = self.now();
-        forward!(self.catch_up_step(step))
     }
 
     async fn skip_at(&self, id: RowId, by: &str, reason: Option<&str>, _: Now) -> Operated<()> {

@@ -10,8 +10,8 @@ use outbox_core::{
     Envelope, ErrorClass, EventName, OutboxEvent, OutboxOperator, OutboxStore, RowId, Status,
     operate::{BlockCause, EventSignals, HandlerSignals, ListFilter, ListRequest, OperateError, StateFilter},
     spi::{
-        AttemptOutcome, ClaimRequest, ClaimedRow, Control, FailedAttempt, LeaseToken, Progress, Purge,
-        PurgeTarget, RegistryUpdate, Renewal, Transition,
+        AttemptOutcome, ClaimRequest, ClaimedRow, Control, Effect, EffectChange, FailedAttempt, LeaseToken,
+        Progress, Purge, PurgeReport, PurgeTarget, RegistryUpdate, Renewal, Transition,
         delivery::{queue_key, queue_name},
     },
     testing::Inspect,
@@ -95,6 +95,37 @@ pub(super) async fn reject_first(subject: &impl Subject, handler: &str, second: 
     mark(subject, token, &rows[..1], &dead(), at(second)).await;
     mark(subject, token, &rows[1..], &Transition::Release, at(second)).await;
     rows[0].id
+}
+
+/// Purges all that has ended before this second.
+pub(super) async fn purge(subject: &impl Subject, target: PurgeTarget, second: i64) -> PurgeReport {
+    subject
+        .store()
+        .purge(&Purge { target, older_than: Duration::ZERO, limit: 99, now: at(second) })
+        .await
+        .unwrap()
+}
+
+pub async fn deliveries_of_a_purged_event_hide_no_new_event_with_its_id(subject: &impl Subject) {
+    let (store, old) = (subject.store(), of_key(1));
+    handed_over(subject, std::slice::from_ref(&old)).await;
+    // One delivery is a resolved dead letter, and the other one still waits, after an unfinished call.
+    store.replay(reject_first(subject, MAIL, 1).await, "ann", None).await.unwrap();
+    let (token, rows) = claim_queue(subject, MAIL, 2).await;
+    mark(subject, token, &rows, &Transition::Deleted, at(2)).await;
+    let call = Effect::started(SMS, 0, at(2).unwrap());
+    let change = EffectChange { message_id: old.message_id, handler: SMS, from: None, to: Some(&call) };
+    store.change_effect(&change).await.unwrap();
+    assert_eq!(purge(subject, PurgeTarget::Dispatched, 3).await.rows, 1);
+    let mut new = of_key(2);
+    (new.message_id, new.occurred_at) = (old.message_id, old.occurred_at + Duration::from_secs(1));
+    subject.append(&[new]).await;
+    let (token, rows) = claim_events(subject, 9, 4).await;
+    mark(subject, token, &rows, &handing(&[MAIL, SMS], Transition::Dispatched), at(4)).await;
+    let (mail, sms) = (claim_queue(subject, MAIL, 5).await.1, claim_queue(subject, SMS, 5).await.1);
+    assert_eq!((orders(&mail), orders(&sms)), (vec![2], vec![1, 2]));
+    assert_eq!(mail[0].envelope.message_id, old.message_id);
+    assert_eq!(store.show(sms[0].id, false).await.unwrap().effects, [call], "the call still isn't repeated");
 }
 
 pub async fn a_hand_over_is_part_of_the_mark_and_needs_the_lease(subject: &impl Subject) {

@@ -1,10 +1,12 @@
 //! Tests that every store must pass. They pin the time, so they never wait. [`publish`] and
 //! [`consume`] have those for brokers.
 
+pub mod catch_up;
 pub mod claim;
 pub mod consume;
 pub mod control;
 pub mod deliveries;
+pub mod erase;
 pub mod foreign;
 pub mod inbound;
 pub mod list;

@@ -221,9 +221,9 @@ pub async fn a_row_that_kills_its_relay_runs_alone_and_then_blocks_its_key(subje
     assert_eq!((found.rows, found.needs_idle_relay), (vec![], true));
     let (_, alone) = claim_with(subject, 9, Recovery::Alone, 300).await;
     assert_eq!(ids(&alone.rows), [id(subject, &rows[0]).await]);
-    let (_, found) = claim_with(subject, 9, BESIDE, 400).await;
-    let dead: Vec<_> = found.dead.iter().map(|letter| (letter.id, letter.class)).collect();
-    assert_eq!((found.rows, dead), (vec![], vec![(alone.rows[0].id, ErrorClass::LeaseExpired)]));
+    let (token, found) = claim_with(subject, 9, BESIDE, 400).await;
+    assert_eq!((ids(&found.rows), found.rows[0].crashes), (ids(&alone.rows), 4));
+    mark(subject, token, &found.rows, &super::deliveries::dead(), at(400)).await;
     assert_eq!(claim(subject, 9, 401).await.1, []);
     subject.store().skip_at(alone.rows[0].id, "ann", None, at(402)).await.unwrap();
     assert_eq!(ids(&claim(subject, 9, 402).await.1), [id(subject, &rows[1]).await]);

@@ -61,11 +61,8 @@ pub async fn a_row_dies_of_crashes_only_after_it_ran_alone(subject: &impl Subjec
     mark(subject, token, &alone.rows, &Transition::Dispatched, at(301)).await;
     assert_eq!(ids(&recover(subject, Recovery::Alone, 302).await.1.rows), rows[1..2]);
     let (_, last) = recover(subject, Recovery::Alone, 400).await;
-    let dead: Vec<_> = last.dead.iter().map(|letter| (letter.id, letter.class)).collect();
-    assert_eq!((ids(&last.rows), dead), (rows[2..].to_vec(), vec![(rows[1], ErrorClass::LeaseExpired)]));
-    let dead = subject.row(&envelopes[1]).await;
-    assert_eq!((dead.status, dead.finished_at), (Status::Dead, at(400)));
-    assert_eq!(dead.last_error.map(|(class, _)| class), Some(ErrorClass::LeaseExpired));
+    let claimed: Vec<_> = last.rows.iter().map(|row| (row.id, row.crashes, row.attempts)).collect();
+    assert_eq!(claimed, [(rows[1], 4, 4), (rows[2], 3, 4)], "its relay ends it without a slot or an attempt");
     assert_eq!(subject.row(&envelopes[0]).await.status, Status::Dispatched);
 }
 
@@ -77,7 +74,7 @@ pub async fn failures_use_up_no_crashes(subject: &impl Subject) {
     }
     claim(subject, 1, at(9)).await;
     let found = recover(subject, BESIDE, 100).await.1;
-    assert_eq!((found.rows[0].attempts, found.rows[0].crashes, found.dead), (11, 1, vec![]));
+    assert_eq!((found.rows[0].attempts, found.rows[0].crashes), (11, 1));
 }
 
 pub async fn a_row_that_ended_after_a_crash_is_an_ordinary_row_again(subject: &impl Subject) {

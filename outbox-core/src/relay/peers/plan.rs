@@ -31,6 +31,8 @@ pub(crate) struct Plan {
     pub(super) deferred: BTreeMap<EventName, String>,
     /// Those of them that wait for a program which isn't running.
     pub(super) awaited: BTreeMap<EventName, String>,
+    /// Whether a catch-up waits for a relay to finish it.
+    pub(in crate::relay) has_abandoned_catch_up: bool,
     /// The events that it claims from each table.
     open: [Vec<OpenRoute>; 2],
 }
@@ -57,6 +59,7 @@ impl Planner<'_> {
         let Self { control, router, .. } = self;
         let mut plan =
             Plan { version: control.version.clone(), queues: control.queues.clone(), ..Plan::default() };
+        plan.has_abandoned_catch_up = control.abandoned_catch_ups().next().is_some();
         let independent: Ids<'_> =
             router.subscribers().filter(|own| own.is_independent).map(|own| own.id).collect();
         plan.needed.extend(independent.iter().map(|id| (*id).to_owned()));

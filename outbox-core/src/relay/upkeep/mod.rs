@@ -1,4 +1,4 @@
-//! Background maintenance: renews leases, applies pauses, announces the relay and purges finished rows.
+//! Background maintenance: renews leases, applies pauses, announces the relay, finishes catch-ups and purges finished rows.
 //!
 //! It doesn't share the loop of claims, so that leases are renewed even if a claim hangs.
 
@@ -6,9 +6,10 @@ mod unhandled;
 
 use super::{config::Retention, gate::EarlyRetry, leases::LeaseKey, peers::Peers, shared::Shared};
 use crate::{
+    operate::{OperateError, finish_catch_up},
     store::{
         LOCK_TIMEOUT, OutboxStore, Purge, PurgeTarget, Renewal, RenewalReport, RetryFailing, STORE_TIMEOUT,
-        StoreError,
+        StoreError, StoreErrorKind,
         delivery::{Table, event_type_of},
         with_time_limit,
     },
@@ -44,6 +45,7 @@ impl<S: OutboxStore> Upkeep<S> {
             self.register(stop.clone()),
             self.check_setup(stop.clone()),
             self.retry_waiting(stop.clone()),
+            self.finish_catch_ups(stop.clone()),
             self.purge_and_report(stop)
         );
         let withdrawn = timeout(LAST_COURTESY, self.shared.store.withdraw(&self.shared.name)).await;
@@ -171,6 +173,34 @@ impl<S: OutboxStore> Upkeep<S> {
         Ok(())
     }
 
+    async fn finish_catch_ups(&self, mut stop: watch::Receiver<bool>) {
+        const OPERATION: &str = "finish a catch-up";
+        while sleep_unless_stopped(HEARTBEAT_INTERVAL, &mut stop).await {
+            if !self.peers.plan().has_abandoned_catch_up {
+                self.skip(OPERATION);
+                continue;
+            }
+            // Its last step is stored, so another relay can go on.
+            tokio::select! {
+                biased;
+                _ = stop.wait_for(|stop| *stop) => {}
+                () = Box::pin(self.attempt(OPERATION, self.finish_abandoned())) => {}
+            }
+        }
+    }
+
+    async fn finish_abandoned(&self) -> Result<(), StoreError> {
+        let control = self.peers.control().await?;
+        for job in control.abandoned_catch_ups() {
+            match finish_catch_up(&*self.shared.store, job.clone(), &control, self.shared.now).await {
+                Ok(()) => {}
+                Err(OperateError::Store(error)) => return Err(error),
+                Err(refusal) => return Err(StoreError::new(StoreErrorKind::Other, refusal.to_string())),
+            }
+        }
+        Ok(())
+    }
+
     async fn purge_and_report(&self, mut stop: watch::Receiver<bool>) {
         let mut unhandled = Unhandled::default();
         let mut pause = FIRST_PURGE.mul_f64(fastrand::f64());
@@ -191,9 +221,10 @@ impl<S: OutboxStore> Upkeep<S> {
         stop: &watch::Receiver<bool>,
     ) -> Result<(), StoreError> {
         let purge = Purge { target, older_than, limit: CHUNK, now: self.shared.now };
+        let limit = if self.shared.store.has_archive() { Duration::MAX } else { STORE_TIMEOUT };
         let mut deleted = 0;
         loop {
-            let purged = with_time_limit(STORE_TIMEOUT, self.shared.store.purge(&purge)).await?;
+            let purged = with_time_limit(limit, self.shared.store.purge(&purge)).await?;
             deleted += purged.rows;
             if purged.busy || purged.rows < u64::from(CHUNK) || *stop.borrow() {
                 break;

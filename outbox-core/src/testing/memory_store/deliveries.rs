@@ -1,16 +1,15 @@
-//! Hand-overs, the registry and catch-ups in memory.
+//! Hand-overs and the registry in memory.
 
 use super::{MemoryStore, Tables, is_expired, is_open};
 use crate::{
-    operate::{CatchUpStep, PastDelivery, PastRow},
-    row::{OperatorAction, OutboxRow, RowId, Status},
+    event::MessageId,
+    row::{OperatorAction, OutboxRow, RowId},
     store::{
         Ended, RegistryUpdate,
         delivery::{Table, queue_key, queue_name},
     },
 };
 use chrono::{DateTime, Utc};
-use std::collections::BTreeSet;
 
 impl MemoryStore {
     /// The deliveries, with their stored names and keys, in the order in which they were stored.
@@ -37,42 +36,30 @@ impl MemoryStore {
         (outbox.registry, outbox.queues) = (control.registry, control.queues);
         deleted
     }
-
-    /// Returns whether there may be more rows.
-    pub(super) fn catch_up_part(&self, step: &mut CatchUpStep<'_>) -> bool {
-        let now = self.at(step.now);
-        let (outbox, mut deliveries) = (self.lock(), self.table(Table::Deliveries));
-        let handler = step.request.handler;
-        let firsts = outbox.rows.values().filter(|row| row.replay == 0 && Some(row.id) > step.after);
-        let rows: Vec<_> = firsts.take(CatchUpStep::ROWS as usize).map(|row| outbox.past(row)).collect();
-        let leased = outbox.rows.values().filter(|row| row.lease.is_some());
-        let busy: BTreeSet<_> = leased.filter_map(|row| row.envelope.ordering_key.clone()).collect();
-        let is_copy = |copy: &OutboxRow, row: &OutboxRow| {
-            copy.envelope.message_id == row.envelope.message_id
-                && copy.envelope.event_type == queue_name(handler, &row.envelope.event_type)
-        };
-        let delivery = |id| {
-            let newest = deliveries.rows.values().rfind(|copy| is_copy(copy, &outbox.rows[&id]))?;
-            Some(PastDelivery::of(
-                newest.lease.is_some(),
-                newest.resolved_at.is_some(),
-                newest.operated.is_some(),
-                newest.last_error.as_ref().map(|(class, _)| *class),
-            ))
-        };
-        let chosen = step.choose(&rows, &busy, delivery);
-        for row in chosen.iter().filter(|_| !step.request.dry_run).map(|id| &outbox.rows[id]) {
-            deliveries.rows.retain(|_, copy| !is_copy(copy, row));
-            let operated =
-                Some(OperatorAction { by: step.by.to_owned(), reason: step.reason.map(str::to_owned) });
-            deliveries.add_delivery(handler, &OutboxRow { give_up_at: None, ..row.clone() }, operated, now);
-        }
-        step.after = rows.last().map(|row| row.id).or(step.after);
-        rows.len() == CatchUpStep::ROWS as usize
-    }
 }
 
 impl Tables {
+    /// Gives the deliveries of an earlier event with the id of this row another one, which it returns.
+    pub(super) fn free_id(&mut self, row: &OutboxRow) -> Option<MessageId> {
+        let mut new_id = None;
+        for OutboxRow { envelope, .. } in self.rows.values_mut() {
+            if envelope.message_id == row.envelope.message_id
+                && envelope.occurred_at != row.envelope.occurred_at
+            {
+                envelope.message_id = *new_id.get_or_insert_with(MessageId::new);
+            }
+        }
+        new_id
+    }
+
+    /// Gives a message that has got another id the records of its calls.
+    pub(super) fn copy_effects(&mut self, from: MessageId, to: MessageId) {
+        let effects = self.effects.iter().filter(|((id, _), _)| *id == from);
+        let copies: Vec<_> =
+            effects.map(|((_, handler), effect)| ((to, handler.clone()), effect.clone())).collect();
+        self.effects.extend(copies);
+    }
+
     /// Copies a row of the outbox for a handler, unless that has a delivery of the message.
     pub(super) fn add_delivery(
         &mut self,
@@ -108,18 +95,5 @@ impl Tables {
             self.give_turn(key, now);
         }
         deleted.len() as u64
-    }
-
-    fn past(&self, row: &OutboxRow) -> PastRow {
-        let newest = self.of_message(&row.envelope).next_back().unwrap_or(row);
-        PastRow {
-            id: row.id,
-            event: row.envelope.event_name(),
-            key: row.envelope.ordering_key.clone(),
-            finished_at: if row.status == Status::Dead { row.resolved_at } else { row.finished_at },
-            is_dispatched: newest.status == Status::Dispatched,
-            progress: newest.progress.clone(),
-            is_leased: row.lease.is_some(),
-        }
     }
 }

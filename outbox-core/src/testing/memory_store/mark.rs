@@ -28,15 +28,22 @@ impl MemoryStore {
             lost += dropped;
             for Mark { id, transition, is_replay, .. } in writable {
                 let Some(row) = tables.rows.get_mut(&id) else { continue };
+                let (message, mut new_id) = (row.envelope.message_id, None);
                 for handler in transition.handed_over() {
-                    self.table(Table::Deliveries).add_delivery(handler, row, None, now);
+                    let mut deliveries = self.table(Table::Deliveries);
+                    new_id = new_id.or(deliveries.free_id(row));
+                    deliveries.add_delivery(handler, row, None, now);
                 }
                 let failed = apply(row, &transition, now);
+                if let Some(new_id) = new_id {
+                    tables.copy_effects(message, new_id);
+                }
                 if matches!(transition.of_row(), Transition::Dispatched | Transition::Deleted) && is_replay {
                     tables.resolve_earlier(id, now);
                 }
                 if *transition.of_row() == Transition::Deleted {
                     tables.rows.remove(&id);
+                    tables.deleted_until = tables.deleted_until.max(Some(now));
                 }
                 tables.record(failed);
             }

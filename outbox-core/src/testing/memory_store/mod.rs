@@ -1,7 +1,9 @@
 //! An outbox in memory, for tests. The SQL stores are compared with it.
 
 mod append;
+mod catch_up;
 mod deliveries;
+mod erase;
 mod history;
 mod inbound;
 mod list;
@@ -16,15 +18,14 @@ pub use history::HistoryEntry;
 use crate::{
     consume::Positions,
     event::{EventName, MessageId},
-    row::{
-        ClaimedRow, DeadLetter, ErrorClass, FailedAttempt, HandlerState, Lease, OutboxRow, Recovery, RowId,
-        Status,
-    },
+    row::{ClaimedRow, ErrorClass, FailedAttempt, HandlerState, Lease, OutboxRow, Recovery, RowId, Status},
     store::{
         Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, FENCE, HandlerSets, LiveRelay,
         Mark, MarkReport, OutboxStore, Pause, PauseEntry, PermitRequest, Permits, Purge, PurgeReport,
         PurgeTarget, Registry, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport, Selection,
-        StoreError, delivery::Table,
+        StoreError,
+        catch_up::{Job, Step},
+        delivery::Table,
     },
 };
 use chrono::{DateTime, TimeDelta, Utc};
@@ -70,6 +71,10 @@ struct Tables {
     permits: BTreeMap<String, i64>,
     /// By message and handler. They aren't purged.
     effects: BTreeMap<(MessageId, String), Effect>,
+    /// By their ids.
+    catch_ups: BTreeMap<String, Job>,
+    /// Rows that were dispatched before this time may be deleted.
+    deleted_until: Option<DateTime<Utc>>,
     last_id: i64,
 }
 
@@ -188,8 +193,12 @@ impl OutboxStore for MemoryStore {
         let Some(before) = self.at(purge.now).checked_sub_signed(age) else {
             return Ok(PurgeReport::default());
         };
-        let mut rows = 0;
+        let (mut rows, deletes_events) =
+            (0, matches!(purge.target, PurgeTarget::Dispatched | PurgeTarget::Resolved));
         for mut tables in Table::ALL.into_iter().map(|table| self.table(table)) {
+            if deletes_events && !tables.catch_ups.is_empty() {
+                return Ok(PurgeReport { rows: 0, busy: true });
+            }
             let limit = purge.limit as usize - rows;
             rows += if purge.target == PurgeTarget::History {
                 tables.purge_history(before, limit)
@@ -198,6 +207,11 @@ impl OutboxStore for MemoryStore {
             };
         }
         Ok(PurgeReport { rows: rows as u64, busy: false })
+    }
+
+    async fn catch_up_step(&self, step: &mut Step) -> Result<(), StoreError> {
+        self.make_step(step);
+        Ok(())
     }
 
     async fn retry_failing(&self, request: &RetryFailing<'_>) -> Result<RetryReport, StoreError> {
@@ -308,6 +322,7 @@ impl Tables {
         control.relays = live.map(|(relay, _)| relay.clone()).collect();
         (control.version, control.at) = (self.relays_version.to_string(), now);
         (control.registry, control.queues) = (self.registry.clone(), self.queues.clone());
+        control.catch_ups = self.catch_ups.values().cloned().collect();
         control.programs = self.programs.clone();
         control.programs.insert(FENCE.to_owned(), self.fence.clone());
         control.completed()
@@ -330,6 +345,9 @@ impl Tables {
         };
         let old: Vec<_> = self.rows.values().filter(is_old).map(|row| row.id).take(limit).collect();
         self.rows.retain(|id, _| !old.contains(id));
+        if target == PurgeTarget::Dispatched && !old.is_empty() {
+            self.deleted_until = self.deleted_until.max(Some(before));
+        }
         old.len()
     }
 
@@ -379,28 +397,15 @@ impl Tables {
     /// Applies the decisions about rows of crashed relays.
     fn apply_recovery(&mut self, selection: &Selection<'_>, now: DateTime<Utc>, claimed: &mut Claimed) {
         claimed.needs_idle_relay |= selection.needs_idle_relay;
-        for id in &selection.reset {
-            self.rows.get_mut(id).map(reset);
-        }
-        for id in selection.crashed.iter().chain(&selection.dead) {
+        for id in &selection.crashed {
             let Some(row) = self.rows.get_mut(id) else { continue };
             let relay = row.lease.as_ref().map(|lease| lease.claimed_by.clone()).unwrap_or_default();
             let entry = HistoryEntry::new(*id, row.attempts, relay, FailedAttempt::lost(), now);
             row.crashes += 1;
-            if selection.dead.contains(id) {
-                row.crashes -= 1;
-                finish(row, Status::Dead, now);
-                row.last_error = Some((entry.failed.class, entry.failed.error.clone()));
-                claimed.dead.push(DeadLetter {
-                    id: row.id,
-                    message: Some(Box::new(row.envelope.clone())),
-                    attempts: row.attempts,
-                    class: entry.failed.class,
-                    error: entry.failed.error.clone(),
-                    handler: None,
-                });
-            }
             self.record([entry]);
+        }
+        for id in &selection.reset {
+            self.rows.get_mut(id).map(reset);
         }
     }
 

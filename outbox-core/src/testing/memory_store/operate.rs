@@ -4,11 +4,11 @@ use super::{HistoryEntry, MemoryStore, Tables, finish};
 use crate::{
     event::MessageId,
     operate::{
-        BlockedKey, CatchUpStep, ListPage, ListRequest, OperateError, OutboxOperator, PublishAgain,
-        RowDetails, RowState, Signals, list_both, only_for_events,
+        BlockedKey, Erase, ListPage, ListRequest, OperateError, OutboxOperator, PublishAgain, RowDetails,
+        RowState, Signals, list_both, only_for_events,
     },
     row::{ErrorClass, FailedAttempt, HandlerState, OperatorAction, OutboxRow, RowId, Status},
-    store::{OutboxStore, Pause, PauseEntry, StoreError, delivery::Table},
+    store::{EffectState, OutboxStore, Pause, PauseEntry, StoreError, delivery::Table, shown_as_uncertain},
 };
 use chrono::{DateTime, Utc};
 
@@ -32,8 +32,11 @@ impl MemoryStore {
     ) -> Result<RowId, OperateError> {
         OperateError::check_texts(by, reason)?;
         let now = self.now();
+        let mut repeated = Vec::new();
         let replay = self.act(id, |tables, id| {
             let mut dead = tables.permitted(id, now, RowState::replay)?.clone();
+            let shown = shown_as_uncertain(dead.last_error.map(|(class, _)| class), &dead.progress);
+            repeated.extend(shown.into_iter().map(|handler| (dead.envelope.message_id, handler)));
             dead.progress.retain(|_, state| !all_handlers && *state != HandlerState::Refused);
             Ok(tables.insert(|id| OutboxRow {
                 replay: dead.replay + 1,
@@ -43,6 +46,9 @@ impl MemoryStore {
                 ..OutboxRow::pending(id, dead.envelope, now)
             }))
         });
+        self.lock()
+            .effects
+            .retain(|call, effect| effect.state != EffectState::Uncertain || !repeated.contains(call));
         replay.map(|new| Table::of(id).id(new))
     }
 }
@@ -95,8 +101,8 @@ impl OutboxOperator for MemoryStore {
         request.catch_up(self, by, reason).await
     }
 
-    async fn catch_up_step(&self, step: &mut CatchUpStep<'_>) -> Result<bool, StoreError> {
-        Ok(self.catch_up_part(step))
+    async fn erase_messages(&self, request: &Erase<'_>, messages: &[MessageId]) -> Result<u64, StoreError> {
+        Ok(self.erase_free(request, messages))
     }
 
     async fn skip_at(

@@ -12,7 +12,6 @@ for_each_database! {
     a_list_is_continued_through_both_tables,
     dead_deliveries_are_replayed_by_id_and_in_bulk,
     the_deliveries_of_a_handler_are_skipped,
-    the_statements_of_the_docs_erase_a_customer_in_all_tables,
 }
 
 fn texts(rows: &Value, key: &str) -> Vec<String> {
@@ -97,24 +96,4 @@ async fn the_deliveries_of_a_handler_are_skipped(database: &TestDatabase) {
     assert_eq!(database.count(SKIPPED).await, 3);
     outbox(database, &["skip", "--handler", "fax.send", "--live", "--yes"]).await.success();
     assert_eq!(database.count(SKIPPED).await, 5);
-}
-
-async fn the_statements_of_the_docs_erase_a_customer_in_all_tables(database: &TestDatabase) {
-    handed_over(database).await;
-    let page = include_str!("../../../../docs/personal-data.md").replace("'7'", "'1'");
-    let script = page.split("```sql\n").nth(1).unwrap().split("```").next().unwrap();
-    for state in ["--live", "--replayable"] {
-        let open =
-            outbox(database, &["list", "--aggregate", "customer/1", state, "--json"]).await.success().json();
-        outbox(database, &["skip", &texts(&open["rows"], "id")[0], "--yes"]).await.success();
-    }
-    for statement in script.split_inclusive(";\n") {
-        execute(database, statement).await;
-    }
-    for (table, others) in [("outbox", 2), ("outbox_deliveries", 3)] {
-        let own = database.count(&format!("{table} WHERE aggregate_id = '1'")).await;
-        assert_eq!((own, database.count(table).await), (0, others), "{table}");
-    }
-    let of_customer = "outbox_delivery_attempts WHERE message_id NOT IN (SELECT message_id FROM outbox)";
-    assert_eq!((database.count(of_customer).await, database.count("outbox_delivery_attempts").await), (0, 1));
 }

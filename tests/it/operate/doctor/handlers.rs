@@ -131,8 +131,6 @@ async fn deliveries_of_an_event_that_was_deleted_by_hand_are_reported_with_a_fix
         of_code(&after(database, 0).await, "event-erased").first().map(|finding| finding.fix.clone())
     };
     execute(&database.db, "DELETE FROM outbox WHERE aggregate_id = '1'").await;
-    assert_eq!(fix().await, None, "a purge deletes the oldest event too");
-    execute(&database.db, "DELETE FROM outbox WHERE aggregate_id = '3'").await;
     let text = fix().await.unwrap();
     let skip: Vec<_> = quoted(&text)[0].split(' ').skip(1).chain(["--yes"]).collect();
     outbox(database, &skip).await.success();
@@ -141,6 +139,8 @@ async fn deliveries_of_an_event_that_was_deleted_by_hand_are_reported_with_a_fix
     for statement in erase.split("; ") {
         execute(&database.db, statement).await;
     }
-    assert_eq!(database.count("outbox_deliveries WHERE aggregate_id = '3'").await, 0);
-    assert_eq!((database.count("outbox_deliveries").await, fix().await), (4, None));
+    assert_eq!(database.count("outbox_deliveries WHERE aggregate_id = '1'").await, 0);
+    assert_eq!((database.count("outbox_deliveries").await, fix().await), (3, None));
+    outbox(database, &["purge", "--older-than", "0s", "--yes"]).await.success();
+    assert_eq!((database.count("outbox").await, fix().await), (0, None), "a purge leaves deliveries too");
 }

@@ -176,19 +176,17 @@ fn take(
     let request = request(world);
     let mut selection = Selection::new(&request, recovery);
     selection.choose(&keys, rows, each(&queue, locked));
-    for id in selection.reset.iter().chain(&selection.dead).map(|id| index(*id)) {
+    for id in selection.reset.iter().map(|id| index(*id)) {
         disown(&mut state.relays, id);
     }
     for id in &selection.reset {
         let row = &mut state.rows[usize::from(index(*id))];
         (row.status, row.is_expired, row.attempts) = (Status::Pending, false, row.attempts.saturating_sub(1));
     }
-    for id in &selection.dead {
-        let row = &mut state.rows[usize::from(index(*id))];
-        (row.status, row.is_expired) = (Status::Dead, false);
-    }
     for id in &selection.crashed {
-        state.rows[usize::from(index(*id))].crashes += 1;
+        // All numbers above the limit mean the same.
+        let row = &mut state.rows[usize::from(index(*id))];
+        row.crashes += u8::from(u32::from(row.crashes) < world.max_crashes);
     }
     own(&mut state, me, &selection.claimed)?;
     let left = keys.iter().filter(|key| !selection.has_emptied(key, &queue)).map(|key| number(key));

@@ -7,7 +7,7 @@ use super::{
 use outbox_core::{
     Envelope, ErrorClass, MessageId, RetryPolicy, RowId, Status,
     operate::RowState,
-    spi::{ClaimedRow, Failure, HandlerReport, Progress, Transition, decide},
+    spi::{ClaimedRow, Failure, HandlerReport, Progress, Transition, decide, isolation},
 };
 use std::{sync::LazyLock, time::Duration};
 
@@ -73,7 +73,14 @@ fn runs(world: &World, state: &State, who: u8, reached: &mut Vec<(Step, Reached)
                 reached.push((Step(name, who, entry.row), result));
             };
             let place = (usize::from(who), r, e);
+            let crashes = state.rows[usize::from(entry.row)].crashes.into();
             match entry.stage {
+                Stage::Waiting if is_first && isolation(crashes, world.max_crashes).is_none() => {
+                    step("ends without a call", &|next| {
+                        end(world, next, place, Ending::Dead);
+                        Ok(())
+                    });
+                }
                 Stage::Waiting if is_first && entry.in_time => step("starts", &|next| {
                     start(next, place);
                     Ok(())

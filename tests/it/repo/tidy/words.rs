@@ -80,7 +80,9 @@ fn each_concept_has_one_name() {
     for File { path, text } in sources() {
         for (number, line) in code(&text) {
             for part in declared(line).map(parts).unwrap_or_default() {
-                if let Some(ours) = words.get(part.as_str()) {
+                // A catch-up is stored as a job.
+                let is_catch_up = path.ends_with("/store/job.rs") || path.ends_with("/store/catch_up.rs");
+                if let Some(ours) = words.get(part.as_str()).filter(|_| !(is_catch_up && part == "job")) {
                     found.push(format!("{path}:{number}: use {ours:?} instead of {part:?}"));
                 }
             }

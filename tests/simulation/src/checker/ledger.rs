@@ -155,8 +155,11 @@ impl Ledger {
         let place = self.place(number);
         self.events[place].called.insert(handler);
         let [mut earlier, _] = self.neighbours(place);
+        // Between two steps of a catch-up, the deliveries that it has replaced are behind those that it hasn't reached.
+        let is_catching_up = self.repeating.values().any(|(other, _)| *other == handler);
         if let Some(Account { number: earlier, .. }) =
             earlier.find(|earlier| earlier.holds_up(handler) && !before.contains(&earlier.number))
+            && !is_catching_up
         {
             let text = format!("is called with event {number} before it got event {earlier}");
             return Err(self.violation(Broken::OutOfOrder, handler, &text));

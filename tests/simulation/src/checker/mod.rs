@@ -207,6 +207,7 @@ impl Checker {
                 self.ledger(side).skip(number, handlers);
             }
             Entry::Died(side, number, ref handlers) => self.ledger(side).die(number, handlers),
+            Entry::Withheld(process, number, ref handlers) => self.check_dead(process, number, handlers)?,
             Entry::Claimed(process, handler, number)
                 if self.times.is_over(time, process.program.side(), number) =>
             {
@@ -225,6 +226,25 @@ impl Checker {
             | Entry::Note(_) => {}
         }
         Ok(())
+    }
+
+    /// An independent handler shares no dead letter with others, whatever the cause. After a fault of the store, it can lack a queue.
+    fn check_dead(&self, process: Process, number: usize, handlers: &[Handler]) -> Result<(), Violation> {
+        let (build, event) = (&self.builds[&process], self.events[&number]);
+        let ledger = &self.ledgers[process.program.side() as usize];
+        let is_withheld = |handler: &Handler| {
+            build.independent.contains(handler)
+                && handlers.contains(handler)
+                && ledger.owed(number).contains(handler)
+                && (build.reads_v2 || !event.is_v2)
+        };
+        match build.handlers_of(event.kind).find(is_withheld) {
+            Some(handler) if !event.expires && !ledger.disturbed.contains(&process) => Err(Violation::new(
+                Broken::HeldUp,
+                format!("{process} makes event {number} a dead letter without a delivery for {handler:?}"),
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// The exception of promise 3. A late effect has to keep the order, unless its token reveals it or the event has lost its place.

@@ -1,0 +1,64 @@
+//! `outbox erase`.
+
+use super::{Context, filter};
+use crate::{
+    args,
+    failure::{Exit, Failure},
+    table::{cell, count},
+};
+use outbox_core::{
+    OutboxOperator,
+    operate::{Erase, EraseReport},
+};
+use serde_json::{Value, json};
+
+/// Maximum number of rows that are named if they are left.
+const NAMED_ROWS: usize = 20;
+
+/// The type and the id, read as `outbox list --aggregate` reads them.
+pub(super) fn aggregate(args: &args::Erase) -> Result<(String, String), Failure> {
+    let filter =
+        filter::parse(&args::Filter { aggregate: Some(args.aggregate.clone()), ..args::Filter::default() })?;
+    let both = filter.aggregate_type.zip(filter.aggregate_id);
+    both.ok_or_else(|| Failure::usage("--aggregate needs a type and an id, such as customer/7"))
+}
+
+pub(super) async fn run(context: &mut Context<'_>, args: &args::Erase) -> Result<Exit, Failure> {
+    let (aggregate_type, aggregate_id) = aggregate(args)?;
+    let mut request = Erase::new(&aggregate_type, &aggregate_id);
+    let events = |report: &EraseReport| {
+        let (events, aggregate) = (count(report.events, "event"), cell(&args.aggregate));
+        format!("{events} of {aggregate}, with {} that some handler hasn't had", report.undelivered)
+    };
+    if args.dry_run || !args.yes {
+        request.dry_run = true;
+        let counted = context.target.store.erase(&request).await?;
+        if args.dry_run || counted.events == 0 {
+            context.print(|| format!("would delete {}", events(&counted)), || to_json(&counted, true));
+            return Ok(Exit::Success);
+        }
+        context.console.confirm(&format!(
+            "In {}, this deletes {}.\nIt includes their deliveries, failed attempts and receipts, and archives nothing.",
+            context.target.url,
+            events(&counted)
+        ))?;
+    }
+    request.dry_run = false;
+    let report = context.target.store.erase(&request).await?;
+    context.print(|| format!("deleted {}", events(&report)), || to_json(&report, false));
+    if report.left.is_empty() {
+        return Ok(Exit::Success);
+    }
+    let named: Vec<_> = report.left.iter().take(NAMED_ROWS).map(ToString::to_string).collect();
+    Err(Failure::refused(format!(
+        "{} left, because relays are handling their events or they can't be read: {}{}; repeat the command, if necessary after `outbox pause --all`",
+        count(report.left.len() as u64, "row"),
+        named.join(", "),
+        if report.left.len() > NAMED_ROWS { " and more" } else { "" }
+    )))
+}
+
+fn to_json(report: &EraseReport, dry_run: bool) -> Value {
+    let left: Vec<_> = report.left.iter().map(|id| id.0).collect();
+    json!({ "dry_run": dry_run, "count": report.events, "undelivered": report.undelivered, "left": left })
+}

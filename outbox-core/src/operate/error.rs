@@ -1,0 +1,174 @@
+//! Why an action of an operator is refused, and the checks of its texts.
+
+use super::LeftOut;
+use crate::{
+    event::EventName,
+    row::{MAX_REASON, RowId, Status},
+    store::{Pause, StoreError},
+};
+
+/// An operator action that was refused or failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum OperateError {
+    /// The row doesn't exist.
+    #[error("outbox row {0} not found; it may have been purged")]
+    NotFound(RowId),
+    /// The row's state doesn't allow the action.
+    #[error("outbox row {id} is {status}, {problem}")]
+    State {
+        /// The row.
+        id: RowId,
+        /// Its status.
+        status: Status,
+        /// Why the action is not allowed, and what to do instead.
+        problem: &'static str,
+    },
+    /// The operator's name, the reason or the paused name cannot be stored.
+    #[error("{what} must have 1 to {limit} characters and no NUL")]
+    Text {
+        /// Which text.
+        what: &'static str,
+        /// Maximum length.
+        limit: usize,
+    },
+    /// A pause named a single version of an event.
+    #[error("all versions of an event are paused together; use {} instead of {event}", event.name)]
+    Version {
+        /// The event.
+        event: EventName,
+    },
+    /// No live relay has this publication, or it doesn't send the event.
+    #[error("no live relay has a publication {id:?}{}; check the name, and start a relay with it",
+        event.as_ref().map(|event| format!(" that sends {event}")).unwrap_or_default())]
+    Publication {
+        /// The id.
+        id: String,
+        /// The wanted event.
+        event: Option<String>,
+    },
+    /// More events match than the limit allows.
+    #[error(
+        "more than {limit} events match, so nothing was changed; choose a shorter time, or raise the limit"
+    )]
+    TooMany {
+        /// The limit.
+        limit: u32,
+    },
+    /// The store failed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// No handler has this id.
+    #[error("no relay has registered a handler {id:?}; {}", instead(nearest.as_deref(), "start a relay with it"))]
+    Handler {
+        /// The id.
+        id: String,
+        /// The most similar one that is known.
+        nearest: Option<String>,
+    },
+    /// The handler isn't owed this event, or is retired.
+    #[error("handler {id} isn't subscribed to {}; {}", event.as_deref().unwrap_or("any event"),
+        instead(nearest.as_deref(), "start a relay with it"))]
+    NotOwed {
+        /// The handler.
+        id: String,
+        /// The wanted event.
+        event: Option<String>,
+        /// The most similar one that it reads.
+        nearest: Option<String>,
+    },
+    /// A handler can't be retired, because it runs.
+    #[error(
+        "a running relay still has handler {id}; deploy a build without it first, or pause it with `outbox pause`"
+    )]
+    Running {
+        /// The handler.
+        id: String,
+    },
+    /// Deliveries can't be made, because relays run that would overtake them.
+    #[error("relays of an older version of this library are running ({}); upgrade or stop them first", relays.join(", "))]
+    OldRelays {
+        /// Their names.
+        relays: Vec<String>,
+    },
+    /// Some events weren't published again.
+    #[error("{events} events are published again, but not all of {} ordering keys, which relays were handling for a minute; relays keep trying", keys.len())]
+    BusyKeys {
+        /// The number of events that are published again.
+        events: u64,
+        /// The keys.
+        keys: Vec<String>,
+    },
+    /// A pause named a pattern, which would pause nothing.
+    #[error(
+        "{name:?} is a pattern, and a pause needs a whole name; `outbox pause` pauses each name that matches"
+    )]
+    Pattern {
+        /// The pattern.
+        name: String,
+    },
+    /// Some events that are kept weren't published again.
+    #[error("{events} events are published again, but {} are left out: {left_out}", left_out.count)]
+    LeftOut {
+        /// The number of events that are published again.
+        events: u64,
+        /// The others.
+        left_out: LeftOut,
+    },
+    /// Another process has continued a catch-up, because this one was too slow, or another one of the handler has begun.
+    #[error(
+        "a relay or another command has continued the catch-up of {id}, and finishes it; a dry run names the events that it leaves out"
+    )]
+    TakenOver {
+        /// The handler.
+        id: String,
+    },
+}
+
+fn instead(nearest: Option<&str>, otherwise: &str) -> String {
+    nearest.map_or_else(|| otherwise.to_owned(), |nearest| format!("did you mean {nearest:?}?"))
+}
+
+/// Maximum length of an operator's name, in characters.
+const MAX_BY: usize = 200;
+/// Maximum length of an event name or a handler id, in bytes.
+const MAX_PAUSED: usize = 200;
+
+impl OperateError {
+    /// Checks the operator's name and reason before anything is written.
+    ///
+    /// # Errors
+    ///
+    /// [`OperateError::Text`].
+    #[doc(hidden)]
+    pub fn check_texts(by: &str, reason: Option<&str>) -> Result<(), Self> {
+        let fits = |text: &str, limit| (1..=limit).contains(&text.chars().count()) && !text.contains('\0');
+        if !fits(by, MAX_BY) {
+            return Err(Self::Text { what: "the operator's name", limit: MAX_BY });
+        }
+        if reason.is_some_and(|reason| !fits(reason, MAX_REASON)) {
+            return Err(Self::Text { what: "the reason", limit: MAX_REASON });
+        }
+        Ok(())
+    }
+
+    /// Rejects names that can't match any event or handler, so that no pause is silently without effect.
+    ///
+    /// # Errors
+    ///
+    /// [`OperateError::Text`], [`OperateError::Version`].
+    #[doc(hidden)]
+    pub fn check_pause(pause: &Pause) -> Result<(), Self> {
+        let name = pause.name();
+        if !(1..=MAX_PAUSED).contains(&name.len()) || name.contains('\0') {
+            return Err(Self::Text { what: "the paused name", limit: MAX_PAUSED });
+        }
+        if *pause != Pause::All && name.contains('*') {
+            return Err(Self::Pattern { name: name.to_owned() });
+        }
+        match name.parse() {
+            Ok(event) if matches!(pause, Pause::Event(_)) => Err(Self::Version { event }),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! The steps of catch-ups in memory.
+
+use super::{MemoryStore, Tables, is_open};
+use crate::{
+    row::{OperatorAction, OutboxRow, Status},
+    store::{
+        catch_up::{Job, Past, PastRow, Reached, Step},
+        delivery::{Table, queue_name},
+    },
+};
+use std::collections::BTreeSet;
+
+impl MemoryStore {
+    pub(super) fn make_step(&self, step: &mut Step) {
+        let now = self.at(step.now);
+        let (mut outbox, mut deliveries) = (self.lock(), self.table(Table::Deliveries));
+        let Job { id, token, handler, by, reason, after, .. } = step.job.clone();
+        if step.is_stored && outbox.catch_ups.get(&id).is_none_or(|stored| stored.token != token) {
+            step.reached = Reached::TakenOver;
+            return;
+        }
+        let firsts = outbox.rows.values().filter(|row| row.replay == 0 && Some(row.id.0) > after);
+        let rows: Vec<_> = firsts.take(step.rows as usize).map(|row| outbox.past(row)).collect();
+        let leased = outbox.rows.values().filter(|row| row.lease.is_some());
+        let busy: BTreeSet<_> = leased.filter_map(|row| row.envelope.ordering_key.clone()).collect();
+        let is_copy = |copy: &OutboxRow, row: &OutboxRow| {
+            (copy.envelope.message_id, copy.envelope.occurred_at)
+                == (row.envelope.message_id, row.envelope.occurred_at)
+                && copy.envelope.event_type == queue_name(&handler, &row.envelope.event_type)
+        };
+        let delivery =
+            |id| deliveries.rows.values().rfind(|copy| is_copy(copy, &outbox.rows[&id])).map(state);
+        let chosen = step.choose(&rows, &busy, outbox.deleted_until, delivery);
+        for id in chosen.iter().filter(|_| !step.dry_run) {
+            let row = OutboxRow { give_up_at: None, ..outbox.rows[id].clone() };
+            deliveries.rows.retain(|_, copy| !is_copy(copy, &row));
+            if let Some(new_id) = deliveries.free_id(&row) {
+                outbox.copy_effects(row.envelope.message_id, new_id);
+            }
+            deliveries.add_delivery(
+                &handler,
+                &row,
+                Some(OperatorAction { by: by.clone(), reason: reason.clone() }),
+                now,
+            );
+        }
+        step.advance(&rows);
+        outbox.catch_ups.remove(&id);
+        if step.is_stored {
+            step.job.stored_at = now;
+            outbox.catch_ups.insert(id, step.job.clone());
+        }
+    }
+}
+
+impl Tables {
+    fn past(&self, row: &OutboxRow) -> PastRow {
+        let newest = self.of_message(&row.envelope).next_back().unwrap_or(row);
+        let is_dead = row.status == Status::Dead;
+        PastRow {
+            id: row.id,
+            event: row.envelope.event_name(),
+            key: row.envelope.ordering_key.clone(),
+            ended_at: if is_dead { row.resolved_at } else { row.finished_at },
+            died_at: row.finished_at.filter(|_| is_dead),
+            state: state(newest),
+            progress: newest.progress.clone(),
+        }
+    }
+}
+
+fn state(row: &OutboxRow) -> Past {
+    let class = row.last_error.as_ref().map(|(class, _)| *class);
+    Past::of(row.lease.is_some(), !is_open(row), class, row.operated.as_ref().map(|action| &*action.by))
+}

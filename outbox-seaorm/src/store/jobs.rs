@@ -1,0 +1,42 @@
+//! The catch-ups that haven't ended. They are rows of `outbox_control`, with their tokens in `set_by`.
+
+use super::SeaOrmStore;
+use crate::sql::template::Params;
+use outbox_core::spi::catch_up::Step;
+use sea_orm::{ConnectionTrait, DbErr};
+use serde_json::json;
+
+/// A purge holds this row while it looks for jobs and deletes. So none deletes events after a job's first step has read them.
+pub(super) const LOCK_PURGES: &str =
+    "SELECT name FROM {control} WHERE kind = 'lock' AND name = 'purge'{lock}";
+
+const LOCK: &str =
+    "SELECT name FROM {control} WHERE kind = 'catch-up' AND name = :id AND set_by = :token{lock}";
+
+const WRITE: &str = "INSERT INTO {control} (kind, name, value, set_by, updated_at)
+    VALUES ('catch-up', :id, {json :job}, :token, :now)
+    {on_conflict kind, name} value = {new value}, set_by = {new set_by}, updated_at = {new updated_at}";
+
+const DELETE: &str = "DELETE FROM {control} WHERE kind = 'catch-up' AND name = :id";
+
+const ANY: &str = "SELECT name FROM {control} WHERE kind = 'catch-up' LIMIT 1";
+
+fn params(store: &SeaOrmStore, step: &Step) -> Params {
+    store.now().with("id", &*step.job.id).with("token", &*step.job.token)
+}
+
+/// Begins a step. Returns `false` if another process has made it.
+pub(super) async fn lock(store: &SeaOrmStore, tx: &impl ConnectionTrait, step: &Step) -> Result<bool, DbErr> {
+    let sql = if step.is_stored { LOCK } else { LOCK_PURGES };
+    Ok(tx.query_one_raw(store.statement(sql, &params(store, step))).await?.is_some() || !step.is_stored)
+}
+
+/// Stores the job after a step, or deletes it after its last one.
+pub(super) async fn write(store: &SeaOrmStore, tx: &impl ConnectionTrait, step: &Step) -> Result<(), DbErr> {
+    let params = params(store, step).with("job", json!(step.job).to_string());
+    store.execute(tx, if step.is_stored { WRITE } else { DELETE }, &params).await.map(drop)
+}
+
+pub(super) async fn any(store: &SeaOrmStore, db: &impl ConnectionTrait) -> Result<bool, DbErr> {
+    Ok(db.query_one_raw(store.statement(ANY, &Params::default())).await?.is_some())
+}

@@ -1,0 +1,214 @@
+//! Catch-ups, replays and erasures where they meet crashes, skips and purges.
+
+use chrono::DateTime;
+use outbox_core::{
+    AtMostOnce, ErrorClass, HandlerError, OutboxOperator, OutboxStore, Relay, RelayConfig, Router,
+    RouterBuilder, RowId,
+    operate::CatchUp,
+    spi::catch_up::{Job, Step},
+    testing::MemoryStore,
+};
+use outbox_seaorm::{
+    SeaOrmStore,
+    doctor::{self, DoctorOptions},
+};
+use outbox_tests::{
+    command::outbox,
+    database::TestDatabase,
+    events::{OrderPlaced, placed, placed_many},
+    for_each_database,
+    handed_over::{announce, deliveries, handed_over},
+    running::Running,
+    subject::{Sql, Subject},
+    wait::until,
+};
+use serde_json::json;
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+for_each_database! {
+    crashes_hide_no_uncertain_effect_and_no_event_from_an_independent_handler,
+    a_catch_up_that_leaves_out_an_event_names_it_and_fails,
+    a_catch_up_that_was_interrupted_is_reported_and_ended_by_the_next_one,
+    erase_asks_and_deletes_an_aggregate_from_all_tables,
+}
+
+/// The handlers that were called.
+#[derive(Clone, Default)]
+struct Calls(Arc<Mutex<Vec<&'static str>>>);
+
+impl Calls {
+    fn add(&self, handler: &'static str) {
+        self.0.lock().unwrap().push(handler);
+    }
+
+    fn of(&self, handler: &str) -> usize {
+        self.0.lock().unwrap().iter().filter(|called| **called == handler).count()
+    }
+
+    /// The first payment is uncertain, and `tests.render` never ends until it is fixed.
+    fn router(&self, is_fixed: bool) -> RouterBuilder {
+        let (pay, render, index) = (self.clone(), self.clone(), self.clone());
+        let pay = move |_: OrderPlaced, _: AtMostOnce| {
+            pay.add("pay");
+            std::future::ready(if pay.of("pay") == 1 {
+                Err(HandlerError::uncertain("no answer"))
+            } else {
+                Ok(())
+            })
+        };
+        let render = move |_: OrderPlaced| {
+            render.add("render");
+            async move { if is_fixed { Ok::<_, HandlerError>(()) } else { std::future::pending().await } }
+        };
+        let index = move |_: OrderPlaced| {
+            index.add("index");
+            std::future::ready(Ok::<_, HandlerError>(()))
+        };
+        let router = Router::builder().on("tests.pay", pay).on("tests.render", render);
+        router.on("tests.index", index).independent("tests.index")
+    }
+}
+
+async fn crashes_hide_no_uncertain_effect_and_no_event_from_an_independent_handler(database: &TestDatabase) {
+    let (subject, calls) = (Sql::new(database), Calls::default());
+    let [id] = subject.append(&[placed(1)]).await.try_into().unwrap();
+    let relay = |is_fixed| {
+        let config = RelayConfig { max_crashes: 2, ..RelayConfig::default() };
+        Relay::new(subject.store().clone(), calls.router(is_fixed).build().unwrap()).with_config(config)
+    };
+    let later = |hours| Some(chrono::Utc::now() + Duration::from_hours(hours));
+    for crash in 1..=2 {
+        let relay = relay(false);
+        tokio::select! {
+            ended = relay.pass_at(later(crash as u64)) => unreachable!("the call hangs: {ended:?}"),
+            () = until("it is called", async || calls.of("render") == crash) => {}
+        }
+    }
+    assert_eq!(relay(false).pass_at(later(3)).await.unwrap().dead, 1);
+    let dead = subject.row_by_id(id).await;
+    assert_eq!((dead.last_error.unwrap().0, dead.attempts), (ErrorClass::Uncertain, 2));
+    relay(true).pass_at(later(4)).await.unwrap();
+    let replayed = outbox(database, &["replay", "--all", "--yes"]).await.success();
+    assert!(replayed.err.contains("1 uncertain dead letter left out"), "{replayed:?}");
+    relay(true).pass_at(later(5)).await.unwrap();
+    assert_eq!(["pay", "render", "index"].map(|handler| calls.of(handler)), [1, 2, 1]);
+
+    outbox(database, &["replay", &id.to_string()]).await.success();
+    relay(true).pass_at(later(6)).await.unwrap();
+    assert_eq!(["pay", "render", "index"].map(|handler| calls.of(handler)), [2, 3, 1]);
+}
+
+/// As a relay of release `6fa3949` leaves such a row.
+#[tokio::test(start_paused = true)]
+async fn the_replay_of_a_dead_letter_of_another_class_is_no_consent() {
+    let (store, calls) = (MemoryStore::default(), Calls::default());
+    store.append_envelopes(&[placed(1)]).unwrap();
+    let crashing = Relay::new(store.clone(), calls.router(false).build().unwrap());
+    tokio::time::timeout(Duration::from_secs(1), crashing.pass()).await.unwrap_err();
+    tokio::time::advance(Duration::from_hours(1)).await;
+    let refuse = async |_: OrderPlaced| Err::<(), _>(HandlerError::terminal("another build"));
+    let router =
+        Router::builder().on("tests.pay", refuse).on("tests.render", refuse).on("tests.index", refuse);
+    Relay::new(store.clone(), router.build().unwrap()).pass().await.unwrap();
+    store.replay(RowId(1), "ann", None).await.unwrap();
+    Relay::new(store.clone(), calls.router(true).build().unwrap()).pass().await.unwrap();
+    assert_eq!((store.rows()[1].last_error.clone().unwrap().0, calls.of("pay")), (ErrorClass::Uncertain, 1));
+}
+
+async fn a_catch_up_that_leaves_out_an_event_names_it_and_fails(database: &TestDatabase) {
+    handed_over(database).await;
+    outbox(database, &["skip", &deliveries(database, "fax.send").await[1], "--yes"]).await.success();
+    let catch_up = ["catch-up", "--handler", "fax.send", "--since", "7d"];
+    let counted = outbox(database, &[&catch_up[..], &["--dry-run"]].concat()).await.success();
+    assert!(counted.out.ends_with("; left out: row 2 (skipped)\n"), "{counted:?}");
+    let ended = outbox(database, &[&catch_up[..], &["--yes", "--json"]].concat()).await;
+    assert_eq!(ended.json()["left_out_rows"], json!([{ "id": 2, "reason": "skipped" }]));
+    ended.failed(1, "1 event left out");
+
+    let store = SeaOrmStore::new(database.db.clone());
+    let handlers = [(<OrderPlaced as outbox_core::OutboxEvent>::NAME, ["fax.send".to_owned()].into())].into();
+    let announcement = outbox_core::spi::Announcement {
+        relay: "office-1",
+        program: "office",
+        handlers: &handlers,
+        publications: &["fax.send"],
+        proceed: &[],
+        lasts: Duration::from_hours(1),
+        is_new: true,
+        now: None,
+    };
+    store.announce(&announcement).await.unwrap();
+    for confirmed in [&["--yes"][..], &[]] {
+        let again = [&["publish-again", "--publication", "fax.send", "--since", "7d"], confirmed].concat();
+        outbox(database, &again).await.failed(1, "1 are left out: row 2 (skipped)");
+    }
+}
+
+/// Makes the first step of a catch-up, as a command does before it is killed.
+async fn interrupt(store: &impl OutboxOperator, handler: &str) {
+    let future = DateTime::from_timestamp(4_000_000_000, 0).unwrap();
+    store.catch_up(&CatchUp::new(handler, future), "ann", None).await.unwrap();
+    let job = Job::new(handler, DateTime::UNIX_EPOCH, "ann");
+    let mut step = Step::new(job, &store.control(None).await.unwrap(), None);
+    step.rows = 1;
+    store.catch_up_step(&mut step).await.unwrap();
+}
+
+async fn a_catch_up_that_was_interrupted_is_reported_and_ended_by_the_next_one(database: &TestDatabase) {
+    handed_over(database).await;
+    announce(database, "shop-1", &["ledger.book"]).await;
+    let store = SeaOrmStore::new(database.db.clone());
+    interrupt(&store, "ledger.book").await;
+    let mut options = DoctorOptions::default();
+    options.now = Some(chrono::Utc::now() + Duration::from_mins(2));
+    let is_reported = async || {
+        let findings = doctor::examine(&store, &options).await.unwrap().findings;
+        findings.iter().any(|finding| finding.code == "catch-up-unfinished")
+    };
+    assert_eq!((deliveries(database, "ledger.book").await.len(), is_reported().await), (1, true));
+    store.catch_up(&CatchUp::new("ledger.book", options.now.unwrap()), "bob", None).await.unwrap();
+    assert_eq!((deliveries(database, "ledger.book").await.len(), is_reported().await), (3, false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_relay_finishes_a_catch_up_whose_command_was_killed() {
+    let (store, got) = (MemoryStore::default(), Arc::new(Mutex::new(Vec::new())));
+    let calls = got.clone();
+    let index = move |order: OrderPlaced| {
+        calls.lock().unwrap().push(order.order_id);
+        std::future::ready(Ok::<_, HandlerError>(()))
+    };
+    let relay = Running::start(Relay::new(
+        store.clone(),
+        Router::builder().on("tests.index", index).build().unwrap(),
+    ));
+    let events: Vec<_> = placed_many(3).into_iter().map(|event| event.with_ordering_key("k")).collect();
+    store.append_envelopes(&events).unwrap();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let first = std::mem::take(&mut *got.lock().unwrap());
+    interrupt(&store, "tests.index").await;
+    tokio::time::sleep(Duration::from_mins(1)).await;
+    relay.stop().await;
+    assert_eq!((first.len(), store.control(None).await.unwrap().catch_ups), (3, vec![]));
+    assert_eq!(*got.lock().unwrap(), first);
+}
+
+async fn erase_asks_and_deletes_an_aggregate_from_all_tables(database: &TestDatabase) {
+    handed_over(database).await;
+    let counts = async || {
+        let [events, deliveries, attempts] = ["outbox", "outbox_deliveries", "outbox_delivery_attempts"];
+        [database.count(events).await, database.count(deliveries).await, database.count(attempts).await]
+    };
+    outbox(database, &["erase", "--aggregate", "customer"]).await.failed(2, "needs a type and an id");
+    let erase = ["erase", "--aggregate", "customer/1"];
+    outbox(database, &erase)
+        .await
+        .failed(1, "deletes 1 event of customer/1, with 1 that some handler hasn't had");
+    assert_eq!(counts().await, [3, 5, 2]);
+    let json = outbox(database, &[&erase[..], &["--yes", "--json"]].concat()).await.success().json();
+    assert_eq!(json, json!({ "dry_run": false, "count": 1, "undelivered": 1, "left": [] }));
+    assert_eq!(counts().await, [2, 3, 1]);
+}
