@@ -131,13 +131,16 @@ find_servers() {
 
 # ----------------------------------------------------------------------------- starting
 
-# For the TLS of Kafka's client, for the clients in tests/foreign, and for servers/npm.sh.
+# For the TLS of Kafka's client, for the clients in tests/foreign, for servers/npm.sh, and for the test of a backup.
 install_tools() {
   local packages=()
   [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null || return 0
   { pkg-config --exists openssl && command -v openssl; } >/dev/null 2>&1 || packages+=(libssl-dev openssl pkg-config)
   python3 -c 'import ensurepip' 2>/dev/null || packages+=(python3-venv)
   command -v curl >/dev/null || packages+=(ca-certificates curl)
+  command -v sqlite3 >/dev/null || packages+=(sqlite3)
+  command -v pg_dump >/dev/null || packages+=(postgresql-client)
+  command -v mysqldump >/dev/null || packages+=(default-mysql-client)
   if [ ${#packages[@]} != 0 ]; then install_packages "${packages[@]}"; fi
 }
 

@@ -178,6 +178,12 @@ pub(crate) struct List {
     /// Relay that claimed the row
     #[arg(long, value_name = "RELAY", help_heading = FILTERS)]
     pub(crate) claimed_by: Option<String>,
+    /// Only the backlog of this handler: its deliveries, and the rows of its events
+    #[arg(long, value_name = "ID", group = "state", help_heading = FILTERS)]
+    pub(crate) waits_for: Option<String>,
+    /// Only the rows that have failed for this tenant or webhook endpoint; needs --waits-for
+    #[arg(long, value_name = "NAME", help_heading = FILTERS)]
+    pub(crate) tenant: Option<String>,
     /// List the oldest rows first
     #[arg(long)]
     pub(crate) oldest_first: bool,
@@ -424,6 +430,9 @@ pub(crate) struct Doctor {
     /// Report rows that have been due for longer than this
     #[arg(long, value_name = "DURATION", default_value = "5m")]
     pub(crate) late: TimeSpan,
+    /// Print every finding in full, instead of the worst of each kind
+    #[arg(long)]
+    pub(crate) all: bool,
 }
 
 #[cfg(feature = "web")]

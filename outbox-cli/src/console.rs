@@ -1,6 +1,7 @@
 //! Input and output of a command.
 
 use crate::{failure::Failure, redact::without_logins};
+use outbox_core::spi::visible;
 use std::{
     fmt,
     io::{self, BufRead, ErrorKind, IsTerminal, Write},
@@ -40,17 +41,17 @@ impl Console {
         Self { input, output, errors, is_interactive, output_error: None }
     }
 
-    /// Writes a line of output. [`finish`](Self::finish) reports errors, so that no command stops half-way.
+    /// Writes a line of output, in which no character controls the terminal. [`finish`](Self::finish) reports errors, so that no command stops half-way.
     pub(crate) fn print(&mut self, text: &str) {
         if self.output_error.is_none() {
-            self.output_error = writeln!(self.output, "{text}").err();
+            self.output_error = writeln!(self.output, "{}", visible(text)).err();
         }
     }
 
     /// Writes a line to standard error.
     pub(crate) fn print_error(&mut self, text: &str) {
         // An error here can't be reported anywhere.
-        drop(writeln!(self.errors, "{}", without_logins(text)));
+        drop(writeln!(self.errors, "{}", visible(&without_logins(text))));
     }
 
     /// Flushes the output and reports the first write error. A closed pipe (`outbox list | head`) is not an error.

@@ -128,6 +128,10 @@ pub(crate) fn status(signals: &Signals, keys: &[BlockedKey]) -> Value {
             "class": failures.class.as_str(), "error": failures.error,
             "since": time(failures.since), "last_failed_at": time(failures.last),
         })).collect::<Vec<_>>(),
+        "outages": signals.outages.iter().map(|outage| json!({
+            "handler": outage.handler, "tenant": outage.tenant, "backlog": outage.backlog, "behind": outage.behind,
+            "truncated": !outage.is_complete, "since": time(outage.since), "error": outage.error,
+        })).collect::<Vec<_>>(),
         "handlers": handlers(signals),
         "old_relays": signals.old_relays,
         "pauses": signals.pauses.iter().map(pause).collect::<Vec<_>>(),
@@ -237,6 +241,7 @@ pub(crate) fn diagnosis(diagnosis: &Diagnosis) -> Value {
             "message": finding.what,
             "impact": finding.why,
             "fix": finding.fix,
+            "count": finding.subject.count,
         })).collect::<Vec<_>>(),
         "checked": diagnosis.checked,
         "skipped": diagnosis.skipped.iter().map(|skipped| json!({

@@ -1,6 +1,7 @@
 //! Plain-text output: tables, times and counts.
 
 use chrono::{DateTime, Utc};
+use outbox_core::spi::visible;
 use std::time::Duration;
 
 /// A text table with aligned columns.
@@ -46,9 +47,9 @@ impl Table {
     }
 }
 
-/// Replaces control characters, which could manipulate the terminal.
+/// Replaces control characters, which could break a line or manipulate the terminal, and shows marks of direction.
 pub(crate) fn cell(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
+    visible(&text.replace(char::is_control, " ")).into_owned()
 }
 
 /// Like [`cell`], and shortened to `max` characters.

@@ -68,6 +68,7 @@ mod address;
 mod clock;
 mod compat;
 mod panics;
+mod printed;
 mod stop_signal;
 mod tuning;
 #[cfg_attr(not(clippy), doc(hidden))]

@@ -13,6 +13,7 @@ pub use crate::{
         BatchArguments, ByStruct, Finish, HandledRow, HandlerFuture, HandlerOutput, States, Verdict, Verdicts,
     },
     observe::{count_written, written_events},
+    printed::{code, code_parts, prose, shell, visible},
     raise::{buffer::LastSave, transaction_outcome::*},
     router::HandlerDescriptor,
     row::{
@@ -22,10 +23,10 @@ pub use crate::{
         UnreadableRow, decide, decide_unreadable, isolation, key_order,
     },
     store::{
-        Announcement, BLOCKED, Behind, ClaimRequest, Claimed, Control, Effect, EffectChange, EffectState,
-        Ended, FENCE, HandlerSets, JUST_CLAIMED, LiveRelay, LockedRow, Mark, MarkReport, MarksHeldUp,
-        OutboxStore, Pause, PauseEntry, PermitRequest, Permits, Purge, PurgeReport, PurgeTarget, Queue,
-        QueuedRow, Rate, Registry, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
+        Announcement, BLOCKED, Behind, CLOCK_TOLERANCE, ClaimRequest, Claimed, Control, Effect, EffectChange,
+        EffectState, Ended, FENCE, HandlerSets, JUST_CLAIMED, LiveRelay, LockedRow, Mark, MarkReport,
+        MarksHeldUp, OutboxStore, Pause, PauseEntry, PermitRequest, Permits, Purge, PurgeReport, PurgeTarget,
+        Queue, QueuedRow, Rate, Registry, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
         Selection, StoreError, StoreErrorKind, WITHOUT_TURN, catch_up, delivery, shown_as_uncertain,
         with_time_limit,
     },

@@ -4,12 +4,13 @@
 use crate::{
     failure::Failure,
     params::{Params, link},
+    text::counted,
 };
 use chrono::{DateTime, Utc};
 use maud::{Markup, html};
 use outbox_core::{
-    Status,
-    operate::{ListFilter, ListedRow, StateFilter, TIME_HINT, parse_time, stored_word},
+    ErrorClass, Status,
+    operate::{ListFilter, ListedRow, Signals, StateFilter, TIME_HINT, parse_time, stored_word},
 };
 
 /// A state as it appears in the address and in a heading.
@@ -28,7 +29,7 @@ pub(crate) const DEAD: State = state("replayable", "Dead letters", StateFilter::
 
 pub(crate) const SKIPPED: State = state("skipped", "Skipped", StateFilter::Skipped);
 
-const STATES: [State; 11] = [
+const STATES: [State; 13] = [
     DEAD,
     state("retrying", "Retrying", StateFilter::Retrying),
     state("waiting", "Waiting", StateFilter::Waiting),
@@ -37,6 +38,8 @@ const STATES: [State; 11] = [
     state("scheduled", "Scheduled", StateFilter::Scheduled),
     state("claimed", "Claimed", StateFilter::Status(Status::Claimed)),
     state("expired", "Expired leases", StateFilter::Expired),
+    state("backlog", "Backlog", StateFilter::Backlog),
+    state("unfinished", "Unfinished", StateFilter::Live),
     state("dispatched", "Dispatched", StateFilter::Status(Status::Dispatched)),
     SKIPPED,
     state("all", "All", StateFilter::Any),
@@ -65,7 +68,7 @@ pub(crate) fn path_of(row: &ListedRow, now: DateTime<Utc>, base: &str) -> Markup
 }
 
 /// The other conditions. All texts must match exactly.
-const FIELDS: [&str; 11] = [
+const FIELDS: [&str; 15] = [
     "event",
     "handler",
     "class",
@@ -77,7 +80,40 @@ const FIELDS: [&str; 11] = [
     "older-than",
     "newer-than",
     "dead-since",
+    "failing-for",
+    "deliveries",
+    "waits-for",
+    "tenant",
 ];
+
+/// The list of the events that a finding has counted. It has the conditions that findings use.
+pub(crate) fn link_of(filter: &ListFilter) -> String {
+    let state = STATES.iter().find(|state| state.filter == filter.state).filter(|state| *state != &DEAD);
+    let event = filter
+        .event_type
+        .as_ref()
+        .zip(filter.event_version)
+        .map(|(name, version)| format!("{name}.v{version}"));
+    let failing_for = filter.failing_for.map(|age| format!("{}s", age.as_secs()));
+    let waits_for = filter.waits_for.as_ref();
+    let fields = [
+        ("state", state.map(|state| state.name)),
+        ("event", event.as_deref()),
+        ("handler", filter.handler.as_deref()),
+        ("class", filter.class.map(ErrorClass::as_str)),
+        ("failing-for", failing_for.as_deref()),
+        ("deliveries", filter.without_deliveries.then_some("no")),
+        ("waits-for", waits_for.map(|own| &*own.handler)),
+        ("tenant", waits_for.and_then(|own| own.tenant.as_deref())),
+    ];
+    link("events", fields.into_iter().filter_map(|(name, value)| Some((name, value?))))
+}
+
+/// The label and the link of a button that opens such a list, which has `n` events.
+pub(crate) fn show_events(filter: &ListFilter, n: u64, is_complete: bool) -> (String, String) {
+    let noun = if filter.state == DEAD.filter { "dead letter" } else { "event" };
+    (format!("Show {}", counted(n, is_complete, noun)), link_of(filter))
+}
 
 #[derive(Debug)]
 pub(crate) struct Filter {
@@ -89,7 +125,12 @@ pub(crate) struct Filter {
 
 impl Filter {
     /// Reads the filter. `others` are parameters that aren't conditions.
-    pub(crate) fn parse(params: &Params, others: &[&str], now: DateTime<Utc>) -> Result<Self, Failure> {
+    pub(crate) fn parse(
+        params: &Params,
+        others: &[&str],
+        signals: &Signals,
+        now: DateTime<Utc>,
+    ) -> Result<Self, Failure> {
         params.only(&[&["state"], &FIELDS[..], others].concat())?;
         let wanted = params.get("state").unwrap_or(DEAD.name);
         let state = STATES
@@ -109,6 +150,17 @@ impl Filter {
                 "dead-since" => {
                     parse_time(value, now).map(|at| filter.list.dead_since = Some(at)).ok_or(TIME_HINT)
                 }
+                "deliveries" => {
+                    filter.list.without_deliveries = true;
+                    (value == "no").then_some(()).ok_or("must be no")
+                }
+                "waits-for" => {
+                    let known = signals.handlers.iter().find(|handler| handler.name() == value);
+                    let id = known.map_or(&**value, |handler| &handler.id);
+                    filter.list.waits_for = signals.backlog_filter(id, params.get("tenant")).waits_for;
+                    Ok(())
+                }
+                "tenant" => params.get("waits-for").map(drop).ok_or("needs waits-for with its handler"),
                 _ => filter.list.set(name, value),
             };
             set.map_err(|problem| {

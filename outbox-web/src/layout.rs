@@ -14,7 +14,7 @@ use crate::{
 };
 use chrono::{DateTime, SecondsFormat, Utc};
 use maud::{DOCTYPE, Markup, html};
-use outbox_core::operate::EventSignals;
+use outbox_core::{operate::EventSignals, spi::visible};
 
 /// The entries of the navigation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +62,7 @@ impl<'a> Page<'a> {
         let opened = self.opened.map(|at| at.to_rfc3339_opts(SecondsFormat::Micros, true));
         let app = cx.shared.settings.name.as_ref();
         let app = app.map(|(name, environment)| format!(" · {name} {environment}")).unwrap_or_default();
-        html! {
+        let page = html! {
             (DOCTYPE)
             html lang="en" data-time=[view.is_local.then_some("local")] data-theme=[view.theme]
                 data-keys=[view.no_keys.then_some("off")] {
@@ -85,8 +85,22 @@ impl<'a> Page<'a> {
                     (footer(cx))
                 }
             }
-        }
+        };
+        with_visible_texts(page)
     }
+}
+
+/// Shows control characters and marks of direction, which could reverse a text or hide a part of it. Attributes keep them, so
+/// forms send back what is stored. Texts and attributes are escaped, so each `<` begins a tag and each `>` ends it.
+fn with_visible_texts(mut page: Markup) -> Markup {
+    let mut shown = String::with_capacity(page.0.len());
+    for part in page.0.split_inclusive('>') {
+        let (text, tag) = part.split_at(part.find('<').unwrap_or(part.len()));
+        shown.push_str(&visible(&text.replace("\r\n", "\n")));
+        shown.push_str(tag);
+    }
+    page.0 = shown;
+    page
 }
 
 fn header(cx: &Context, page: &Page<'_>) -> Markup {

@@ -2,13 +2,15 @@
 
 use crate::{
     assets::icons::{ALERT, CHECK, CLOCK, CROSS, PLUG, icon},
-    text::span,
+    context::Context,
+    text::{number, span},
 };
 use chrono::{DateTime, SecondsFormat, Utc};
 use maud::{Markup, html};
 use outbox_core::{
     ErrorClass, Status,
     operate::{BlockCause, ListedRow, PauseEntry},
+    spi::code_parts,
 };
 
 /// A time of the day, with the date if that isn't obvious. The script shows it in local time if the operator wants that.
@@ -144,9 +146,32 @@ pub(crate) fn with_code(text: &str) -> Markup {
         @if is_command {
             code { (text) }
         } @else {
-            @for (place, part) in text.split('`').enumerate() {
-                @if place % 2 == 1 { code { (part) } } @else { (part) }
+            @for (part, is_code) in code_parts(text) {
+                @if is_code { code { (part) } } @else { (part) }
             }
+        }
+    }
+}
+
+/// Rows of a long table that a page shows at first.
+const FIRST_ROWS: usize = 10;
+
+/// Whether the operator has asked for everything that the page would leave out.
+pub(crate) fn shows_all(cx: &Context) -> bool {
+    cx.params.get("all").is_some()
+}
+
+/// The rows that a table shows, which is sorted with the worst first.
+pub(crate) fn first_rows<'a, T>(cx: &Context, rows: &'a [T]) -> &'a [T] {
+    if shows_all(cx) { rows } else { &rows[..rows.len().min(FIRST_ROWS)] }
+}
+
+/// The link below such a table, if it leaves rows out. `id` is that of its section.
+pub(crate) fn show_all(cx: &Context, rows: usize, page: &str, id: &str) -> Markup {
+    let separator = if page.contains('?') { "&" } else { "?" };
+    html! {
+        @if rows > FIRST_ROWS && !shows_all(cx) {
+            p.rest { a href={ (page) (separator) "all=1#" (id) } { "Show all " (number(rows as u64)) } }
         }
     }
 }

@@ -4,7 +4,10 @@ use crate::{access::Action, failure::Failure, history::History};
 use chrono::{DateTime, TimeDelta, Utc};
 use outbox_core::{
     MessageId, OutboxOperator,
-    operate::{BlockedKey, EventSignals, ListFilter, ListPage, ListRequest, ListedRow, Pause, Signals},
+    operate::{
+        BlockedKey, EventSignals, HandlerSignals, ListFilter, ListPage, ListRequest, ListedRow, Pause,
+        Signals,
+    },
 };
 use outbox_seaorm::SeaOrmStore;
 use std::{
@@ -103,6 +106,11 @@ impl Snapshot {
     /// Whether all dead letters were counted.
     pub(crate) fn has_all_dead(&self) -> bool {
         self.signals.total(EventSignals::dead_letters) < u64::from(EventSignals::MAX_COUNTED)
+    }
+
+    /// The id that the handler with this stored id has in the code.
+    pub(crate) fn name_of<'a>(&'a self, id: &'a str) -> &'a str {
+        self.signals.handlers.iter().find(|handler| handler.id == id).map_or(id, HandlerSignals::name)
     }
 
     /// Whether an event waits for a relay that handles it, and the live ones don't.

@@ -25,7 +25,7 @@ async fn a_viewer_finds_the_reason_of_a_failure_and_can_change_nothing() {
     browser.sees("3 things need attention").await;
     browser.sees("(read only)").await;
     browser.lacks("Resume…").await;
-    browser.click("Show dead letters").await;
+    browser.click("Show 120 dead letters").await;
     let filtered = service.url(&format!("events?event={INVOICE}.v1"));
     browser.is_at(&filtered).await;
     browser.sees("timeout 118").await;

@@ -43,7 +43,7 @@ async fn an_operator_needs_no_mouse() {
     let service = Service::start(console(&database), Some(ann())).await;
     let browser = Browser::open().await;
     browser.goto(&service.address).await;
-    choose(&browser, "Show dead letters").await;
+    choose(&browser, "Show 120 dead letters").await;
     browser.sees("Replay all 120…").await;
 
     browser.goto(&service.url(&format!("events/{}", ids[3]))).await;

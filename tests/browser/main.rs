@@ -8,6 +8,8 @@ mod actions;
 mod asyncapi;
 /// A browser that a test controls.
 mod browser;
+/// Outages, many problems at once, and the lists behind the numbers.
+mod causes;
 /// Charts, and the time until a backlog is gone.
 mod charts;
 /// The command `outbox web`.

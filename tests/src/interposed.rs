@@ -188,6 +188,10 @@ impl<S: OutboxStore> OutboxStore for Interposed<S> {
         self.store.catch_up_step(step).await
     }
 
+    async fn correct_due_times(&self, now: Option<Time>) -> Result<u64, StoreError> {
+        self.store.correct_due_times(now).await
+    }
+
     async fn unfinished_events(&self) -> Result<BTreeSet<EventName>, StoreError> {
         self.store.unfinished_events().await
     }

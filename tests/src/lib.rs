@@ -26,5 +26,6 @@ pub mod receiving;
 pub mod running;
 pub mod statements;
 pub mod subject;
+pub mod troubles;
 pub mod wait;
 pub mod wire;

@@ -14,7 +14,7 @@ use sea_orm::{ConnectionTrait, DatabaseConnection, Statement, TransactionTrait};
 #[allow(async_fn_in_trait)]
 pub trait Subject {
     /// The store.
-    type Store: OutboxOperator + Inspect + InboundStore;
+    type Store: OutboxOperator + Inspect + InboundStore + Clone;
 
     /// The store.
     fn store(&self) -> &Self::Store;

@@ -5,9 +5,15 @@ use crate::{
     args::Doctor,
     failure::{Exit, Failure},
     json,
-    table::{cell, count},
+    table::{cell, count, short},
 };
-use outbox_seaorm::doctor::{Diagnosis, DoctorOptions, examine};
+use outbox_seaorm::doctor::{Diagnosis, DoctorOptions, Finding, examine};
+
+/// With more findings than this, those of one kind are printed together.
+const FEW: usize = 5;
+
+/// Findings of a group that get a line each, after the worst.
+const NAMED: usize = 3;
 
 pub(super) async fn run(context: &mut Context<'_>, args: &Doctor) -> Result<Exit, Failure> {
     let mut options = DoctorOptions::default();
@@ -15,23 +21,40 @@ pub(super) async fn run(context: &mut Context<'_>, args: &Doctor) -> Result<Exit
     options.long_transaction = args.long_transaction.0;
     options.late = args.late.0;
     let diagnosis = examine(&context.target.store, &options).await?;
-    context.print(|| text(&diagnosis), || json::diagnosis(&diagnosis));
+    context.print(|| text(&diagnosis, args.all), || json::diagnosis(&diagnosis));
     Ok(if diagnosis.findings.is_empty() { Exit::Success } else { Exit::Refused })
 }
 
-fn text(diagnosis: &Diagnosis) -> String {
-    let mut lines = Vec::new();
-    for finding in &diagnosis.findings {
-        lines.push(format!("{}[{}]: {}", finding.severity, finding.code, cell(&finding.what)));
-        lines.push(format!("  impact: {}", finding.why));
-        lines.push(format!("  fix:    {}\n", cell(&finding.fix)));
+/// The worst finding of a group in full, and the others in short.
+fn group(findings: &[&Finding]) -> String {
+    let [worst, others @ ..] = findings else { return String::new() };
+    let mut lines = vec![
+        format!("{}[{}]: {}", worst.severity, worst.code, cell(&worst.what)),
+        format!("  impact: {}", worst.why),
+        format!("  fix:    {}", cell(&worst.fix)),
+    ];
+    let (named, rest) = others.split_at(others.len().min(NAMED));
+    lines.extend(named.iter().map(|other| format!("  also:   {}", short(&other.what, 200))));
+    if !rest.is_empty() {
+        lines.push(format!("  and {} more of this kind", rest.len()));
     }
+    lines.join("\n") + "\n"
+}
+
+fn text(diagnosis: &Diagnosis, prints_all: bool) -> String {
+    let groups = if prints_all || diagnosis.findings.len() <= FEW {
+        diagnosis.findings.iter().map(|finding| vec![finding]).collect()
+    } else {
+        diagnosis.groups()
+    };
+    let mut lines: Vec<_> = groups.iter().map(|findings| group(findings)).collect();
     for skipped in &diagnosis.skipped {
         lines.push(format!("not checked: {}: {}", skipped.what, cell(&skipped.why)));
     }
     lines.push(format!("checked: {}", diagnosis.checked.join(", ")));
     lines.push(match diagnosis.findings.len() {
         0 => "no problems found".to_owned(),
+        n if n > groups.len() => format!("{n} problems found; add --all to print each with its fix"),
         n => format!("{} found", count(n as u64, "problem")),
     });
     lines.join("\n")

@@ -8,7 +8,7 @@ use crate::{
     table::{Table, cell, optional, optional_time},
 };
 use outbox_core::{
-    OutboxOperator, RowId,
+    OutboxOperator, OutboxStore, RowId,
     operate::{ListPage, ListRequest, ListedRow, StateFilter},
 };
 
@@ -25,6 +25,14 @@ pub(super) async fn run(context: &mut Context<'_>, args: &List) -> Result<Exit, 
         None if args.skipped => StateFilter::Skipped,
         None => StateFilter::Any,
     };
+    if let Some(id) = &args.waits_for {
+        let store = &context.target.store;
+        let id = store.control(None).await?.handler(id)?.to_owned();
+        let backlog = store.signals().await?.backlog_filter(&id, args.tenant.as_deref());
+        (filter.state, filter.waits_for) = (backlog.state, backlog.waits_for);
+    } else if args.tenant.is_some() {
+        return Err(Failure::usage("--tenant needs --waits-for with its handler"));
+    }
     filter.claimed_by.clone_from(&args.claimed_by);
     let request = ListRequest {
         newest_first: !args.oldest_first,

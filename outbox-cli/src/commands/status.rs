@@ -16,6 +16,9 @@ use std::cmp::Reverse;
 const MAX_KEYS: u32 = 1_000;
 const LISTED_KEYS: usize = 20;
 
+/// Maximum number of failing handlers and tenants to list.
+const LISTED_OUTAGES: usize = 20;
+
 pub(super) async fn run(context: &mut Context<'_>) -> Result<Exit, Failure> {
     let signals = context.target.store.signals().await?;
     let mut keys = match signals.blocked.keys() {
@@ -43,9 +46,9 @@ fn text(url: &str, signals: &Signals, keys: &[BlockedKey], warnings: Vec<String>
     );
     let mut parts = vec![summary];
     let tables = [
+        outages(signals),
         events(signals),
         handlers::table(signals, needs_attention),
-        failures(signals),
         dead_letters(signals),
         blocked(signals, keys),
         pauses(signals),
@@ -90,17 +93,24 @@ fn events(signals: &Signals) -> Option<String> {
     (!table.is_empty()).then(|| table.text())
 }
 
-fn failures(signals: &Signals) -> Option<String> {
-    let mut table = Table::new(&["FAILING HANDLER", "EVENTS", "SINCE (UTC)", "LAST ERROR"]);
-    for failures in &signals.failures {
+fn outages(signals: &Signals) -> Option<String> {
+    let mut table =
+        Table::new(&["FAILING HANDLER", "TENANT", "BACKLOG", "BEHIND", "SINCE (UTC)", "LAST ERROR"]);
+    for outage in signals.outages.iter().take(LISTED_OUTAGES) {
         table.add(vec![
-            cell(&failures.handler),
-            failures.events.to_string(),
-            time(failures.since),
-            cell(&failures.error),
+            cell(&outage.handler),
+            optional(outage.tenant.as_deref()),
+            format!("{}{}", outage.backlog, if outage.is_complete { "" } else { "+" }),
+            if outage.behind > 0 { outage.behind.to_string() } else { "-".to_owned() },
+            time(outage.since),
+            cell(&outage.error),
         ]);
     }
-    (!table.is_empty()).then(|| table.text())
+    let more = match signals.outages.len().saturating_sub(LISTED_OUTAGES) {
+        0 => String::new(),
+        n => format!("\nand {n} more, which --json lists"),
+    };
+    (!table.is_empty()).then(|| table.without_empty("TENANT").without_empty("BEHIND").text() + &more)
 }
 
 fn dead_letters(signals: &Signals) -> Option<String> {

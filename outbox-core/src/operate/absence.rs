@@ -1,7 +1,11 @@
 //! Handlers for which events wait, although no running relay has them. All tools describe them with the same words.
 
 use super::{EventSignals, HandlerSignals, Signals};
-use crate::{event::EventName, tuning::LINGER};
+use crate::{
+    event::EventName,
+    printed::{code, shell},
+    tuning::LINGER,
+};
 use std::{fmt, time::Duration};
 
 /// Events that wait for a handler which no running relay has, at least not for them.
@@ -26,17 +30,14 @@ impl Absence<'_> {
 
     /// What an operator can do. `command` writes an `outbox` command with these arguments.
     pub fn fix(&self, command: impl Fn(&str) -> String) -> String {
-        let id = &self.handler.id;
+        let (retired, id) = (code(&format!(".retired({:?})", self.handler.id)), shell(&self.handler.id));
         let Some(event) = &self.event else {
-            return format!(
-                "start it, or add `.retired({id:?})`, or run `{}`",
-                command(&format!("retire {id}"))
-            );
+            return format!("start it, or add {retired}, or run {}", code(&command(&format!("retire {id}"))));
         };
         format!(
-            "deploy a build in which it reads them, or give them up with `{}`. If it no longer needs any version, run `{}`",
-            command(&format!("skip --handler {id} --live --event {event}")),
-            command(&format!("retire {id} --event {}", event.name))
+            "deploy a build in which it reads them, or give them up with {}. If it no longer needs any version, run {}",
+            code(&command(&format!("skip --handler {id} --live --event {}", shell(&event.to_string())))),
+            code(&command(&format!("retire {id} --event {}", shell(&event.name))))
         )
     }
 }
@@ -76,7 +77,7 @@ impl Signals {
     }
 
     fn absences_of<'a>(&self, handler: &'a HandlerSignals) -> Vec<Absence<'a>> {
-        let due = |event: &EventSignals| event.unfinished() - event.scheduled;
+        let due = EventSignals::backlog;
         let unread = handler.deliveries.iter().filter(|event| event.is_routable == Some(false));
         let mut found = Vec::new();
         if handler.is_running {

@@ -82,6 +82,7 @@ where
         tables.reverse();
     }
     tables.retain(|table| *table == Table::Deliveries || request.filter.handler.is_none());
+    tables.retain(|table| *table == Table::Outbox || !request.filter.without_deliveries);
     let first = request.after.and_then(|after| tables.iter().position(|table| *table == Table::of(after)));
     let mut all = ListPage::default();
     for table in tables.into_iter().skip(first.unwrap_or(0)) {

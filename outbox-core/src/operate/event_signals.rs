@@ -96,6 +96,11 @@ impl EventSignals {
         self.ready + self.blocked + self.retrying + self.scheduled + self.claimed + self.expired
     }
 
+    /// Number of unfinished rows that aren't scheduled.
+    pub fn backlog(&self) -> u64 {
+        self.unfinished() - self.scheduled
+    }
+
     /// Number of rows that no live relay reads.
     pub fn unroutable(&self) -> u64 {
         if self.is_routable == Some(false) { self.unfinished() } else { 0 }

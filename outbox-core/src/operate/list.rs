@@ -1,7 +1,7 @@
 //! Lists rows. Values that only a newer version knows are returned as stored.
 
 use crate::{
-    event::MessageId,
+    event::{EventName, MessageId},
     row::{ErrorClass, RowId, Status, UnreadableRow},
 };
 use chrono::{DateTime, Utc};
@@ -58,9 +58,37 @@ pub struct ListFilter {
     pub dead_since: Option<DateTime<Utc>>,
     /// Only the deliveries of the handler with this stored id.
     pub handler: Option<String>,
+    /// Only rows of the outbox.
+    pub without_deliveries: bool,
+    /// Only the events of a handler or of one of its tenants, from [`Signals::backlog_filter`](super::Signals::backlog_filter).
+    pub waits_for: Option<WaitsFor>,
+    /// Rows whose attempts have all failed for this long, or longer (database clock).
+    pub failing_for: Option<Duration>,
+}
+
+/// Selects the deliveries of a handler and the rows of its events, or the rows that have failed for one of its tenants.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WaitsFor {
+    /// The stored id of the handler.
+    pub handler: String,
+    /// A value of its `circuit_by`.
+    pub tenant: Option<String>,
+    /// The events that it is owed. They don't matter if there is a tenant.
+    pub events: Vec<EventName>,
 }
 
 impl ListFilter {
+    /// Selects the rows of one version of an event in a state.
+    pub fn of_event(event: &EventName, state: StateFilter) -> Self {
+        Self {
+            state,
+            event_type: Some(event.name.to_string()),
+            event_version: Some(event.version),
+            ..Self::default()
+        }
+    }
+
     /// Whether it has any condition besides the state.
     #[expect(deprecated)]
     pub fn has_conditions(&self) -> bool {
@@ -97,6 +125,8 @@ pub enum StateFilter {
     Replayable,
     /// Given up by an operator: skipped, or processed again as a new event.
     Skipped,
+    /// Pending or claimed, and not scheduled.
+    Backlog,
 }
 
 /// A request for one page of rows.

@@ -13,6 +13,7 @@ mod failures;
 mod handlers;
 mod left_out;
 mod list;
+mod outages;
 mod parse;
 mod publish_again;
 mod replay_plan;
@@ -42,7 +43,12 @@ pub use handlers::update_fully;
 pub use left_out::LeftOut;
 pub use list::{
     ListFilter, ListPage, ListRequest, ListedAttempt, ListedRow, RowContents, RowDetails, StateFilter,
+    WaitsFor,
 };
+#[doc(hidden)]
+pub use outages::FailingRows;
+pub use outages::Outage;
+pub(crate) use outages::mark_tenant;
 pub use parse::{SPAN_HINT, TIME_HINT, parse_event, parse_span, parse_time, stored_word};
 pub use publish_again::PublishAgain;
 pub use replay_plan::{ReplayPlan, ReplayReport};
@@ -292,7 +298,7 @@ pub trait OutboxOperator: OutboxStore {
     ) -> impl Future<Output = Result<RowDetails, OperateError>> + Send;
 
     /// Pauses delivery of everything, one event or one handler. Relays follow within about a second. Repeating a pause
-    /// replaces its operator and reason.
+    /// replaces its operator and reason. A renamed handler is paused under its stored id, which all builds know.
     ///
     /// # Errors
     ///
@@ -305,7 +311,7 @@ pub trait OutboxOperator: OutboxStore {
         reason: Option<&str>,
     ) -> impl Future<Output = Result<(), OperateError>> + Send;
 
-    /// Ends a pause. Returns `false` if it didn't exist.
+    /// Ends a pause, under both ids of a renamed handler. Returns `false` if it didn't exist.
     ///
     /// # Errors
     ///

@@ -80,7 +80,8 @@ pub fn stored_word(text: &str) -> String {
 /// The name of an event, and its version if it has one: `orders.order-placed.v2`, or `orders.order-placed v2` as in the console.
 #[doc(hidden)]
 pub fn parse_event(text: &str) -> (String, Option<u16>) {
-    match text.trim().replace(" v", ".v").parse::<EventName>() {
+    let spaced = || text.trim().rsplit_once(" v").map(|(name, version)| format!("{name}.v{version}"));
+    match text.trim().parse::<EventName>().or_else(|_| spaced().unwrap_or_default().parse()) {
         Ok(event) => (event.name.into_owned(), Some(event.version)),
         Err(_) => (text.trim().to_owned(), None),
     }
@@ -88,7 +89,7 @@ pub fn parse_event(text: &str) -> (String, Option<u16>) {
 
 impl ListFilter {
     /// Sets a condition that an operator has written. Its name is that of the command line's flag: `event`, `handler`, `class`,
-    /// `key`, `aggregate`, `message`, `correlation`, `claimed-by`, `older-than` or `newer-than`.
+    /// `key`, `aggregate`, `message`, `correlation`, `claimed-by`, `older-than` or `newer-than`. `failing-for` has no flag.
     ///
     /// ```
     /// # use outbox_core as outbox_seaorm;
@@ -129,6 +130,7 @@ impl ListFilter {
             "claimed-by" => self.claimed_by = text,
             "older-than" => self.older_than = Some(span()?),
             "newer-than" => self.newer_than = Some(span()?),
+            "failing-for" => self.failing_for = Some(span()?),
             _ => return Err("is not a filter"),
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! A snapshot of the backlog, dead letters, blocked keys, pauses and live relays.
 
-use super::{BlockCause, BlockedKey, EventSignals, HandlerFailures, HandlerSignals};
+use super::{BlockCause, BlockedKey, EventSignals, HandlerFailures, HandlerSignals, Outage};
 use crate::event::EventName;
 use crate::store::{
     Control, HandlerSets, LiveRelay, PauseEntry,
@@ -39,6 +39,8 @@ pub struct Signals {
     pub throughput: Throughput,
     /// Handlers that fail at the moment, the one that began first at the front.
     pub failures: Vec<HandlerFailures>,
+    /// Handlers and tenants that fail or are unavailable, the one with the most waiting events first.
+    pub outages: Vec<Outage>,
     /// All handlers and publications, sorted by id.
     pub handlers: Vec<HandlerSignals>,
     /// The names of live relays whose release has no deliveries. They deliver nothing while [`has_queues`](Self::has_queues),
@@ -143,7 +145,7 @@ impl Signals {
         self.events.iter().map(count).sum()
     }
 
-    /// For stores. `events` are those of both tables, with their stored names; `failures`, and other names of `tables`, are added afterwards.
+    /// For stores. `events` are those of both tables, with their stored names; `failures`, `outages` and other names of `tables`, are added afterwards.
     #[doc(hidden)]
     pub fn new(
         at: DateTime<Utc>,
@@ -179,6 +181,7 @@ impl Signals {
             away,
             throughput,
             failures,
+            outages: Vec::new(),
             handlers,
             old_relays,
             has_queues,

@@ -10,6 +10,7 @@ use super::{
 use crate::{
     handler::{Call, MessageContext, catch_panic, run_handler},
     observe::Observed,
+    operate::mark_tenant,
     raise::trace,
     router::Entry,
     row::{ClaimedRow, ErrorClass, Failure},
@@ -62,7 +63,7 @@ async fn call<S: OutboxStore>(
     }
     // A row that waits for a tenant, a probe or a message broker takes no slot meanwhile.
     if let Err(failure) = gate.line_up(&mut ticket).await {
-        first.report(Some(&entry.id), Err(failure));
+        first.report(Some(&entry.id), Err(with_tenant(failure, entry, &ticket)));
         return Some(());
     }
     if entry.takes_slot && slot.is_none() {
@@ -226,7 +227,15 @@ fn report<S>(
     if result.as_ref().is_err_and(|failure| failure.class.uses_no_attempt() && !failure.only_this_event) {
         owned.row.results().awaited.push(ticket.awaited(handler));
     }
-    owned.row.report(Some(&entry.id), result);
+    owned.row.report(Some(&entry.id), result.map_err(|failure| with_tenant(failure, entry, ticket)));
+}
+
+/// Names the tenant in the error, so that operators can count and list its events.
+fn with_tenant(mut failure: Failure, entry: &Entry, ticket: &Ticket) -> Failure {
+    if let Some(tenant) = ticket.tenant() {
+        mark_tenant(&mut failure.error, failure.class, &entry.id, tenant);
+    }
+    failure
 }
 
 /// The tracing span of one call, linked to the trace of the event.

@@ -174,6 +174,20 @@ impl Control {
         self
     }
 
+    /// A pause as it is stored: that of a renamed handler has the id that all its builds know.
+    pub fn stored_pause(&self, pause: &Pause) -> Pause {
+        match pause {
+            Pause::Handler(id) => Pause::Handler(self.registry.stored_id(id).to_owned()),
+            other => other.clone(),
+        }
+    }
+
+    /// The active pauses that mean the same as this one. A handler can have been paused under its new id before the rename.
+    pub fn pauses_like(&self, pause: &Pause) -> impl Iterator<Item = &PauseEntry> {
+        let wanted = self.stored_pause(pause);
+        self.pauses.iter().filter(move |entry| self.stored_pause(&entry.pause) == wanted)
+    }
+
     /// The programs without a live relay.
     pub fn away(&self) -> impl Iterator<Item = (&String, &HandlerSets)> {
         let is_live = |program: &String| self.relays.iter().any(|relay| relay.program == *program);

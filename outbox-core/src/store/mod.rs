@@ -252,6 +252,20 @@ pub trait OutboxStore: Send + Sync + 'static {
     /// The database's error.
     fn unfinished_events(&self) -> impl Future<Output = Result<BTreeSet<EventName>, StoreError>> + Send;
 
+    /// Makes rows due that wait only because the database's clock was ahead when they were stored, by more than
+    /// [`CLOCK_TOLERANCE`]. Returns their number; call it again if that isn't 0. `now` replaces the clock in tests.
+    ///
+    /// # Errors
+    ///
+    /// The database's error.
+    fn correct_due_times(
+        &self,
+        now: Option<DateTime<Utc>>,
+    ) -> impl Future<Output = Result<u64, StoreError>> + Send {
+        let _ = now;
+        std::future::ready(Ok(0))
+    }
+
     /// Finds the newest row of a message: its last replay, if there is one.
     ///
     /// # Errors
@@ -259,6 +273,9 @@ pub trait OutboxStore: Send + Sync + 'static {
     /// The database's error, or a row that this version can't read.
     fn find(&self, id: MessageId) -> impl Future<Output = Result<Option<OutboxRow>, StoreError>> + Send;
 }
+
+/// A row that isn't scheduled may be due this far in the future, because clocks are corrected in small steps.
+pub const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
 
 /// A claim of due rows.
 #[derive(Clone, Copy, Debug)]

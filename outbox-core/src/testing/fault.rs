@@ -149,6 +149,10 @@ impl<S: Inspect> OutboxStore for FaultyStore<S> {
         self.store.open_queue_keys(keys).await
     }
 
+    async fn correct_due_times(&self, now: Option<DateTime<Utc>>) -> Result<u64, StoreError> {
+        self.store.correct_due_times(now).await
+    }
+
     async fn unfinished_events(&self) -> Result<BTreeSet<EventName>, StoreError> {
         self.store.unfinished_events().await
     }

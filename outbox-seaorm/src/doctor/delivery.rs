@@ -3,12 +3,15 @@
 use super::{
     CheckResult, Context, Diagnosis, Finding, Subject, handlers, leases,
     queue::Queue,
-    text::{shell, time},
+    text::{prose, shell, time},
 };
+use crate::store::ahead;
 use outbox_core::{
     ErrorClass, EventName, OutboxOperator,
     consume::Jump,
-    operate::{BlockCause, BlockedKey, EventSignals, HandlerFailures, Signals},
+    operate::{
+        BlockCause, BlockedKey, EventSignals, HandlerFailures, ListFilter, Outage, Signals, StateFilter,
+    },
 };
 use sea_orm::{ConnectionTrait, DbErr};
 use std::{
@@ -40,6 +43,7 @@ pub(super) async fn check(cx: &Context<'_>, diagnosis: &mut Diagnosis) {
         Err(error) => diagnosis.add("rows that wait and dead letters", Err(error.into())),
     }
     diagnosis.add("blocked ordering keys", blocked(cx, &uncertain).await);
+    diagnosis.add("due times", stored_ahead(cx).await);
 }
 
 /// What to do before a replay.
@@ -76,8 +80,9 @@ async fn waiting(cx: &Context<'_>, signals: &Signals) -> CheckResult {
                 "no-relay",
                 format!("no relay is running; rows waiting: {waiting}"),
                 "nothing is delivered until a relay runs",
-                format!("start the service that runs the relay{programs}, and check its log"),
+                format!("start the service that runs the relay{}, and check its log", prose(programs)),
             )
+            .counting(waiting, signals.events.iter().all(|event| event.is_complete), None)
         };
         return Ok((waiting > 0).then(none).into_iter().collect());
     }
@@ -106,7 +111,11 @@ async fn waiting(cx: &Context<'_>, signals: &Signals) -> CheckResult {
             None if is_unclaimed(&queue) => NOT_CLAIMED,
             None => TOO_SLOW,
         };
-        let waiting = if outage.is_some() { event.ready + event.retrying } else { event.ready };
+        let (waiting, state) = if outage.is_some() {
+            (event.backlog(), StateFilter::Backlog)
+        } else {
+            (event.ready, StateFilter::Ready)
+        };
         let what = format!(
             "rows of {} due since {}: {}; running relays: {}{}",
             queue.title(),
@@ -115,7 +124,8 @@ async fn waiting(cx: &Context<'_>, signals: &Signals) -> CheckResult {
             signals.relays.len(),
             outage.map(|error| format!("; last error: {error}")).unwrap_or_default(),
         );
-        findings.push(Finding::warning("late", what, why, fix.to_owned()).about(event.event_name()));
+        let late = Finding::warning("late", what, why, fix.to_owned()).about(event.event_name());
+        findings.push(late.counting(waiting, event.is_complete, Some(queue.filter(state))));
     }
     Ok(findings)
 }
@@ -139,8 +149,10 @@ fn unroutable(cx: &Context<'_>, signals: &Signals) -> Vec<Finding> {
         let away = signals.away.iter().find(|(_, handlers)| handlers.get(&name).is_some_and(has_more));
         let (missing, fix) = if let Some((program, _)) = away {
             let forget = cx.commands.outbox(&format!("forget {}", shell(program)));
-            let fix =
-                format!("start {program}, which also handles it; if it was removed for good, run `{forget}`");
+            let fix = format!(
+                "start {}, which also handles it; if it was removed for good, run `{forget}`",
+                prose(program)
+            );
             (format!("no running relay has all handlers of {name}"), fix)
         } else if signals.relays.iter().any(|relay| relay.handlers.contains_key(&name)) {
             let list = cx.commands.outbox("handlers");
@@ -150,7 +162,10 @@ fn unroutable(cx: &Context<'_>, signals: &Signals) -> Vec<Finding> {
             (format!("no running relay has all handlers of {name}, or can hand it over"), fix)
         } else {
             let list = cx.commands.outbox(&format!("list --live --event {}", shell(&name.to_string())));
-            let fix = format!("deploy a relay that handles or `.ignore`s {name}; list them with `{list}`");
+            let fix = format!(
+                "deploy a relay that handles or `.ignore`s {}; list them with `{list}`",
+                prose(&name)
+            );
             (format!("no running relay handles {name}"), fix)
         };
         Finding::error(
@@ -160,14 +175,25 @@ fn unroutable(cx: &Context<'_>, signals: &Signals) -> Vec<Finding> {
             fix,
         )
         .about(name)
+        .counting(
+            event.unroutable(),
+            event.is_complete,
+            Some(Queue { handler: None, event }.filter(StateFilter::Live)),
+        )
     };
     signals.in_outbox.iter().filter(|event| event.unroutable() > 0).map(of_event).collect()
 }
 
 fn dead_letters(cx: &Context<'_>, signals: &Signals) -> Vec<Finding> {
+    let has_all = signals.total(EventSignals::dead_letters) < EventSignals::MAX_COUNTED.into();
     let of_event = |event: &EventSignals| {
+        let list = |class| {
+            let mut filter = ListFilter::of_event(&event.event_name(), StateFilter::Replayable);
+            filter.class = class;
+            Some(filter)
+        };
         if let Some(finding) = jumps(cx, event) {
-            return vec![finding];
+            return vec![finding.counting(event.dead_letters(), has_all, list(None))];
         }
         let name = event.event_name().to_string();
         let since = event.dead_since.map(time).unwrap_or_default();
@@ -186,6 +212,7 @@ fn dead_letters(cx: &Context<'_>, signals: &Signals) -> Vec<Finding> {
                 ),
             )
             .about(Subject { class: Some(*class), ..event.event_name().into() })
+            .counting(*n, has_all, list(Some(*class)))
         };
         event.dead.iter().map(of_class).collect::<Vec<_>>()
     };
@@ -224,7 +251,10 @@ fn jumps(cx: &Context<'_>, event: &EventSignals) -> Option<Finding> {
 }
 
 fn failing(cx: &Context<'_>, signals: &Signals) -> Vec<Finding> {
+    let has_all = signals.total(|event| event.failing) < EventSignals::MAX_COUNTED.into();
     let of_event = |event: &EventSignals| {
+        let mut filter = ListFilter::of_event(&event.event_name(), StateFilter::Live);
+        filter.failing_for = Some(EventSignals::FAILING_AFTER);
         let name = event.event_name().to_string();
         let since = event.failing_since.map(time).unwrap_or_default();
         Finding::warning(
@@ -240,32 +270,58 @@ fn failing(cx: &Context<'_>, signals: &Signals) -> Vec<Finding> {
             ),
         )
         .about(event.event_name())
+        .counting(event.failing, has_all, Some(filter))
     };
     signals.events.iter().filter(|event| event.failing > 0).map(of_event).collect()
 }
 
 fn failing_handlers(cx: &Context<'_>, signals: &Signals) -> Vec<Finding> {
-    let of_handler = |failures: &HandlerFailures| {
-        let name = failures.event.to_string();
+    let of_outage = |outage: &Outage| {
+        let Outage { handler, tenant, backlog, behind, error, .. } = outage;
+        let (of_tenant, flag) = tenant
+            .as_ref()
+            .map(|tenant| (format!(" for {tenant:?}"), format!(" --tenant={}", shell(tenant))))
+            .unwrap_or_default();
         Finding::warning(
             "handler-failing",
             format!(
-                "{} has failed for {} event{} since {}; last error: {}",
-                failures.handler,
-                failures.events,
-                if failures.events == 1 { "" } else { "s" },
-                time(failures.since),
-                failures.error
+                "{handler} has failed{of_tenant} since {}; rows waiting: {backlog}{}{}; last error: {error}",
+                time(outage.since),
+                if outage.is_complete { "" } else { " or more" },
+                if *behind > 0 { format!(", and {behind} behind them") } else { String::new() },
             ),
             "these events are retried, and later ones of their ordering keys wait",
             format!(
                 "fix the cause; the events are then delivered by themselves. List them with `{}`",
-                cx.commands.outbox(&format!("list --live --failed --event {}", shell(&name)))
+                cx.commands.outbox(&format!("list --waits-for {}{flag}", shell(handler)))
             ),
         )
-        .about(failures.event.clone())
+        .about(outage.event.clone())
+        .counting(*backlog, outage.is_complete, Some(outage.filter.clone()))
     };
-    signals.lasting_failures().map(of_handler).collect()
+    signals.lasting_outages().map(of_outage).collect()
+}
+
+/// Finds rows that wait for the time that the database's clock had when they were stored.
+async fn stored_ahead(cx: &Context<'_>) -> CheckResult {
+    let mut rows = ahead::find(cx.store, cx.options.now).await?;
+    if rows.is_empty() {
+        return Ok(Vec::new());
+    }
+    let count = rows.len() as u64;
+    rows.sort_by_key(|id| id.0.unsigned_abs());
+    rows.truncate(NAMED_KEYS);
+    let ids: Vec<_> = rows.iter().map(ToString::to_string).collect();
+    let finding = Finding::warning(
+        "clock-was-ahead",
+        format!("rows that were stored while the database's clock was ahead: at least {count}"),
+        "they wait until the clock has that time again, and so do later events of their ordering keys",
+        format!(
+            "a running relay makes them due within a minute. Otherwise run `{}`, and examine again for more",
+            cx.commands.outbox(&format!("retry-now {}", ids.join(" ")))
+        ),
+    );
+    Ok(vec![finding.about(Subject { rows, ..Subject::default() }).counting(count, false, None)])
 }
 
 /// Reports blocked keys, grouped so that one command fixes each group. `uncertain` are events with dead letters of that
@@ -309,21 +365,25 @@ fn blocked_group(
         // No `skip`: these events are healthy, and usually wait for a deploy.
         (
             "unroutable rows",
-            format!("start or deploy a relay that handles or `.ignore`s {event}; it then delivers them"),
+            format!(
+                "start or deploy a relay that handles or `.ignore`s {}; it then delivers them",
+                prose(event)
+            ),
         )
     };
     let blocked: Vec<_> = named.iter().map(|key| format!("{:?} (row {})", key.key, key.newest)).collect();
+    let waiting = keys.iter().map(|key| key.followers).sum();
     Finding::error(
         "key-blocked",
         format!(
-            "{cause} of {event} block ordering keys since {}: {}{}; rows waiting: {}",
+            "{cause} of {event} block ordering keys since {}: {}{}; rows waiting: {waiting}",
             keys.iter().map(|key| key.since).min().map(time).unwrap_or_default(),
             blocked.join(", "),
             if has_more { " and more" } else { "" },
-            keys.iter().map(|key| key.followers).sum::<u64>()
         ),
         "later events of these keys aren't delivered until the blocking rows are dispatched or skipped",
         fix,
     )
     .about(Subject { rows: named.iter().map(|key| key.newest).collect(), ..event.clone().into() })
+    .counting(waiting, is_complete, None)
 }

@@ -2,8 +2,8 @@
 
 use super::{CheckFailed, CheckResult};
 use chrono::{DateTime, Utc};
-use outbox_core::{ErrorClass, EventName, RowId, spi::Pause};
-use std::{fmt, time::Duration};
+use outbox_core::{ErrorClass, EventName, RowId, operate::ListFilter, spi::Pause};
+use std::{cmp::Reverse, fmt, time::Duration};
 
 /// Severity of a [`Finding`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -64,6 +64,12 @@ pub struct Subject {
     pub rows: Vec<RowId>,
     /// The pause.
     pub pause: Option<Pause>,
+    /// The number of rows that the problem holds up; 0 if it isn't about rows.
+    pub count: u64,
+    /// Whether there may be more than [`count`](Self::count), because counting has stopped early.
+    pub has_more: bool,
+    /// Lists the rows that were counted.
+    pub filter: Option<ListFilter>,
 }
 
 impl From<EventName> for Subject {
@@ -101,6 +107,17 @@ impl Finding {
     pub(super) fn about(self, subject: impl Into<Subject>) -> Self {
         Self { subject: subject.into(), ..self }
     }
+
+    /// Adds the rows that it holds up. Call it after [`about`](Self::about).
+    pub(super) fn counting(self, count: u64, is_complete: bool, filter: Option<ListFilter>) -> Self {
+        Self { subject: Subject { count, has_more: !is_complete, filter, ..self.subject }, ..self }
+    }
+
+    /// The worst sorts first. A broken setup and a pause have no count, but cause other findings. So does a handler that fails.
+    fn rank(&self) -> impl Ord + use<> {
+        let is_cause = self.subject.count == 0 && (self.severity == Severity::Error || self.code == "paused");
+        (self.severity, !is_cause, Reverse(self.subject.count), self.code != "handler-failing")
+    }
 }
 
 /// A check that didn't run.
@@ -119,7 +136,7 @@ pub struct SkippedCheck {
 pub struct Diagnosis {
     /// Time of the examination (database clock).
     pub at: DateTime<Utc>,
-    /// Problems, errors first.
+    /// Problems: errors first, and then those that hold up the most rows.
     pub findings: Vec<Finding>,
     /// Names of the checks that ran.
     pub checked: Vec<&'static str>,
@@ -150,7 +167,20 @@ impl Diagnosis {
     }
 
     pub(super) fn sort(&mut self) {
-        self.findings.sort_by_key(|finding| finding.severity);
+        self.findings.sort_by_key(Finding::rank);
+    }
+
+    /// The findings with the same severity and code, the worst group first.
+    pub fn groups(&self) -> Vec<Vec<&Finding>> {
+        let mut groups: Vec<Vec<&Finding>> = Vec::new();
+        for finding in &self.findings {
+            let kind = |finding: &Finding| (finding.severity, finding.code);
+            match groups.iter_mut().find(|group| kind(group[0]) == kind(finding)) {
+                Some(group) => group.push(finding),
+                None => groups.push(vec![finding]),
+            }
+        }
+        groups
     }
 }
 

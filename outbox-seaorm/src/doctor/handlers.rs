@@ -38,6 +38,7 @@ pub(super) fn missing(cx: &Context<'_>, signals: &Signals) -> Vec<Finding> {
             absence.fix(|arguments| cx.commands.outbox(arguments)),
         )
         .about(Subject { event: absence.event, ..Subject::default() })
+        .counting(absence.waiting, absence.handler.is_complete(), None)
     };
     signals.absences().map(finding).collect()
 }

@@ -1,11 +1,15 @@
 //! Checks for expired leases that no relay recovers.
 
-use super::{CheckFailed, CheckResult, Context, Finding, Subject, queue::Queue, text::time};
+use super::{
+    CheckFailed, CheckResult, Context, Finding, Subject,
+    queue::Queue,
+    text::{prose, time},
+};
 use crate::sql::ago;
 use chrono::{DateTime, Utc};
 use outbox_core::{
     RowId,
-    operate::{EventSignals, Signals},
+    operate::{EventSignals, Signals, StateFilter},
 };
 use sea_orm::{ConnectionTrait, QueryResult};
 
@@ -69,16 +73,17 @@ fn orphaned(cx: &Context<'_>, queue: Queue<'_>, mut orphans: Vec<Orphan>) -> Fin
         format!(
             "rows of {} with an expired lease: {}; the first was left by relay {} at {}",
             queue.title(),
-            orphans.len(),
+            queue.event.expired,
             first.relay,
             time(first.expired)
         ),
         "their relay has stopped, and no other relay recovers them",
         format!(
             "start a relay that handles {}, or run `{}`{more}",
-            queue.title(),
+            prose(queue.title()),
             cx.commands.outbox(&format!("release {}", ids.join(" ")))
         ),
     )
     .about(Subject { rows, ..queue.event.event_name().into() })
+    .counting(queue.event.expired, queue.event.is_complete, Some(queue.filter(StateFilter::Expired)))
 }

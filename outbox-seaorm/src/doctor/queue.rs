@@ -2,7 +2,7 @@
 
 use crate::sql::template::Params;
 use outbox_core::{
-    operate::{EventSignals, Signals},
+    operate::{EventSignals, ListFilter, Signals, StateFilter},
     spi::{
         Pause,
         delivery::{Table, queue_name},
@@ -32,6 +32,14 @@ impl<'a> Queue<'a> {
     pub(super) fn title(self) -> String {
         let event = self.event.event_name();
         self.handler.map_or_else(|| event.to_string(), |id| format!("{event} for {id}"))
+    }
+
+    /// Lists those of these rows that are in a state.
+    pub(super) fn filter(self, state: StateFilter) -> ListFilter {
+        let mut filter = ListFilter::of_event(&self.event.event_name(), state);
+        (filter.handler, filter.without_deliveries) =
+            (self.handler.map(str::to_owned), self.handler.is_none());
+        filter
     }
 
     /// Fills `:event_type` and `:event_version` as they are stored.

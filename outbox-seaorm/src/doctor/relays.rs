@@ -2,7 +2,7 @@
 
 use super::{
     Context, Diagnosis, Finding, Subject,
-    text::{shell, time},
+    text::{prose, shell, time},
 };
 use outbox_core::{
     EventName, OutboxStore,
@@ -79,7 +79,7 @@ fn on_dead_differs(event: &EventName, proceeds: &LiveRelay, blocks: &LiveRelay) 
         "on-dead-differs",
         format!("{event} has `on_dead = proceed` in relay {one} but not in relay {other}"),
         "whether a dead letter blocks its ordering key depends on the relay that handled it",
-        format!("deploy the same build of {event} to all relays"),
+        format!("deploy the same build of {} to all relays", prose(event)),
     )
     .about(event.clone())
 }

@@ -3,7 +3,7 @@
 use super::{
     CheckResult, Context, Diagnosis, Finding,
     server::pragma,
-    text::{shell, span, time},
+    text::{code, prose, shell, span, time},
 };
 use crate::{
     migration::{expected, migration_states},
@@ -172,7 +172,7 @@ fn compared(cx: &Context<'_>, index: &expected::Index, existing: &[Existing]) ->
             "index-differs",
             format!("index {raw} is on ({}) instead of ({})", found.columns, index.columns),
             "queries read the whole table instead, or duplicates are no longer rejected",
-            format!("drop index {raw}, then `{create}`"),
+            format!("drop index {}, then {}", prose(raw), code(&create)),
         )
     })
 }

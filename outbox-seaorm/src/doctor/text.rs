@@ -2,6 +2,7 @@
 
 use crate::{sql::names::QuotedNames, store::SeaOrmStore};
 use chrono::{DateTime, Utc};
+pub(super) use outbox_core::spi::{code, prose, shell};
 use std::time::Duration;
 
 /// Writes `outbox` commands with the flags for one set of tables.
@@ -28,15 +29,6 @@ impl SeaOrmStore {
     pub fn command(&self, arguments: &str) -> String {
         Commands::new(&self.names).outbox(arguments)
     }
-}
-
-/// Quotes an argument for the shell if necessary.
-pub(super) fn shell(text: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./:@%+=,".contains(c);
-    if !text.is_empty() && text.chars().all(is_plain) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 /// Quotes a text for SQL.

@@ -2,6 +2,7 @@
 
 use super::{Effect, Problem, Problems, Site};
 use crate::sql::{Fault, fault, setup as sql};
+use outbox_core::spi::{code, shell};
 use sea_orm::{ConnectionTrait, DbErr};
 
 /// Reports the logins from which policies can hide rows: this one, and with `of_all` others that could run a relay.
@@ -29,7 +30,10 @@ pub(crate) async fn row_security(site: &Site<'_, impl ConnectionTrait>, of_all: 
                 effect,
                 what: format!("row-level security {hides} rows of {table} from the login {login}"),
                 why: "a relay with this login doesn't deliver their events",
-                fix: format!("run `CREATE POLICY relay ON {table} TO {login} USING (true)`, and drop restrictive policies"),
+                fix: format!(
+                    "run {}, and drop restrictive policies",
+                    code(&format!("CREATE POLICY relay ON {table} TO {login} USING (true)"))
+                ),
             });
         }
     }
@@ -80,7 +84,8 @@ async fn sequence(site: &Site<'_, impl ConnectionTrait>, table: &str) -> Problem
         is_behind
     } else {
         fix = format!(
-            "{fix}. If only the server's clock was set back, run `GRANT SELECT ON {name} TO` this login"
+            "{fix}. If only the server's clock was set back, run {} this login",
+            code(&format!("GRANT SELECT ON {name} TO"))
         );
         // Deliveries have the times of their events, so they leave no such traces.
         table == "outbox" && site.finds(sql::NEWER_ROWS_FIRST).await?
@@ -93,7 +98,7 @@ async fn sequence(site: &Site<'_, impl ConnectionTrait>, table: &str) -> Problem
     }
     if cache > 1 {
         let what = format!("each session takes {cache} ids at once from the sequence {name}");
-        let fix = format!("run `ALTER SEQUENCE {name} CACHE 1`");
+        let fix = format!("run {}", code(&format!("ALTER SEQUENCE {name} CACHE 1")));
         problems.push(Problem { code: "sequence-cached", effect: Effect::Risks, what, why, fix });
     }
     Ok(problems)
@@ -117,7 +122,7 @@ pub(crate) async fn search_path(site: &Site<'_, impl ConnectionTrait>) -> Proble
                 effect: Effect::Risks,
                 what: format!("the outbox is in the schema {schema}, not in {first}, which is first in the search path"),
                 why: "relays handle the events of all logins and tenants that find it there",
-                fix: format!("if that is intended, name the schema in `TableNames`; otherwise run `outbox --schema {first} migrate up`"),
+                fix: format!("if that is intended, name the schema in `TableNames`; otherwise run `outbox --schema {} migrate up`", shell(&first)),
             });
         } else if place > 0 && is_abandoned(site, &schema).await? {
             problems.push(Problem {

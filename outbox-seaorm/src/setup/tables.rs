@@ -2,6 +2,7 @@
 
 use super::{Effect, Problem, Problems, Site};
 use crate::sql::{Dialect, setup};
+use outbox_core::spi::code;
 use sea_orm::{ConnectionTrait, DbBackend, DbErr};
 
 const LACKS_LANES: &str = "SELECT n FROM (SELECT COUNT(*) AS n FROM {lanes}) AS lanes WHERE n < 256";
@@ -66,8 +67,10 @@ pub(crate) async fn storage(site: &Site<'_, impl ConnectionTrait>) -> Problems {
     {
         for row in site.query(sql, name).await? {
             let (table, kind) = (site.quoted(name), row.try_get_by_index::<String>(0)?);
-            let (what, fix) =
-                (format!("table {table} is {kind}"), format!("run `ALTER TABLE {table} {change}`"));
+            let (what, fix) = (
+                format!("table {table} is {kind}"),
+                format!("run {}", code(&format!("ALTER TABLE {table} {change}"))),
+            );
             problems.push(Problem { code: "table-unsafe", effect, what, why, fix });
         }
     }

@@ -116,6 +116,8 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("latest", " LOCK IN SHARE MODE"),
         ("share", " LOCK IN SHARE MODE"),
         ("event_of", "substr(@, instr(@, ':') + 1)"),
+        ("tenant_mark", "CASE WHEN instr(@, ' [tenant \"') > 0 THEN substr(@, instr(@, ' [tenant \"')) END"),
+        ("until_colon", "substr(@, 1, instr(@, ':'))"),
         ("queue_name", "CONCAT(:queue, @)"),
         ("queue_key", "CONCAT(:queue_key, @)"),
         ("unless_stored", "ON DUPLICATE KEY UPDATE {deliveries}.attempts = {deliveries}.attempts"),

@@ -229,6 +229,8 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("latest", ""),
         ("share", " FOR KEY SHARE"),
         ("event_of", "substr(@, strpos(@, ':') + 1)"),
+        ("tenant_mark", "CASE WHEN strpos(@, ' [tenant \"') > 0 THEN substr(@, strpos(@, ' [tenant \"')) END"),
+        ("until_colon", "substr(@, 1, strpos(@, ':'))"),
         ("queue_name", "CAST(:queue AS text) || @"),
         ("queue_key", "CAST(:queue_key AS text) || @"),
         ("unless_stored", "ON CONFLICT DO NOTHING"),

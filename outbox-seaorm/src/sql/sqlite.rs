@@ -109,6 +109,8 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("latest", ""),
         ("share", ""),
         ("event_of", "substr(@, instr(@, ':') + 1)"),
+        ("tenant_mark", "CASE WHEN instr(@, ' [tenant \"') > 0 THEN substr(@, instr(@, ' [tenant \"')) END"),
+        ("until_colon", "substr(@, 1, instr(@, ':'))"),
         ("queue_name", ":queue || @"),
         ("queue_key", ":queue_key || @"),
         ("unless_stored", "ON CONFLICT DO NOTHING"),

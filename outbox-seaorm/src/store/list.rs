@@ -13,11 +13,12 @@ use outbox_core::{
     MessageId, RowId, Status, StoreError,
     operate::{
         ListFilter, ListPage, ListRequest, ListedAttempt, ListedRow, OperateError, RowContents, RowDetails,
-        StateFilter,
+        StateFilter, WaitsFor,
     },
     spi::{Ended, UnreadableRow, delivery::Table},
 };
-use sea_orm::{DbErr, QueryResult};
+use sea_orm::{DbErr, QueryResult, Value};
+use std::collections::BTreeMap;
 use uuid::Uuid;
 
 /// Maximum number of rows of a section that are sorted for a list.
@@ -92,6 +93,9 @@ fn waits(state: StateFilter) -> Option<&'static str> {
         }
         StateFilter::Scheduled => {
             "o.finished_at IS NULL AND o.lease_token IS NULL AND o.available_at > :now AND o.error_class IS NULL"
+        }
+        StateFilter::Backlog => {
+            "o.finished_at IS NULL AND (o.lease_token IS NOT NULL OR o.available_at <= :now OR o.error_class IS NOT NULL)"
         }
         StateFilter::Expired => "o.finished_at IS NULL AND o.lease_expires_at <= :now",
         _ => return None,
@@ -252,16 +256,18 @@ fn conditions(
     if let Some(version) = filter.event_version {
         all.push(("o.event_version = :v", none().with("v", i32::from(version))));
     }
+    all.extend(filter.waits_for.iter().map(|wanted| waits_for(store, wanted)));
     all.extend(filter.correlation_id.as_deref().map(of_conversation));
     if let Some(id) = filter.message_id {
         all.push(("o.message_id = :v", none().with("v", id.as_uuid())));
     }
     let ago = |age| store.dialect.time(ago(at, age));
-    if let Some(age) = filter.older_than {
-        all.push(("o.created_at < :v", none().with("v", ago(age))));
-    }
-    if let Some(age) = filter.newer_than {
-        all.push(("o.created_at > :v", none().with("v", ago(age))));
+    for (condition, age) in [
+        ("o.created_at < :v", filter.older_than),
+        ("o.created_at > :v", filter.newer_than),
+        ("o.failing_since <= :v", filter.failing_for),
+    ] {
+        all.extend(age.map(|age| (condition, none().with("v", ago(age)))));
     }
     let died = |time| none().with("v", store.dialect.time(time));
     all.extend(filter.dead_before.map(|then| ("o.status = 'dead' AND o.finished_at < :v", died(then))));
@@ -285,6 +291,36 @@ fn of_state(
     };
     let has_no_replay = "(SELECT 1 FROM {outbox} AS r WHERE {open_replay o}) IS NULL";
     condition.into_iter().chain((state == StateFilter::Replayable).then(|| (has_no_replay, none())))
+}
+
+fn waits_for(store: &SeaOrmStore, wanted: &WaitsFor) -> (&'static str, Params) {
+    let params = Params::default();
+    match (wanted.mark(), store.names.table) {
+        _ if wanted.handler.contains('\0') => ("1 = 0", params),
+        (Some(mark), _) => ("{tenant_mark o.last_error} = :v", params.with("v", mark)),
+        (None, Table::Deliveries) => {
+            let [first, last] = Ended::all_of(&wanted.handler).names;
+            (
+                "o.event_type >= :first AND o.event_type <= :last",
+                params.with("first", first).with("last", last),
+            )
+        }
+        (None, Table::Outbox) if wanted.events.is_empty() => ("1 = 0", params),
+        (None, Table::Outbox) => {
+            let mut names: BTreeMap<u16, Vec<Value>> = BTreeMap::new();
+            for event in &wanted.events {
+                names.entry(event.version).or_default().push((&*event.name).into());
+            }
+            let of_version = |(version, names): (u16, Vec<Value>)| {
+                Params::default().with("version", i32::from(version)).with("names", Param::Values(names))
+            };
+            let each = "(o.event_version = :version AND o.event_type IN (:names))";
+            (
+                "TRUE IN (:each)",
+                params.with("each", Param::Each(each, names.into_iter().map(of_version).collect())),
+            )
+        }
+    }
 }
 
 /// The message that began a conversation may have no correlation id.

@@ -1,5 +1,6 @@
 //! The store of the relay and the operators. `outbox-core` decides what happens to a row; this module writes it.
 
+pub(crate) mod ahead;
 mod archive;
 mod blocked;
 mod catch_up;
@@ -21,6 +22,7 @@ mod jobs;
 mod list;
 mod mark;
 mod operate;
+mod outages;
 mod permits;
 mod pool_check;
 mod publish_again;
@@ -431,6 +433,10 @@ impl OutboxStore for SeaOrmStore {
             effects::change(self, change).await.map_err(|error| store_error("record a call", error))
         })
         .await
+    }
+
+    async fn correct_due_times(&self, now: Option<DateTime<Utc>>) -> Result<u64, StoreError> {
+        ahead::correct_due_times(&self.at(now)).await.map_err(|error| store_error("correct due times", error))
     }
 
     async fn unfinished_events(&self) -> Result<BTreeSet<EventName>, StoreError> {

@@ -15,7 +15,7 @@ use crate::{
 };
 use chrono::{DateTime, Utc};
 use outbox_core::{
-    ErrorClass, MessageId, OutboxOperator, RowId, Status, StoreError,
+    ErrorClass, MessageId, OutboxOperator, OutboxStore, RowId, Status, StoreError,
     operate::{
         BlockedKey, Erase, ListPage, ListRequest, OperateError, PublishAgain, Refusal, RowDetails, RowState,
         Signals, list_both, only_for_events,
@@ -259,6 +259,7 @@ impl OutboxOperator for SeaOrmStore {
     async fn pause(&self, pause: &Pause, by: &str, reason: Option<&str>) -> Result<(), OperateError> {
         OperateError::check_texts(by, reason)?;
         OperateError::check_pause(pause)?;
+        let pause = &self.control(None).await?.stored_pause(pause);
         let params = self
             .dialect
             .at(None)
@@ -271,11 +272,12 @@ impl OutboxOperator for SeaOrmStore {
     }
 
     async fn resume(&self, pause: &Pause) -> Result<bool, OperateError> {
-        if OperateError::check_pause(pause).is_err() {
-            return Ok(false); // An invalid pause is never stored.
+        let (stored, mut ended) = (self.control(None).await?, 0);
+        for pause in Vec::from_iter(stored.pauses_like(pause).map(|entry| &entry.pause)) {
+            let params = Params::default().with("kind", kind_of(pause)).with("name", pause.name());
+            ended += self.write(control::RESUME, &params, false).await.map_err(failed)?;
         }
-        let params = Params::default().with("kind", kind_of(pause)).with("name", pause.name());
-        Ok(self.write(control::RESUME, &params, false).await.map_err(failed)? > 0)
+        Ok(ended > 0)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Counts the rows of the outbox by event and state.
 
-use super::{SeaOrmStore, blocked, clock::clock, control::tables};
+use super::{SeaOrmStore, blocked, clock::clock, control::tables, outages::failing_rows};
 use crate::{
     sql::template::{Param, Params},
     store::convert::{event_name, store_error},
@@ -44,6 +44,7 @@ pub(super) async fn signals(
     let failed = |error| store_error("read the signals", error);
     let at = clock(store, now).await.map_err(failed)?;
     let control = store.control(Some(at)).await?;
+    let (mut failing, mut has_all) = (Vec::new(), true);
     let found: Result<_, DbErr> = async {
         let (keys, is_complete) = blocked::of_both(store, &control, MAX_BLOCKED, at).await?;
         let (mut events, mut failed) = (ByEvent::new(), Vec::new());
@@ -53,6 +54,9 @@ pub(super) async fn signals(
             add_dead_letters(&store, &control, &mut events).await?;
             add_failing(&store, &control, at, &mut events).await?;
             failed.append(&mut failures(&store, at).await?);
+            let (rows, is_all) = failing_rows(&store, &keys).await?;
+            failing.extend(rows);
+            has_all &= is_all;
         }
         failed.sort_by_key(|failures| Reverse(failures.last));
         let blocked = BlockedSignals::count(&keys, is_complete);
@@ -62,6 +66,7 @@ pub(super) async fn signals(
     let (events, blocked, throughput, failures) = found.map_err(failed)?;
     let mut signals = Signals::new(at, events.into_values().collect(), blocked, control, throughput);
     signals.failures = failures;
+    signals.find_outages(failing, has_all);
     signals.tables = store.names.names().outbox_table();
     Ok(signals)
 }

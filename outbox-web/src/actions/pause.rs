@@ -42,7 +42,7 @@ pub(super) fn target(fields: &Params) -> Result<(Pause, (&'static str, String)),
 /// The current pause. The snapshot can be too old for this.
 pub(super) async fn current(cx: &Context, pause: &Pause) -> Result<Option<PauseEntry>, Failure> {
     let control = cx.shared.ask(|store| async move { store.control(None).await }).await?;
-    Ok(control.pauses.into_iter().find(|entry| entry.pause == *pause))
+    Ok(control.pauses_like(pause).next().cloned())
 }
 
 /// Identifies the pause that a page shows. The page sends it back, so a pause that was set meanwhile is noticed.

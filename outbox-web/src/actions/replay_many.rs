@@ -41,7 +41,7 @@ const LISTED: usize = 20;
 /// Reads the filter strictly: an empty value, for example in the link of an alert, would select everything. Its time spans
 /// end at `now`.
 fn filter(cx: &Context, now: DateTime<Utc>) -> Result<Filter, Failure> {
-    let filter = Filter::parse(&cx.params, &[], now)?;
+    let filter = Filter::parse(&cx.params, &[], &cx.snapshot()?.signals, now)?;
     if filter.state != &DEAD {
         return Err(Failure::address("Only dead letters can be replayed."));
     }

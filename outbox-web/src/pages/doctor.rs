@@ -5,14 +5,18 @@ use crate::{
     assets::icons::{ALERT, icon},
     context::{Context, Cx},
     failure::Failure,
+    filter::show_events,
     layout::{Page, Tab},
     params::link,
-    parts::{clock, with_code},
-    text::plural,
+    parts::{clock, shows_all, with_code},
+    text::{number, plural},
 };
 use axum::Extension;
 use maud::{Markup, html};
 use outbox_seaorm::doctor::{Diagnosis, DoctorOptions, Finding, Severity, Subject, examine};
+
+/// With more findings than this, those of one kind are shown together.
+const FEW: usize = 5;
 
 pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
     let diagnosis =
@@ -26,10 +30,30 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
             }
             div.buttons { a.button href="doctor" { "Examine again" } }
         }
-        @if n > 0 { div.card.findings.doctor { @for found in &diagnosis.findings { (finding(&cx, found)) } } }
+        @if n > 0 {
+            div.card.findings.doctor {
+                @if shows_all(&cx) || diagnosis.findings.len() <= FEW {
+                    @for found in &diagnosis.findings { (finding(&cx, found)) }
+                } @else {
+                    @for findings in diagnosis.groups() { (group(&cx, &findings)) }
+                }
+            }
+        }
         (checks(&diagnosis))
     };
     Ok(Page::fixed("Doctor", Tab::Doctor).show(&cx, &main))
+}
+
+/// The worst finding of a group, and a line for the others. Each outage has its own cause, so more of those are shown.
+fn group(cx: &Context, findings: &[&Finding]) -> Markup {
+    let most = if findings.iter().any(|found| found.code == "handler-failing") { 3 } else { 1 };
+    let (shown, rest) = findings.split_at(findings.len().min(most));
+    html! {
+        @for found in shown { (finding(cx, found)) }
+        @if !rest.is_empty() {
+            p.rest { (number(rest.len() as u64)) " more of this kind. " a href="doctor?all=1" { "Show all problems" } }
+        }
+    }
 }
 
 fn finding(cx: &Context, finding: &Finding) -> Markup {
@@ -49,30 +73,14 @@ fn finding(cx: &Context, finding: &Finding) -> Markup {
 }
 
 /// The page on which the finding can be fixed, if there is one.
-fn button(cx: &Context, finding: &Finding) -> Option<(&'static str, String)> {
-    let Subject { event, class, rows, pause, .. } = &finding.subject;
-    let event = event.as_ref().map(ToString::to_string);
-    let of_event = |state: &str| {
-        let event = event.as_deref().map(|event| ("event", event));
-        link("events", [("state", state)].into_iter().chain(event))
-    };
+fn button(cx: &Context, finding: &Finding) -> Option<(String, String)> {
+    let Subject { rows, pause, count, has_more, filter, .. } = &finding.subject;
     let ids: Vec<_> = rows.iter().map(ToString::to_string).collect();
-    Some(match finding.code {
-        "dead-letters" | "messages-missed" | "partition-rewound" => {
-            let class = class.map(|class| ("class", class.as_str()));
-            (
-                "Show dead letters",
-                link("events", event.as_deref().map(|event| ("event", event)).into_iter().chain(class)),
-            )
-        }
+    let (label, href) = match finding.code {
         "key-blocked" => ("Show keys", "keys".to_owned()),
-        "event-unroutable" => ("Show events", of_event("waiting")),
-        "late" => ("Show events", of_event("ready")),
-        "failing" => ("Show events", of_event("retrying")),
         "orphan-leases" if cx.may(Right::Act) => {
             ("Release…", link("release", ids.iter().map(|id| ("id", &**id))))
         }
-        "orphan-leases" => ("Show events", of_event("expired")),
         "paused" if cx.may(Right::Act) => {
             let (_, fields) = super::overview_findings::pause_title(pause.as_ref()?);
             ("Resume…", link("resume", fields))
@@ -80,8 +88,9 @@ fn button(cx: &Context, finding: &Finding) -> Option<(&'static str, String)> {
         "purge-behind" if cx.may(Right::Purge) => ("Purge…", "purge".to_owned()),
         "handler-missing" => ("Show handlers", "relays".to_owned()),
         "handlers-differ" | "on-dead-differs" | "old-relays" => ("Show relays", "relays".to_owned()),
-        _ => return None,
-    })
+        _ => return filter.as_ref().map(|filter| show_events(filter, *count, !has_more)),
+    };
+    Some((label.to_owned(), href))
 }
 
 fn checks(diagnosis: &Diagnosis) -> Markup {

@@ -11,7 +11,7 @@ use crate::{
     params::link,
     parts::{Tone, ago, badge, clock, command, date, event_name, hidden, state},
     shared::Snapshot,
-    text::{indented, number, plural},
+    text::{counted, indented, plural},
 };
 use axum::{Extension, extract::Path};
 use chrono::{DateTime, Utc};
@@ -281,14 +281,14 @@ fn same_cause(row: &ListedRow, snapshot: &Snapshot) -> Markup {
     let name = row.event_name();
     let event = snapshot.signals.events.iter().find(|event| event.event_name().to_string() == name);
     let dead = event.and_then(|event| event.dead.iter().find(|(other, _)| other.as_str() == class));
-    let more = dead.map_or(0, |(_, n)| n.saturating_sub(1));
+    let n = dead.map_or(0, |(_, n)| *n);
     html! {
-        @if more > 0 {
+        @if n > 1 {
             section.card.text {
                 h2 { "Same cause" }
                 p {
-                    a href=(link("../events", [("event", &*name), ("class", class)])) { (number(more)) " more event" @if more > 1 { "s" } }
-                    " failed with class " (class) ". Replay them together once the cause is fixed."
+                    a href=(link("../events", [("event", &*name), ("class", class)])) { (counted(n, snapshot.has_all_dead(), "event")) }
+                    " failed with class " (class) ", including this one. Replay them together once the cause is fixed."
                 }
             }
         }

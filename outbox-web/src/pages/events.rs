@@ -9,6 +9,7 @@ use crate::{
     filter::{DEAD, Filter, SKIPPED},
     layout::{Page, Tab},
     params::link,
+    parts::hidden,
     shared::Snapshot,
     text::{at_least, number, plural},
 };
@@ -29,7 +30,7 @@ pub(crate) const MAX_READ: u32 = 20_000;
 pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
     let snapshot = cx.snapshot()?;
     let now = snapshot.now();
-    let filter = Filter::parse(&cx.params, &["after", "opened"], now)?;
+    let filter = Filter::parse(&cx.params, &["after", "opened"], &snapshot.signals, now)?;
     let title = filter.state.title;
     if let Some(opened) = cx.params.get("opened").and_then(|text| parse_time(text, now)) {
         // The rows stay as they are, so only the rest is read again.
@@ -53,6 +54,9 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
     let main = html! {
         h1 { "Events" }
         (tabs(snapshot, &filter))
+        @if matches!(filter.state.name, "backlog" | "unfinished") {
+            p.lead { "All unfinished events that match" @if filter.state.name == "backlog" { ", except scheduled ones" } "." }
+        }
         (form(snapshot, &filter))
         form method="get" action="replay" {
             section.card {
@@ -88,14 +92,28 @@ async fn later(cx: &Context, filter: &Filter, opened: DateTime<Utc>) -> Result<M
     })
 }
 
+/// The counts of the events that the filter names.
+fn events_of<'a>(snapshot: &'a Snapshot, filter: &'a Filter) -> impl Iterator<Item = &'a EventSignals> {
+    snapshot.signals.events.iter().filter(|event| {
+        filter.list.event_type.as_ref().is_none_or(|name| *name == event.event_type)
+            && filter.list.event_version.is_none_or(|version| version == event.event_version)
+    })
+}
+
+/// The tabs keep the filter, except its times. So they have a number only if the signals can count what it selects.
 fn tabs(snapshot: &Snapshot, filter: &Filter) -> Markup {
-    let signals = &snapshot.signals;
-    let waiting = |event: &EventSignals| event.ready + event.blocked + event.scheduled;
-    let tabs = [
-        (DEAD.name, "Dead letters", Some(signals.total(EventSignals::dead_letters))),
-        ("retrying", "Retrying", Some(signals.total(|event| event.retrying))),
-        ("waiting", "Waiting", Some(signals.total(waiting))),
-        ("claimed", "Claimed", Some(signals.total(|event| event.claimed + event.expired))),
+    let times = [("dead-since", ""), ("newer-than", "")];
+    let has_only = |names: &[&str]| filter.with(&times).iter().all(|(name, _)| names.contains(name));
+    let total = |count: fn(&EventSignals) -> u64| {
+        has_only(&["event"]).then(|| events_of(snapshot, filter).map(count).sum())
+    };
+    let dead = events_of(snapshot, filter).flat_map(|event| &event.dead);
+    let dead = dead.filter(|(class, _)| filter.list.class.is_none_or(|chosen| chosen == **class));
+    let tabs: [(_, _, Option<u64>); 7] = [
+        (DEAD.name, "Dead letters", has_only(&["event", "class"]).then(|| dead.map(|(_, n)| n).sum())),
+        ("retrying", "Retrying", total(|event| event.retrying)),
+        ("waiting", "Waiting", total(|event| event.ready + event.blocked + event.scheduled)),
+        ("claimed", "Claimed", total(|event| event.claimed + event.expired)),
         ("dispatched", "Dispatched", None),
         (SKIPPED.name, SKIPPED.title, None),
         ("all", "All", None),
@@ -108,10 +126,10 @@ fn tabs(snapshot: &Snapshot, filter: &Filter) -> Markup {
     html! {
         nav.tabs #tabs aria-label="States" data-live {
             @for (state, title, n) in tabs {
-                a href=(filter.list_link(state, &[("dead-since", ""), ("newer-than", "")])) aria-current=[(state == own).then_some("true")] {
+                a href=(filter.list_link(state, &times)) aria-current=[(state == own).then_some("true")] {
                     (title)
                     @if let Some(n) = n.filter(|n| *n > 0) {
-                        @let (tone, is_complete) = if state == DEAD.name { ("bad", snapshot.has_all_dead()) } else { ("plain", snapshot.is_complete()) };
+                        @let (tone, is_complete) = if state == DEAD.name { ("bad", snapshot.has_all_dead()) } else { ("plain", events_of(snapshot, filter).all(|event| event.is_complete)) };
                         " " span class={ "badge " (tone) } { (at_least(n, is_complete)) }
                     }
                 }
@@ -145,6 +163,9 @@ fn form(snapshot: &Snapshot, filter: &Filter) -> Markup {
         ("correlation", "Conversation", ""),
         ("message", "Message id", ""),
         ("claimed-by", "Relay", ""),
+        ("waits-for", "Waits for handler", "mail.send"),
+        ("tenant", "Its tenant or endpoint", ""),
+        ("failing-for", "Failing for", "10m"),
         ("older-than", "Older than", "7d"),
         ("newer-than", "Newer than", "24h"),
     ];
@@ -155,6 +176,7 @@ fn form(snapshot: &Snapshot, filter: &Filter) -> Markup {
         // On a phone the fields are folded. The style sheet opens them elsewhere.
         details.folded { summary { "Filter: " (chosen) } form.filter action="events" {
             input type="hidden" name="state" value=(filter.state.name);
+            (hidden(filter.get("deliveries").map(|value| ("deliveries", value))))
             (select(filter, "event", "Event", "Any", events))
             (select(filter, "class", "Error class", "Any", classes))
             (text(filter, "key", "Ordering key", "order/48112"))
@@ -203,12 +225,8 @@ fn toolbar(cx: &Context, snapshot: &Snapshot, filter: &Filter) -> Markup {
     if filter.state != &DEAD {
         return waiting(filter);
     }
-    let is_of = |event: &&EventSignals| {
-        filter.list.event_type.as_ref().is_none_or(|name| *name == event.event_type)
-            && filter.list.event_version.is_none_or(|version| version == event.event_version)
-    };
     let mut causes = BTreeMap::new();
-    for (class, n) in snapshot.signals.events.iter().filter(is_of).flat_map(|event| &event.dead) {
+    for (class, n) in events_of(snapshot, filter).flat_map(|event| &event.dead) {
         *causes.entry(class.as_str()).or_insert(0) += n;
     }
     let all: u64 = causes.values().sum();

@@ -59,6 +59,7 @@ fn nothing(filter: &Filter, page: &ListPage) -> Markup {
     let what = match filter.state.name {
         "replayable" => "dead letters".to_owned(),
         "all" => "events".to_owned(),
+        "backlog" => "backlog".to_owned(),
         "expired" => "events with an expired lease".to_owned(),
         state => format!("{state} events"),
     };

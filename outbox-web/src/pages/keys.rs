@@ -8,9 +8,9 @@ use crate::{
     filter::invalid,
     layout::{Page, Tab},
     params::link,
-    parts::{ago, cause, event_name, hidden, when},
+    parts::{ago, cause, event_name, hidden, shows_all, when},
     shared::Snapshot,
-    text::{at_least, counted, number},
+    text::{at_least, counted},
 };
 use axum::Extension;
 use maud::{Markup, html};
@@ -27,13 +27,16 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
     let snapshot = cx.snapshot()?;
     let blocked = &snapshot.signals.blocked;
     let open = cx.params.get("key");
-    cx.params.only(&["key", "cause"])?;
+    cx.params.only(&["key", "cause", "all"])?;
     let chosen = cx.params.get("cause").unwrap_or_default();
     if !chosen.is_empty() && blocked.by_cause().iter().all(|(name, _)| *name != chosen) {
         return Err(invalid("cause", chosen));
     }
     let is_chosen = |key: &&BlockedKey| chosen.is_empty() || key.cause.as_str() == chosen;
-    let mut keys: Vec<_> = snapshot.keys.iter().filter(is_chosen).take(LIMIT).collect();
+    let mut keys: Vec<_> = snapshot.keys.iter().filter(is_chosen).collect();
+    let rest = keys.split_off(if shows_all(&cx) { keys.len() } else { keys.len().min(LIMIT) });
+    let all =
+        link("keys", [("cause", chosen), ("all", "1")].into_iter().filter(|(_, value)| !value.is_empty()));
     // An open key comes first, wherever it was.
     let own = open.and_then(|open| snapshot.keys.iter().find(|key| key.key == open));
     let of_open = match open {
@@ -65,6 +68,7 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
         (chips(snapshot, chosen))
         @if let (Some(key), None) = (open, own) { (unblocked(key, &of_open)) }
         @if !keys.is_empty() { (table(&cx, snapshot, &keys, own, &of_open)) }
+        @if !rest.is_empty() { p.pages { "These are the keys with the most waiting events. " a href=(all) { "Show the others too" } } }
     };
     Ok(Page::fixed("Blocked keys", Tab::Blocked).show(&cx, &main))
 }
@@ -96,7 +100,7 @@ fn chips(snapshot: &Snapshot, chosen: &str) -> Markup {
             div.chips {
                 @for (name, title, n) in causes {
                     a.chip href=(link("keys", Some(("cause", name)).filter(|_| !name.is_empty()))) aria-current=[(name == chosen).then_some("true")] {
-                        (title) " " (number(n))
+                        (title) " " (at_least(n, blocked.is_complete))
                     }
                 }
             }

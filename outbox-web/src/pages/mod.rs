@@ -7,6 +7,7 @@ mod events_table;
 pub(crate) mod find;
 mod handlers_table;
 pub(crate) mod keys;
+mod outages_table;
 pub(crate) mod overview;
 mod overview_findings;
 pub(crate) mod payload;

@@ -1,7 +1,8 @@
 //! Is delivery healthy? If not, what do I do?
 
 use super::{
-    overview_findings::{Attention, findings},
+    outages_table,
+    overview_findings::{Attention, findings, first_screen},
     trends,
 };
 use crate::{
@@ -11,14 +12,14 @@ use crate::{
     history::Point,
     layout::{Page, Tab},
     params::link,
-    parts::{Tone, ago, badge, event_name},
+    parts::{Tone, ago, badge, event_name, first_rows, show_all, shows_all},
     shared::Snapshot,
-    text::{at_least, plural},
+    text::{at_least, number, plural},
 };
 use axum::Extension;
 use maud::{Markup, html};
 use outbox_core::operate::EventSignals;
-use std::time::Duration;
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
     let snapshot = cx.snapshot()?;
@@ -28,12 +29,13 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
         div #overview data-live {
             h1 { (title) }
             p.lead { (lead(&cx, snapshot, !found.is_empty())) }
-            @if !found.is_empty() { div.card.findings { @for attention in &found { (finding(attention)) } } }
+            @if !found.is_empty() { (worst(&cx, &found)) }
             h2 { "Now" }
             div.figures { @for figure in FIGURES { (tile(snapshot, &figure)) } }
+            (outages_table::table(&cx, snapshot, None, "./"))
             (trends::charts(&cx.shared.history.until(None, Point::of_all(&snapshot.signals))))
             (trends::behind(&cx, &snapshot.signals))
-            (table(snapshot))
+            (table(&cx, snapshot))
         }
     };
     Ok(Page::live(&title, Tab::Overview).show(&cx, &main))
@@ -75,14 +77,33 @@ fn lead(cx: &Context, snapshot: &Snapshot, has_findings: bool) -> Markup {
     }
 }
 
-fn finding(attention: &Attention) -> Markup {
+/// The findings that fit on the first screen, and one line for the others.
+fn worst(cx: &Context, found: &[Attention]) -> Markup {
+    let (shown, others) =
+        if shows_all(cx) { (found.iter().collect(), Vec::new()) } else { first_screen(found) };
+    let mut kinds = BTreeMap::new();
+    for other in &others {
+        *kinds.entry(other.kind).or_insert(0) += 1;
+    }
+    let kinds: Vec<_> = kinds.into_iter().map(|(kind, n)| kind.several(n)).collect();
+    html! {
+        div.card.findings {
+            @for (place, attention) in shown.iter().enumerate() { (finding(attention, place == 0)) }
+            @if !others.is_empty() {
+                p.rest { "Also " (kinds.join(", ")) ". " a href="./?all=1" { "Show all " (number(found.len() as u64)) } }
+            }
+        }
+    }
+}
+
+fn finding(attention: &Attention, is_first: bool) -> Markup {
     let (path, tone) = attention.icon;
     html! {
         div.finding {
             span class={ "sign " (tone.class()) } { (crate::assets::icons::icon(path)) }
-            div { h2 { (attention.title) } p { (attention.text) } }
+            div { h2 { (attention.title) } p.two-lines { (attention.text) } }
             @if let Some((label, href)) = &attention.button {
-                a.button.primary[attention.is_first] href=(href) { (label) }
+                a.button.primary[is_first] href=(href) { (label) }
             }
         }
     }
@@ -96,11 +117,6 @@ enum Figure {
     Retrying,
     Blocked,
     Dead,
-}
-
-/// Events that a live relay can claim now. Those that no relay handles have their own finding.
-fn ready(event: &EventSignals) -> u64 {
-    if event.is_routable == Some(false) { 0 } else { event.ready }
 }
 
 struct Tile {
@@ -124,8 +140,8 @@ const fn figure(
 
 const FIGURES: [Tile; 6] = [
     figure(Figure::Lag, "Lag", "oldest due event", None, Tone::Plain),
-    figure(Figure::Dispatched, "Dispatched", "in the last minute", Some("dispatched"), Tone::Plain),
-    figure(Figure::Ready, "Ready", "relays check them next", Some("ready"), Tone::Plain),
+    figure(Figure::Dispatched, "Dispatched", "in the last minute", None, Tone::Plain),
+    figure(Figure::Ready, "Ready", "due, and wait for a relay", Some("ready"), Tone::Plain),
     figure(Figure::Retrying, "Retrying", "retried automatically", Some("retrying"), Tone::Plain),
     figure(Figure::Blocked, "Blocked", "found behind others", Some("blocked"), Tone::Waiting),
     figure(Figure::Dead, "Dead letters", "need your decision", Some(DEAD.name), Tone::Bad),
@@ -140,7 +156,7 @@ fn tile(snapshot: &Snapshot, tile: &Tile) -> Markup {
             let n = signals.throughput.last_minute;
             (at_least(n, n < u64::from(EventSignals::MAX_COUNTED)), " / min")
         }
-        Figure::Ready => (count(signals.total(ready)), ""),
+        Figure::Ready => (count(signals.total(|event| event.ready)), ""),
         Figure::Retrying => (count(signals.total(|event| event.retrying)), ""),
         Figure::Blocked => (count(signals.total(|event| event.blocked)), ""),
         Figure::Dead => (at_least(signals.total(EventSignals::dead_letters), snapshot.has_all_dead()), ""),
@@ -165,10 +181,12 @@ fn lag(lag: Duration) -> (String, &'static str) {
     }
 }
 
-fn table(snapshot: &Snapshot) -> Markup {
+fn table(cx: &Context, snapshot: &Snapshot) -> Markup {
     let signals = &snapshot.signals;
+    let mut events: Vec<_> = signals.events.iter().collect();
+    events.sort_by_key(|event| Reverse((event.backlog() + event.dead_letters(), event.scheduled)));
     html! {
-        section.card {
+        section.card #unfinished {
             div.head { h2 { "Unfinished events" } span.muted { "Each event is counted once: as ready, until a relay finds an earlier one of its key" } }
             @if signals.events.is_empty() { p.empty { "No event is waiting, and there are no dead letters." } }
             @else {
@@ -180,9 +198,10 @@ fn table(snapshot: &Snapshot) -> Markup {
                                 th.number { (title) }
                             }
                         } }
-                        tbody { @for event in &signals.events { (row(snapshot, event)) } }
+                        tbody { @for event in first_rows(cx, &events) { (row(snapshot, event)) } }
                     }
                 }
+                (show_all(cx, events.len(), "./", "unfinished"))
             }
         }
     }

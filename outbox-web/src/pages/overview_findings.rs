@@ -1,9 +1,10 @@
-//! What needs attention, with one button each.
+//! What needs attention, the worst first, with one button each.
 
 use crate::{
     access::Right,
     assets::icons::{ALERT, CLOCK, PAUSE, PLUG},
     context::Context,
+    filter::show_events,
     params::link,
     parts::{Tone, ago, paused_by, since},
     shared::Snapshot,
@@ -11,73 +12,107 @@ use crate::{
 };
 use outbox_core::{
     consume::Jump,
-    operate::{Absence, BlockCause, EventSignals, HandlerFailures, Pause, PauseEntry},
+    operate::{Absence, BlockCause, EventSignals, ListFilter, Outage, Pause, PauseEntry, StateFilter},
 };
-use std::time::Duration;
+use std::{cmp::Reverse, time::Duration};
 
 /// Events that have been due for this long are late.
 const LATE: Duration = Duration::from_mins(5);
 
+/// Findings that fit on the first screen.
+const SHOWN: usize = 6;
+
+/// Findings of one kind share a line if they don't all fit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    /// Nothing is delivered.
+    Standstill,
+    Outage,
+    Missing,
+    Dead,
+    Unroutable,
+    Failing,
+    Late,
+    Paused,
+}
+
+impl Kind {
+    /// Describes some findings of this kind.
+    pub(super) fn several(self, n: u64) -> String {
+        let (noun, rest) = match self {
+            Self::Standstill | Self::Late => ("other problem", ""),
+            Self::Outage => ("outage", " of handlers or tenants"),
+            Self::Missing => ("missing handler", ""),
+            Self::Dead => ("event name", " with dead letters"),
+            Self::Unroutable => ("event name", " without a relay"),
+            Self::Failing => ("event name", " with failures"),
+            Self::Paused => ("pause", ""),
+        };
+        counted(n, true, noun) + rest
+    }
+}
+
 pub(super) struct Attention {
+    pub(super) kind: Kind,
     pub(super) icon: (&'static str, Tone),
     pub(super) title: String,
     pub(super) text: String,
     /// The label and the link of its button.
-    pub(super) button: Option<(&'static str, String)>,
-    pub(super) is_first: bool,
+    pub(super) button: Option<(String, String)>,
+    /// The number of events that it holds up.
+    events: u64,
 }
 
 pub(super) fn findings(cx: &Context, snapshot: &Snapshot) -> Vec<Attention> {
     let signals = &snapshot.signals;
-    let (all, some): (Vec<_>, Vec<_>) = signals.pauses.iter().partition(|entry| entry.pause == Pause::All);
-    let mut found: Vec<_> = all.into_iter().map(|entry| paused(cx, entry, snapshot)).collect();
-    let waiting = signals.total(|event| event.unfinished() - event.scheduled);
-    if signals.relays.is_empty() && waiting > 0 {
-        let text = format!(
-            "{} waiting. Start a relay, and look at the log of the last one.",
-            are(waiting, snapshot.is_complete(), "event")
-        );
-        found.push(attention((PLUG, Tone::Bad), "No relay is running".to_owned(), text, None));
-    }
+    let mut found: Vec<_> = signals.pauses.iter().map(|entry| paused(cx, entry, snapshot)).collect();
+    found.extend(no_relay(snapshot));
     found.extend(signals.absences().map(|absence| missing(&absence)));
-    found.extend(signals.lasting_failures().map(|failures| failing_handler(failures, snapshot)));
+    found.extend(signals.lasting_outages().map(|own| outage(own, snapshot)));
     found.extend(
         signals.events.iter().filter(|event| !event.dead.is_empty()).map(|event| dead(event, snapshot)),
     );
     found.extend(
         signals.in_outbox.iter().filter(|event| event.unroutable() > 0).map(|event| unread(event, snapshot)),
     );
-    let is_named = |event: &EventSignals| {
-        signals.lasting_failures().any(|failures| failures.event == event.event_name())
-    };
-    let others = signals.events.iter().filter(|event| event.failing > 0 && !is_named(event));
+    let others = signals.events.iter().filter(|event| event.failing > 0 && !has_outage(event, snapshot));
     found.extend(others.map(|event| failing(event, snapshot)));
-    let is_explained =
-        signals.absences().any(|absence| signals.age(absence.handler.ready_since()) >= signals.lag());
-    if signals.lag() > LATE && !is_explained && signals.pauses.is_empty() && !signals.relays.is_empty() {
-        let title = format!("Events have waited for {}", crate::text::span(signals.lag()));
-        let text = "The relays don't keep up, or don't work.".to_owned();
-        found.push(attention(
-            (CLOCK, Tone::Warning),
-            title,
-            text,
-            Some(("Open the doctor", "doctor".to_owned())),
-        ));
-    }
-    found.extend(some.into_iter().map(|entry| paused(cx, entry, snapshot)));
-    if let Some(first) = found.first_mut() {
-        first.is_first = true;
-    }
+    found.extend(late(snapshot));
+    found.sort_by_key(|found| {
+        (found.kind != Kind::Standstill, found.icon.1 != Tone::Bad, Reverse(found.events), found.kind)
+    });
     found
 }
 
-fn attention(
-    icon: (&'static str, Tone),
-    title: String,
-    text: String,
-    button: Option<(&'static str, String)>,
-) -> Attention {
-    Attention { icon, title, text, button, is_first: false }
+/// Splits sorted findings into those of the first screen and the others. The worst of each kind is chosen before any second.
+pub(super) fn first_screen(found: &[Attention]) -> (Vec<&Attention>, Vec<&Attention>) {
+    let mut seen = std::collections::BTreeMap::new();
+    let mut turn = |kind| {
+        let turn = *seen.entry(kind).and_modify(|n| *n += 1).or_insert(0_usize);
+        // Outages have different causes, so each is news.
+        if kind == Kind::Outage { turn / 3 } else { turn }
+    };
+    let mut turns: Vec<_> =
+        found.iter().enumerate().map(|(place, found)| (turn(found.kind), place)).collect();
+    turns.sort_unstable();
+    let is_shown = |place: usize| turns.iter().take(SHOWN).any(|(_, shown)| *shown == place);
+    let part = |shown| {
+        found
+            .iter()
+            .enumerate()
+            .filter(|(place, _)| is_shown(*place) == shown)
+            .map(|(_, found)| found)
+            .collect()
+    };
+    (part(true), part(false))
+}
+
+/// Whether an outage explains why rows of this event wait.
+fn has_outage(event: &EventSignals, snapshot: &Snapshot) -> bool {
+    let name = event.event_name();
+    snapshot.signals.lasting_outages().any(|outage| {
+        outage.event == name || outage.filter.waits_for.iter().any(|own| own.events.contains(&name))
+    })
 }
 
 fn are(n: u64, is_complete: bool, noun: &str) -> String {
@@ -88,9 +123,46 @@ fn title_of(event: &EventSignals) -> String {
     format!("{} v{}", event.event_type, event.event_version)
 }
 
+fn no_relay(snapshot: &Snapshot) -> Option<Attention> {
+    let (events, is_complete) = (snapshot.signals.total(EventSignals::backlog), snapshot.is_complete());
+    let mut filter = ListFilter::default();
+    filter.state = StateFilter::Backlog;
+    (snapshot.signals.relays.is_empty() && events > 0).then(|| Attention {
+        kind: Kind::Standstill,
+        icon: (PLUG, Tone::Bad),
+        title: "No relay is running".to_owned(),
+        text: format!(
+            "{} waiting. Start a relay, and look at the log of the last one.",
+            are(events, is_complete, "event")
+        ),
+        button: Some(show_events(&filter, events, is_complete)),
+        events,
+    })
+}
+
+fn late(snapshot: &Snapshot) -> Option<Attention> {
+    let signals = &snapshot.signals;
+    let is_late = |event: &&EventSignals| event.is_routable == Some(true) && signals.lag_of(event) > LATE;
+    let is_explained = |event: &&EventSignals| {
+        let lag = signals.lag_of(event);
+        has_outage(event, snapshot)
+            || signals.absences().any(|absence| signals.age(absence.handler.ready_since()) >= lag)
+    };
+    let late = signals.events.iter().filter(is_late).filter(|event| !is_explained(event));
+    let lag = late.map(|event| signals.lag_of(event)).max().filter(|_| signals.pauses.is_empty())?;
+    Some(Attention {
+        kind: Kind::Late,
+        icon: (CLOCK, Tone::Warning),
+        title: format!("Events have waited for {}", crate::text::span(lag)),
+        text: "The relays don't keep up, or don't work.".to_owned(),
+        button: Some(("Open the doctor".to_owned(), "doctor".to_owned())),
+        events: signals.total(|event| event.ready),
+    })
+}
+
 fn dead(event: &EventSignals, snapshot: &Snapshot) -> Attention {
     let mut classes: Vec<_> = event.dead.iter().collect();
-    classes.sort_by_key(|(_, n)| std::cmp::Reverse(**n));
+    classes.sort_by_key(|(_, n)| Reverse(**n));
     let classes: Vec<_> = classes
         .iter()
         .map(|(class, n)| format!("{} {class}", at_least(**n, snapshot.has_all_dead())))
@@ -111,57 +183,85 @@ fn dead(event: &EventSignals, snapshot: &Snapshot) -> Attention {
     if behind > 0 {
         text.push(format!("{} waiting behind them.", are(behind, is_counted, "other event")));
     }
-    let title = format!(
-        "{}: {}",
-        counted(event.dead_letters(), snapshot.has_all_dead(), "dead letter"),
-        title_of(event)
-    );
-    let link = link("events", [("event", &*name.to_string())]);
-    attention((ALERT, Tone::Bad), title, text.join(" "), Some(("Show dead letters", link)))
+    let (n, has_all) = (event.dead_letters(), snapshot.has_all_dead());
+    Attention {
+        kind: Kind::Dead,
+        icon: (ALERT, Tone::Bad),
+        title: format!("{}: {}", counted(n, has_all, "dead letter"), title_of(event)),
+        text: text.join(" "),
+        button: Some(show_events(&ListFilter::of_event(&name, StateFilter::Replayable), n, has_all)),
+        events: n + behind,
+    }
 }
 
 fn unread(event: &EventSignals, snapshot: &Snapshot) -> Attention {
-    let mut text = vec![format!(
-        "{} waiting for a build that does.",
-        are(event.unroutable(), event.is_complete, "event")
-    )];
-    if let Some(oldest) = oldest(event, snapshot) {
-        text.push(format!("The oldest was stored {oldest} ago."));
+    let events = event.unroutable();
+    let mut text =
+        vec![format!("{} waiting for a build that does.", are(events, event.is_complete, "event"))];
+    if let Some(oldest) = event.oldest {
+        text.push(format!("The oldest was stored {} ago.", since(oldest, snapshot.now())));
     }
-    let link = link("events", [("state", "waiting"), ("event", &event.event_name().to_string())]);
-    let title = format!("No relay handles {}", title_of(event));
-    attention((PLUG, Tone::Bad), title, text.join(" "), Some(("Show events", link)))
+    let mut filter = ListFilter::of_event(&event.event_name(), StateFilter::Live);
+    filter.without_deliveries = snapshot.signals.has_queues;
+    Attention {
+        kind: Kind::Unroutable,
+        icon: (PLUG, Tone::Bad),
+        title: format!("No relay handles {}", title_of(event)),
+        text: text.join(" "),
+        button: Some(show_events(&filter, events, event.is_complete)),
+        events,
+    }
 }
 
 fn missing(absence: &Absence<'_>) -> Attention {
-    let tone = if absence.is_lasting() { Tone::Bad } else { Tone::Warning };
-    let (title, text) = (format!("{} is missing", absence.handler.name()), capitalized(&absence.to_string()));
-    attention((PLUG, tone), title, text + ".", Some(("Show handlers", "relays".to_owned())))
+    Attention {
+        kind: Kind::Missing,
+        icon: (PLUG, if absence.is_lasting() { Tone::Bad } else { Tone::Warning }),
+        title: format!("{} is missing", absence.handler.name()),
+        text: capitalized(&absence.to_string()) + ".",
+        button: Some(("Show handlers".to_owned(), "relays".to_owned())),
+        events: absence.waiting,
+    }
 }
 
-fn failing_handler(failures: &HandlerFailures, snapshot: &Snapshot) -> Attention {
-    let title = format!("{} has failed for {}", failures.handler, since(failures.since, snapshot.now()));
-    let of_event = snapshot.signals.events.iter().find(|event| event.event_name() == failures.event);
-    let waiting = of_event.map_or(failures.events, |event| event.retrying.max(failures.events));
-    let text = format!(
-        "{}. {} retried. Last error: {}",
-        failures.event,
-        are(waiting, snapshot.is_complete(), "event"),
-        failures.error
-    );
-    let link = link("events", [("state", "retrying"), ("event", &failures.event.to_string())]);
-    attention((ALERT, Tone::Bad), title, text, Some(("Show events", link)))
+fn outage(outage: &Outage, snapshot: &Snapshot) -> Attention {
+    let Outage { handler, tenant, backlog, behind, is_complete, error, .. } = outage;
+    let handler = snapshot.name_of(handler);
+    let who =
+        tenant.as_ref().map_or_else(|| handler.to_owned(), |tenant| format!("{handler} for “{tenant}”"));
+    let more = if *behind > 0 {
+        format!(", and {} more behind them", at_least(*behind, true))
+    } else {
+        String::new()
+    };
+    Attention {
+        kind: Kind::Outage,
+        icon: (ALERT, Tone::Bad),
+        title: format!("{who} has failed for {}", since(outage.since, snapshot.now())),
+        text: format!("{} waiting{more}. Last error: {error}", are(*backlog, *is_complete, "event")),
+        button: Some(show_events(&outage.filter, *backlog, *is_complete)),
+        events: backlog + behind,
+    }
 }
 
 fn failing(event: &EventSignals, snapshot: &Snapshot) -> Attention {
     let is = if event.failing == 1 { "is" } else { "are" };
     let is_complete = snapshot.signals.total(|event| event.failing) < EventSignals::MAX_COUNTED.into();
-    let title =
-        format!("{} of {} {is} failing", counted(event.failing, is_complete, "event"), title_of(event));
     let since = event.failing_since.map(|at| since(at, snapshot.now())).unwrap_or_default();
-    let text = format!("The first one for {since}. Relays go on trying.");
-    let link = link("events", [("state", "retrying"), ("event", &event.event_name().to_string())]);
-    attention((CLOCK, Tone::Warning), title, text, Some(("Show events", link)))
+    let mut filter = ListFilter::of_event(&event.event_name(), StateFilter::Live);
+    filter.failing_for = Some(EventSignals::FAILING_AFTER);
+    Attention {
+        kind: Kind::Failing,
+        icon: (CLOCK, Tone::Warning),
+        title: format!(
+            "{} of {} {is} failing",
+            counted(event.failing, is_complete, "event"),
+            title_of(event)
+        ),
+        text: format!("The first one for {since}. Relays go on trying."),
+        button: Some(show_events(&filter, event.failing, is_complete)),
+        events: event.failing,
+    }
 }
 
 /// The words for a pause, and its fields in a link.
@@ -175,13 +275,13 @@ pub(crate) fn pause_title(pause: &Pause) -> (String, Vec<(&'static str, &str)>) 
 
 fn paused(cx: &Context, entry: &PauseEntry, snapshot: &Snapshot) -> Attention {
     let (title, fields) = pause_title(&entry.pause);
-    let text = paused_by(entry, snapshot.now());
-    let button = cx.may(Right::Act).then(|| ("Resume…", link("resume", fields)));
-    let tone = if entry.pause == Pause::All { Tone::Bad } else { Tone::Warning };
-    attention((PAUSE, tone), format!("{title} is paused"), text, button)
-}
-
-/// Since when the oldest event of this kind has waited.
-fn oldest(event: &EventSignals, snapshot: &Snapshot) -> Option<String> {
-    event.oldest.map(|oldest| since(oldest, snapshot.now()))
+    let is_all = entry.pause == Pause::All;
+    Attention {
+        kind: if is_all { Kind::Standstill } else { Kind::Paused },
+        icon: (PAUSE, if is_all { Tone::Bad } else { Tone::Warning }),
+        title: format!("{title} is paused"),
+        text: paused_by(entry, snapshot.now()),
+        button: cx.may(Right::Act).then(|| ("Resume…".to_owned(), link("resume", fields))),
+        events: if is_all { u64::MAX } else { 0 },
+    }
 }

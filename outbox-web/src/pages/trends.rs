@@ -1,5 +1,6 @@
 //! Is it getting better?
 
+use super::outages_table;
 use crate::{
     chart::{Chart, GAP, Line, Unit},
     context::{Context, Cx},
@@ -8,16 +9,17 @@ use crate::{
     layout::{Page, Tab},
     outlook::{Outlook, current},
     params::link,
-    parts::{Tone, ago},
+    parts::{Tone, ago, first_rows, show_all},
     text::{at_least, number, span},
 };
 use axum::{Extension, http::StatusCode};
 use maud::{Markup, html};
 use outbox_core::operate::{HandlerSignals, Signals};
+use std::cmp::Reverse;
 
 /// The charts of one handler.
 pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
-    cx.params.only(&["id"])?;
+    cx.params.only(&["id", "all"])?;
     let (id, signals) = (cx.params.get("id").unwrap_or_default(), &cx.snapshot()?.signals);
     let handler = signals.handlers.iter().find(|handler| handler.id == id || handler.name() == id);
     let unknown = || {
@@ -32,6 +34,7 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
         p.path { a href="relays#handlers" { "Handlers" } }
         h1 { (handler.name()) }
         div #handler data-live {
+            (outages_table::table(&cx, cx.snapshot()?, Some(&handler.id), &link("handler", [("id", id)])))
             (charts(&of_handler(&cx, signals, handler)))
             @if !handler.shared.is_empty() {
                 p.muted { "Its backlog includes the events that it shares with other handlers. It may have handled some of them." }
@@ -100,14 +103,15 @@ pub(super) fn behind(cx: &Context, signals: &Signals) -> Markup {
     let is_fine = |points: &[Point]| {
         matches!(Outlook::of(points), Outlook::Empty | Outlook::InTime) && current(points).dead == 0
     };
-    let behind: Vec<_> = all.filter(|(_, points)| !is_fine(points)).collect();
+    let mut behind: Vec<_> = all.filter(|(_, points)| !is_fine(points)).collect();
+    behind.sort_by_key(|(_, points)| Reverse(current(points).backlog + current(points).dead));
     html! {
         @if !behind.is_empty() {
-            section.card {
+            section.card #behind {
                 div.head { h2 { "Handlers that are behind" } span.muted { "Each trend links to the handler's charts" } }
                 table.cards {
                     thead { tr { th { "Handler" } th.number { "Backlog" } th.number { "Dead letters" } th { "Trend" } } }
-                    tbody { @for (handler, points) in &behind {
+                    tbody { @for (handler, points) in first_rows(cx, &behind) {
                         @let now = current(points);
                         tr {
                             th scope="row" { code { (handler.name()) } }
@@ -117,6 +121,7 @@ pub(super) fn behind(cx: &Context, signals: &Signals) -> Markup {
                         }
                     } }
                 }
+                (show_all(cx, behind.len(), "./", "behind"))
             }
         }
     }

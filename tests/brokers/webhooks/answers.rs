@@ -37,7 +37,10 @@ async fn the_status_decides_whether_a_request_is_done_waits_or_uses_an_attempt()
     assert_eq!(cases.map(|(code, _)| (code, (rows[code].status, rows[code].attempts))), cases);
     assert!(server.of("200").is_empty(), "no redirect is followed");
     assert!(!table.0.lock().unwrap().contains_key("410"));
-    assert_eq!(rows["404"].last_error.as_ref().unwrap().1, "endpoint \"404\": it answered 404 Not Found");
+    assert_eq!(
+        rows["404"].last_error.as_ref().unwrap().1,
+        "endpoint \"404\": it answered 404 Not Found [tenant \"404\" of webhooks.send]"
+    );
 }
 
 #[tokio::test]

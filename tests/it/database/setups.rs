@@ -126,7 +126,7 @@ async fn tables_without_transactions_or_a_log_are_reported(database: &TestDataba
     execute(db, &format!("ALTER TABLE outbox_lanes {change}")).await;
     assert_eq!(accepting(db).pass().await.is_err(), database.backend == Backend::MySql);
     let fix = findings(db, "table-unsafe").await.remove(0).fix;
-    execute(db, fix.trim_start_matches("run `").trim_end_matches('`')).await;
+    execute(db, outbox_core::spi::code_parts(&fix)[1].0).await;
     assert_eq!(findings(db, "table-unsafe").await, []);
 }
 

@@ -15,3 +15,6 @@ mod repairs;
 
 /// The archive before a purge.
 mod archive;
+
+/// The commands for a backup in the docs.
+mod backup;

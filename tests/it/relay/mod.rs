@@ -71,3 +71,6 @@ mod fairness;
 
 /// The start of tables and relay in one call.
 mod start;
+
+/// A database's clock that was set back.
+mod clock;

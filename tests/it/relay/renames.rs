@@ -27,10 +27,30 @@ async fn a_renamed_handler_continues_and_can_be_rolled_back() {
     second.stop().await;
     log.set("billing.book", Behaviour::Succeed);
     let third = run(&store, "shop", old()).await;
-    until("it has the rest", async || log.count("billing.book") == 2).await;
+    store.append_envelopes(&steps(6..8, 2)).unwrap();
+    until("the mails are sent", async || log.count("mail.send") == 8).await;
+    assert_eq!(log.count("billing.book"), 0, "the pause has outlasted the rollback");
+    assert!(store.resume(&Pause::Handler("ledger.book".into())).await.unwrap());
+    until("it has the rest", async || log.count("billing.book") == 4).await;
     third.stop().await;
     log.assert_in_order("ledger.book", 0..4, 2);
-    log.assert_in_order("billing.book", 4..6, 2);
+    log.assert_in_order("billing.book", 4..8, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pause_from_before_a_rename_outlasts_its_rollback() {
+    let (store, log) = (MemoryStore::default(), Log::default());
+    let old = || relay(&store, "shop", log.router(&["billing.book"]));
+    old().pass().await.unwrap();
+    store.pause(&Pause::Handler("ledger.book".into()), "ann", None).await.unwrap();
+    let renamed = log.router(&["ledger.book"]).formerly("ledger.book", "billing.book");
+    relay(&store, "shop", renamed).pass().await.unwrap();
+    store.append_envelopes(&steps(0..1, 1)).unwrap();
+    old().pass().await.unwrap();
+    assert_eq!(log.count("billing.book"), 0);
+    assert!(store.resume(&Pause::Handler("billing.book".into())).await.unwrap());
+    old().pass().await.unwrap();
+    assert_eq!(log.count("billing.book"), 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,9 +2,12 @@
 #![allow(missing_docs)] // The names describe the tests.
 
 use super::{BESIDE, at, request};
-use crate::{events::placed, subject::Subject};
+use crate::{
+    events::{OrderPlaced, placed},
+    subject::Subject,
+};
 use outbox_core::{
-    OutboxOperator, OutboxStore,
+    HandlerError, OutboxOperator, OutboxStore, Relay, RelayConfig, Router,
     spi::{Announcement, HandlerSets, Pause},
 };
 use std::time::Duration;
@@ -96,4 +99,20 @@ pub async fn claims_return_the_version_of_the_announcements(subject: &impl Subje
     let request = super::request(1, at(61));
     let claimed = store.recover(&request, BESIDE).await.unwrap();
     assert_eq!((claimed.rows.len(), claimed.relays_version), (1, Some(second)));
+}
+
+pub async fn a_renamed_handler_is_paused_under_its_stored_id(subject: &impl Subject) {
+    let store = subject.store();
+    let book = async |_: OrderPlaced| Ok::<_, HandlerError>(());
+    let router = Router::builder().on("ledger.book", book).formerly("ledger.book", "billing.book");
+    let config = RelayConfig { program: "shop".to_owned(), ..RelayConfig::default() };
+    Relay::new(store.clone(), router.build().unwrap()).with_config(config).pass().await.unwrap();
+    let [new, stored] = ["ledger.book", "billing.book"].map(|id| Pause::Handler(id.to_owned()));
+    for id in [&new, &stored] {
+        store.pause(&new, "ann", None).await.unwrap();
+        let pauses = store.control(None).await.unwrap().pauses;
+        assert_eq!(pauses.iter().map(|entry| &entry.pause).collect::<Vec<_>>(), [&stored]);
+        assert!(store.resume(id).await.unwrap());
+        assert_eq!(store.control(None).await.unwrap().pauses, []);
+    }
 }

@@ -5,10 +5,12 @@ use super::{BESIDE, LEASE, at, claim, mark, request};
 use crate::{
     events::{OrderPlaced, placed, placed_many},
     subject::Subject,
+    wait::until,
 };
 use outbox_core::{
-    Envelope, ErrorClass, EventName, MessageId, OutboxEvent, OutboxOperator, OutboxStore,
-    operate::{EventSignals, HandlerFailures, Signals, Throughput},
+    Envelope, ErrorClass, EventName, HandlerError, MessageId, OutboxEvent, OutboxOperator, OutboxStore,
+    Relay, RelayConfig, Router, Scheduled,
+    operate::{EventSignals, HandlerFailures, ListRequest, Signals, Throughput},
     spi::{Announcement, AttemptOutcome, ClaimedRow, FailedAttempt, LeaseToken, Progress, Transition},
 };
 use std::{collections::BTreeSet, time::Duration};
@@ -273,4 +275,52 @@ pub async fn rows_of_the_last_minute_are_the_throughput(subject: &impl Subject) 
         assert_eq!(signals(subject, second).await.throughput, expected, "after {second} s");
     }
     assert_eq!(signals(subject, 50).await.events[0].last_dead, at(40));
+}
+
+pub async fn an_outage_counts_the_rows_that_its_filter_lists(subject: &impl Subject) {
+    let store = subject.store();
+    let call = async |order: OrderPlaced| {
+        Err::<(), _>(HandlerError::unavailable(format!("down {}", order.order_id)))
+    };
+    let router = Router::builder().on("hooks.call", call).on("mail.send", call).independent("hooks.call");
+    let router = router.circuit_by("hooks.call", |message| message.header("tenant").map(str::to_owned));
+    let config = RelayConfig { program: "shop".to_owned(), ..RelayConfig::default() };
+    let relay = Relay::new(store.clone(), router.build().unwrap()).with_config(config);
+    // Databases can take these for the same.
+    subject.append(&["a%", "a%", "A%", "ab"].map(|tenant| placed(1).with_header("tenant", tenant))).await;
+    let counts = async || {
+        let outages = store.signals().await.unwrap().outages;
+        outages
+            .iter()
+            .filter(|outage| outage.tenant.is_some())
+            .map(|outage| outage.backlog)
+            .collect::<Vec<_>>()
+    };
+    until("each tenant has failed", async || {
+        relay.pass().await.unwrap();
+        counts().await == [2, 1, 1]
+    })
+    .await;
+    let outages = store.signals().await.unwrap().outages;
+    assert_eq!((outages.len(), &*outages[0].handler, outages[0].backlog), (4, "mail.send", 4));
+    for outage in outages {
+        let rows = store.list(&ListRequest::new(&outage.filter)).await.unwrap().rows;
+        assert_eq!((rows.len() as u64, &*outage.error), (outage.backlog, "down 1"), "{outage:?}");
+    }
+}
+
+pub async fn only_rows_from_a_clock_that_was_ahead_are_made_due(subject: &impl Subject) {
+    let scheduled = Scheduled::after(Duration::from_mins(1), OrderPlaced { order_id: 1, total_cents: 1 });
+    subject.append(&[placed(1)]).await;
+    let (token, rows) = claim(subject, 1, at(0)).await;
+    mark(subject, token, &rows, &retry(5), at(0)).await;
+    let ids = subject
+        .append(&[placed(2), placed(3).with_ordering_key("k"), Envelope::new(&scheduled).unwrap()])
+        .await;
+    let stored = subject.row_by_id(ids[0]).await.created_at;
+    let before = stored - Duration::from_hours(1);
+    assert_eq!(subject.store().correct_due_times(Some(stored - Duration::from_secs(1))).await.unwrap(), 0);
+    assert_eq!(subject.store().correct_due_times(Some(before)).await.unwrap(), 2);
+    let due: Vec<_> = subject.rows().await.iter().map(|row| row.turn_at < stored).collect();
+    assert_eq!(due, [false, true, true, false]);
 }

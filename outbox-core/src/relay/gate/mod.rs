@@ -158,6 +158,10 @@ impl Ticket {
         self.tenant = Some(name.unwrap_or_default().chars().take(200).collect());
     }
 
+    pub(super) fn tenant(&self) -> Option<&str> {
+        self.tenant.as_deref()
+    }
+
     pub(super) fn awaited(&self, handler: usize) -> Awaited {
         Awaited(handler, self.tenant.clone())
     }

@@ -166,7 +166,8 @@ impl<S: OutboxStore> Peers<S> {
         let stored = |pause: &Pause| match pause {
             Pause::Handler(id) => {
                 let own = self.shared.router.subscribers().find(|own| own.name == Some(id));
-                Pause::Handler(own.map_or(id.as_str(), |own| own.id).to_owned())
+                // After a rollback, only the registry has the new id.
+                Pause::Handler(own.map_or_else(|| control.registry.stored_id(id), |own| own.id).to_owned())
             }
             other => other.clone(),
         };

@@ -2,6 +2,7 @@
 //!
 //! It doesn't share the loop of claims, so that leases are renewed even if a claim hangs.
 
+mod clock;
 mod unhandled;
 
 use super::{config::Retention, gate::EarlyRetry, leases::LeaseKey, peers::Peers, shared::Shared};
@@ -206,6 +207,7 @@ impl<S: OutboxStore> Upkeep<S> {
         let mut pause = FIRST_PURGE.mul_f64(fastrand::f64());
         while sleep_unless_stopped(pause, &mut stop).await {
             pause = PURGE_INTERVAL.mul_f64(1.0 - 0.25 * fastrand::f64());
+            self.attempt("correct due times", clock::correct_due_times(&self.shared, &stop)).await;
             for (operation, target, older_than) in due_purges(&self.shared.config.retention) {
                 self.attempt(operation, self.purge(target, older_than, &stop)).await;
             }

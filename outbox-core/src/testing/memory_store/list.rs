@@ -4,7 +4,7 @@ use super::{MemoryStore, Tables, delta, is_expired, is_open};
 use crate::{
     operate::{
         ListFilter, ListPage, ListRequest, ListedAttempt, ListedRow, OperateError, RowContents, RowDetails,
-        StateFilter,
+        StateFilter, WaitsFor,
     },
     raise::Envelope,
     row::{OutboxRow, RowId, Status},
@@ -60,6 +60,15 @@ impl MemoryStore {
     }
 }
 
+/// `handler` is that of a delivery.
+fn waits_for(row: &OutboxRow, handler: Option<&str>, wanted: &WaitsFor) -> bool {
+    match (wanted.mark(), handler) {
+        (Some(mark), _) => row.last_error.as_ref().is_some_and(|(_, error)| error.ends_with(&mark)),
+        (None, Some(handler)) => handler == wanted.handler,
+        (None, None) => wanted.events.contains(&row.envelope.event_name()),
+    }
+}
+
 impl Tables {
     /// The rows of a message: the original one, then its replays.
     pub(super) fn of_message(&self, message: &Envelope) -> impl DoubleEndedIterator<Item = &OutboxRow> {
@@ -85,6 +94,10 @@ impl Tables {
             StateFilter::Replayable => is_unresolved && !self.is_replayed(row),
             StateFilter::Skipped => row.resolved_at.is_some() && row.operated.is_some(),
             StateFilter::Expired => is_expired(row, now),
+            StateFilter::Backlog => {
+                let is_scheduled = row.lease.is_none() && row.available_at > now && row.last_error.is_none();
+                row.finished_at.is_none() && !is_scheduled
+            }
             _ if row.finished_at.is_some() || row.lease.is_some() => false,
             StateFilter::Waiting => row.available_at <= now || row.last_error.is_none(),
             StateFilter::Retrying => row.available_at > now && row.last_error.is_some(),
@@ -102,6 +115,10 @@ impl Tables {
             envelope.ordering_key.as_deref().map(|key| if handler.is_some() { key_of(key) } else { key });
         has_state
             && is(filter.handler.as_deref(), handler)
+            && filter.waits_for.as_ref().is_none_or(|wanted| waits_for(row, handler, wanted))
+            && filter
+                .failing_for
+                .is_none_or(|age| row.failing_since.zip(ago(age)).is_some_and(|(since, then)| since <= then))
             && is(filter.event_type.as_deref(), Some(event_type_of(&envelope.event_type)))
             && filter.event_version.is_none_or(|version| envelope.event_version == version)
             && (!filter.failed || row.last_error.is_some())

@@ -20,10 +20,10 @@ use crate::{
     event::{EventName, MessageId},
     row::{ClaimedRow, ErrorClass, FailedAttempt, HandlerState, Lease, OutboxRow, Recovery, RowId, Status},
     store::{
-        Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, FENCE, HandlerSets, LiveRelay,
-        Mark, MarkReport, OutboxStore, Pause, PauseEntry, PermitRequest, Permits, Purge, PurgeReport,
-        PurgeTarget, Registry, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport, Selection,
-        StoreError,
+        Announcement, CLOCK_TOLERANCE, ClaimRequest, Claimed, Control, Effect, EffectChange, FENCE,
+        HandlerSets, LiveRelay, Mark, MarkReport, OutboxStore, Pause, PauseEntry, PermitRequest, Permits,
+        Purge, PurgeReport, PurgeTarget, Registry, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
+        RetryReport, Selection, StoreError,
         catch_up::{Job, Step},
         delivery::Table,
     },
@@ -298,6 +298,24 @@ impl OutboxStore for MemoryStore {
             effects.extend(change.to.map(|effect| (key.clone(), effect.clone())));
         }
         Ok(effects.get(&key).cloned())
+    }
+
+    async fn correct_due_times(&self, now: Option<DateTime<Utc>>) -> Result<u64, StoreError> {
+        let now = self.at(now);
+        let mut corrected = 0;
+        for table in Table::ALL {
+            for row in self.table(table).rows.values_mut() {
+                let may_be_scheduled = table == Table::Outbox
+                    && row.envelope.ordering_key.is_none()
+                    && row.available_at > row.created_at;
+                let is_ahead = row.available_at > now + delta(CLOCK_TOLERANCE) && !may_be_scheduled;
+                if is_ahead && row.status == Status::Pending && row.last_error.is_none() {
+                    (row.available_at, row.turn_at) = (now, row.turn_at.min(now));
+                    corrected += 1;
+                }
+            }
+        }
+        Ok(corrected)
     }
 
     async fn unfinished_events(&self) -> Result<BTreeSet<EventName>, StoreError> {

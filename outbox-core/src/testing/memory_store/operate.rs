@@ -180,13 +180,18 @@ impl OutboxOperator for MemoryStore {
         OperateError::check_texts(by, reason)?;
         OperateError::check_pause(pause)?;
         let (by, reason) = (by.to_owned(), reason.map(str::to_owned));
-        let entry = PauseEntry { pause: pause.clone(), by, reason, since: self.now() };
-        self.lock().pauses.insert(pause.clone(), entry);
+        let since = self.now();
+        let mut tables = self.lock();
+        let pause = tables.control(since).stored_pause(pause);
+        tables.pauses.insert(pause.clone(), PauseEntry { pause, by, reason, since });
         Ok(())
     }
 
     async fn resume(&self, pause: &Pause) -> Result<bool, OperateError> {
-        Ok(self.lock().pauses.remove(pause).is_some())
+        let now = self.now();
+        let mut tables = self.lock();
+        let control = tables.control(now);
+        Ok(control.pauses_like(pause).filter_map(|entry| tables.pauses.remove(&entry.pause)).count() > 0)
     }
 }
 

@@ -3,7 +3,10 @@
 use super::{HistoryEntry, MemoryStore, Tables, is_expired};
 use crate::{
     event::EventName,
-    operate::{BlockedSignals, EventSignals, HandlerFailures, Signals, Throughput},
+    operate::{
+        BlockCause, BlockedKey, BlockedSignals, EventSignals, FailingRows, HandlerFailures, Signals,
+        Throughput,
+    },
     row::{ErrorClass, OutboxRow, Status},
     store::{
         Control,
@@ -15,13 +18,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 impl MemoryStore {
     pub(super) fn snapshot(&self, now: DateTime<Utc>, control: Control) -> Signals {
-        let blocked = BlockedSignals::count(&self.all_blocked_keys(&control, now, usize::MAX), true);
+        let keys = self.all_blocked_keys(&control, now, usize::MAX);
+        let blocked = BlockedSignals::count(&keys, true);
         let events =
             Table::ALL.into_iter().flat_map(|table| self.table(table).events(&control, now)).collect();
         let throughput = self.lock().throughput(now);
         let mut signals = Signals::new(now, events, blocked, control, throughput);
         let failures = Table::ALL.into_iter().rev().flat_map(|table| self.table(table).failures(now));
         signals.failures = HandlerFailures::group(failures);
+        let failing = Table::ALL.into_iter().flat_map(|table| self.table(table).failing_rows(table, &keys));
+        signals.find_outages(failing.collect(), true);
         signals
     }
 }
@@ -32,6 +38,26 @@ impl Tables {
         let times: Vec<_> = dispatched.filter_map(|row| row.finished_at).collect();
         let last_minute = times.iter().filter(|at| **at > now - TimeDelta::minutes(1)).count() as u64;
         Throughput { last_minute, last: times.into_iter().max() }
+    }
+
+    fn failing_rows(&self, table: Table, keys: &[BlockedKey]) -> Vec<FailingRows> {
+        let failing = |row: &OutboxRow| {
+            let (class, error) = row.last_error.clone().filter(|_| row.finished_at.is_none())?;
+            let is_own = |key: &&BlockedKey| {
+                key.head == table.id(row.id) && matches!(key.cause, BlockCause::Backoff { .. })
+            };
+            let name = event_type_of(&row.envelope.event_type).to_owned();
+            Some(FailingRows {
+                rows: 1,
+                behind: keys.iter().find(is_own).map_or(0, |key| key.followers),
+                since: row.failing_since?,
+                id: row.id,
+                event: EventName::stored(name, row.envelope.event_version),
+                is_unavailable: class == ErrorClass::Unavailable,
+                error,
+            })
+        };
+        self.rows.values().filter_map(failing).collect()
     }
 
     fn failures(&self, now: DateTime<Utc>) -> Vec<HandlerFailures> {

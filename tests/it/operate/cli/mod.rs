@@ -1,4 +1,5 @@
 mod actions;
+mod causes;
 mod connection;
 mod deliveries;
 mod handlers;

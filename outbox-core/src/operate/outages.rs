@@ -1,0 +1,217 @@
+//! Handlers and tenants that fail, each with the events that wait for it.
+//!
+//! A row has no column for its tenant. So the relay ends the row's error with a mark, by which stores group and select rows.
+
+use super::{EventSignals, ListFilter, Signals, StateFilter, WaitsFor};
+use crate::{
+    event::EventName,
+    row::{ErrorClass, MAX_ERROR_CHARS, RowId},
+};
+use chrono::{DateTime, TimeDelta, Utc};
+use std::{cmp::Reverse, collections::BTreeMap};
+
+/// The beginning of a mark. The SQL of the stores has it too.
+const MARK: &str = " [tenant \"";
+
+/// What a circuit adds to the error of an earlier call.
+const NOT_CALLED: &str = " (not called for this event: ";
+
+/// A handler that fails, for all events or for one tenant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Outage {
+    /// The stored id of the handler or publication.
+    pub handler: String,
+    /// The value of its `circuit_by`, such as the endpoint of a webhook.
+    pub tenant: Option<String>,
+    /// An event for which it has failed.
+    pub event: EventName,
+    /// The events that wait for it, without scheduled ones. Those of a tenant are counted once a relay has claimed them.
+    pub backlog: u64,
+    /// Later events of the ordering keys of a tenant's backlog.
+    pub behind: u64,
+    /// Whether the whole backlog was counted.
+    pub is_complete: bool,
+    /// The text of the last failure, or the error of the newest event that waits.
+    pub error: String,
+    /// When it first failed for one of these events (database clock).
+    pub since: DateTime<Utc>,
+    /// Lists the backlog.
+    pub filter: ListFilter,
+}
+
+impl Outage {
+    /// Number of failing rows that are read, in the outbox and among the deliveries.
+    pub const MAX_READ: u32 = 50_000;
+}
+
+/// For stores: failing rows whose errors name the same handler and tenant. The other fields are those of the newest.
+#[derive(Clone, Debug)]
+#[doc(hidden)]
+pub struct FailingRows {
+    /// Their number.
+    pub rows: u64,
+    /// The rows behind them in their ordering keys.
+    pub behind: u64,
+    /// When the first of them began to fail.
+    pub since: DateTime<Utc>,
+    /// The stored id.
+    pub id: RowId,
+    /// The event, without the name of a queue.
+    pub event: EventName,
+    /// Whether the class is [`ErrorClass::Unavailable`]. Then the error begins with the handler.
+    pub is_unavailable: bool,
+    /// The last error.
+    pub error: String,
+}
+
+impl FailingRows {
+    /// Whether the error names a tenant.
+    pub fn has_tenant(&self) -> bool {
+        self.error.contains(MARK)
+    }
+
+    /// The handler, the tenant, and the error without both.
+    fn cause(&self) -> Option<(&str, Option<&str>, &str)> {
+        let named = self.error.split_once(": ").filter(|_| self.is_unavailable);
+        let error = named.map_or(&*self.error, |(_, error)| error);
+        let Some((error, mark)) = error.split_once(MARK) else { return Some((named?.0, None, error)) };
+        let (tenant, handler) = mark.strip_suffix(']')?.rsplit_once("\" of ")?;
+        Some((handler, Some(tenant), error))
+    }
+}
+
+fn mark(handler: &str, tenant: &str) -> String {
+    format!("{MARK}{}\" of {handler}]", tenant.replace('\0', "").trim())
+}
+
+/// Ends the error of an event that goes on waiting with the mark of its tenant.
+pub(crate) fn mark_tenant(error: &mut String, class: ErrorClass, handler: &str, tenant: &str) {
+    if class.is_final() || class == ErrorClass::Paused || tenant.trim().is_empty() {
+        return;
+    }
+    let mark = mark(handler, tenant);
+    // The stored error can also begin with the handler and a colon.
+    let room = MAX_ERROR_CHARS.saturating_sub(mark.len() + handler.len() + 2);
+    *error = error.replace(MARK, " [tenant: \"");
+    error.truncate(error.floor_char_boundary(room));
+    error.push_str(&mark);
+}
+
+impl WaitsFor {
+    /// For stores: how the errors of the tenant's rows end.
+    #[doc(hidden)]
+    pub fn mark(&self) -> Option<String> {
+        self.tenant.as_ref().map(|tenant| mark(&self.handler, tenant))
+    }
+}
+
+impl Signals {
+    /// Outages that have lasted for a minute or longer. Shorter ones are ordinary, and need no attention.
+    pub fn lasting_outages(&self) -> impl Iterator<Item = &Outage> {
+        self.outages.iter().filter(|outage| self.at - outage.since >= TimeDelta::minutes(1))
+    }
+
+    /// Selects the backlog of the handler with this stored id, or that of one of its tenants.
+    pub fn backlog_filter(&self, handler: &str, tenant: Option<&str>) -> ListFilter {
+        let events = self.shared_with(handler).map(EventSignals::event_name).collect();
+        let waits_for = WaitsFor { handler: handler.to_owned(), tenant: tenant.map(str::to_owned), events };
+        ListFilter { state: StateFilter::Backlog, waits_for: Some(waits_for), ..ListFilter::default() }
+    }
+
+    /// The events of the outbox that a handler is owed. If it isn't registered, the one for which it has failed.
+    fn shared_with(&self, id: &str) -> impl Iterator<Item = &EventSignals> {
+        let handler = self.handlers.iter().find(|handler| handler.id == id);
+        let failed =
+            self.failures.iter().find(|failures| failures.handler == id).filter(|_| handler.is_none());
+        let own =
+            failed.and_then(|failed| self.in_outbox.iter().find(|event| event.event_name() == failed.event));
+        handler.into_iter().flat_map(|handler| &handler.shared).chain(own)
+    }
+
+    /// For stores, after [`failures`](Self::failures) is set. The history has no errors of class `unavailable`, and no
+    /// events that a circuit has turned away. `has_all` is false if more rows fail.
+    #[doc(hidden)]
+    pub fn find_outages(&mut self, mut failing: Vec<FailingRows>, has_all: bool) {
+        failing.sort_by_key(|rows| (rows.rows == 0, Reverse(rows.id)));
+        let mut outages = BTreeMap::new();
+        for failed in self.failures.iter().filter(|failed| !failed.error.contains(MARK)) {
+            let outage = self.outage(&failed.handler, None, &failed.event, &failed.error, failed.since);
+            outages.insert((&*failed.handler, None), outage);
+        }
+        for rows in &failing {
+            let Some((handler, tenant, error)) = rows.cause() else { continue };
+            if self.handlers.iter().all(|known| known.id != handler) {
+                continue;
+            }
+            let new = || self.outage(handler, tenant, &rows.event, error, rows.since);
+            let outage = outages.entry((handler, tenant)).or_insert_with(new);
+            outage.since = outage.since.min(rows.since);
+            if tenant.is_some() {
+                (outage.backlog, outage.behind) = (outage.backlog + rows.rows, outage.behind + rows.behind);
+                outage.is_complete = has_all;
+            }
+        }
+        let mut outages: Vec<_> = outages.into_values().filter(|outage| outage.backlog > 0).collect();
+        outages.sort_by_key(|outage| (Reverse(outage.backlog + outage.behind), outage.since));
+        self.outages = outages;
+    }
+
+    fn outage(
+        &self,
+        handler: &str,
+        tenant: Option<&str>,
+        event: &EventName,
+        error: &str,
+        since: DateTime<Utc>,
+    ) -> Outage {
+        let (mut backlog, mut is_complete) = (0, true);
+        let filter = if let Some(tenant) = tenant {
+            // The mark alone selects its rows.
+            let waits_for =
+                WaitsFor { handler: handler.to_owned(), tenant: Some(tenant.to_owned()), events: Vec::new() };
+            ListFilter { state: StateFilter::Backlog, waits_for: Some(waits_for), ..ListFilter::default() }
+        } else {
+            let own =
+                self.handlers.iter().filter(|known| known.id == handler).flat_map(|known| &known.deliveries);
+            for event in self.shared_with(handler).chain(own) {
+                (backlog, is_complete) = (backlog + event.backlog(), is_complete && event.is_complete);
+            }
+            self.backlog_filter(handler, None)
+        };
+        Outage {
+            handler: handler.to_owned(),
+            tenant: tenant.map(str::to_owned),
+            event: event.clone(),
+            backlog,
+            behind: 0,
+            is_complete,
+            error: error.split(NOT_CALLED).next().unwrap_or(error).to_owned(),
+            since,
+            filter,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::row::{AttemptOutcome, FailedAttempt, Progress};
+
+    #[test]
+    fn the_mark_of_a_tenant_survives_any_error_and_any_name() {
+        let errors =
+            ["down".to_owned(), "ü".repeat(MAX_ERROR_CHARS), format!("a: b{}", mark("x.y", "other"))];
+        for (mut error, tenant) in errors.into_iter().zip(["a\" of b]", "acme", "x [tenant \"y"]) {
+            let class = ErrorClass::Unavailable;
+            mark_tenant(&mut error, class, "hooks.call", tenant);
+            let failed = FailedAttempt { handler: Some("hooks.call".to_owned()), class, error };
+            let (_, error) = AttemptOutcome::new(Progress::new(), vec![failed]).last_error.unwrap();
+            let (since, event) = (DateTime::UNIX_EPOCH, EventName::new("a.b", 1));
+            let rows =
+                FailingRows { rows: 1, behind: 0, since, id: RowId(1), event, is_unavailable: true, error };
+            let (handler, found, _) = rows.cause().unwrap();
+            assert_eq!((handler, found), ("hooks.call", Some(tenant)));
+        }
+    }
+}

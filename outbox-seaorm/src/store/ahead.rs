@@ -1,0 +1,76 @@
+//! Rows that were stored while the database's clock was ahead. They would wait until it has that time again.
+
+use super::{SeaOrmStore, signals::unfinished_events, turns::lock_free};
+use crate::sql::template::{Param, Params};
+use chrono::{DateTime, Utc};
+use outbox_core::{
+    EventName, RowId,
+    spi::{CLOCK_TOLERANCE, delivery::Table},
+};
+use sea_orm::DbErr;
+use std::collections::BTreeSet;
+
+/// Events in one query. Each has two terms, and SQLite allows at most 500 in a UNION.
+const EVENTS: usize = 100;
+
+/// Rows of an event that are read, with and without an ordering key: those whose turn is next. Millions can be scheduled.
+const MAX_READ: i64 = 1_000;
+
+/// Only an event without a key can be scheduled, and is then due after it was stored.
+const AHEAD: &str = "SELECT id FROM (
+        SELECT id, available_at, created_at, error_class, lease_token FROM {outbox} {live_index}
+         WHERE finished_at IS NULL AND event_type = :event_type AND event_version = :event_version AND ordered = :ordered
+           AND turn_at > :soon
+         ORDER BY turn_at, id LIMIT :limit) AS later
+     WHERE available_at > :soon AND error_class IS NULL AND lease_token IS NULL:unscheduled";
+
+/// As an operator's `retry-now`. The claim takes the turn from those that aren't the first of their key.
+const MAKE_DUE: &str = "UPDATE {outbox}{by_id}
+       SET available_at = :now, turn_at = CASE WHEN turn_at > :now THEN :now ELSE turn_at END
+     WHERE id {ids} AND status = 'pending' AND error_class IS NULL AND available_at > :now";
+
+/// Finds some of these rows, all in one table. It misses those behind many other rows of their event that are due later.
+pub(crate) async fn find(store: &SeaOrmStore, now: Option<DateTime<Utc>>) -> Result<Vec<RowId>, DbErr> {
+    for table in Table::ALL {
+        let store = store.view(table, now);
+        let events = Vec::from_iter(unfinished_events(&store).await?);
+        for events in events.chunks(EVENTS) {
+            let each = events.iter().flat_map(|event| [0, 1].map(|ordered| params(&store, event, ordered)));
+            let params =
+                Params::default().with("events", Param::Union(AHEAD, each.collect())).with("limit", MAX_READ);
+            let rows = store.search(":events LIMIT :limit", &params).await?;
+            if !rows.is_empty() {
+                return rows.iter().map(|row| Ok(table.id(RowId(row.try_get("", "id")?)))).collect();
+            }
+        }
+    }
+    Ok(Vec::new())
+}
+
+fn params(store: &SeaOrmStore, event: &EventName, ordered: i32) -> Params {
+    let may_be_scheduled = ordered == 0 && store.names.table == Table::Outbox;
+    Params::default()
+        .with("event_type", &*event.name)
+        .with("event_version", i32::from(event.version))
+        .with("ordered", ordered)
+        .with("soon", store.later(CLOCK_TOLERANCE))
+        .with("limit", MAX_READ)
+        .with(
+            "unscheduled",
+            Param::Sql(if may_be_scheduled { " AND available_at <= created_at" } else { "" }),
+        )
+}
+
+pub(super) async fn correct_due_times(store: &SeaOrmStore) -> Result<u64, DbErr> {
+    let found = find(store, store.pinned).await?;
+    let Some(table) = found.first().copied().map(Table::of) else { return Ok(0) };
+    let (store, mut free, mut corrected) = (store.of(table), BTreeSet::new(), 0);
+    let tx = store.begin_search().await?;
+    lock_free(&tx, &store, found.iter().map(|id| table.id(*id).0), &mut free).await?;
+    if !free.is_empty() {
+        let params = store.now().with("ids", store.dialect.ids(free.into_iter()));
+        corrected = store.execute(&tx, MAKE_DUE, &params).await?;
+    }
+    tx.commit().await?;
+    Ok(corrected)
+}

@@ -1,0 +1,63 @@
+//! Groups failing rows by the handler and the tenant that their errors name.
+
+use super::SeaOrmStore;
+use crate::{sql::template::Params, store::convert::event_name};
+use outbox_core::{
+    ErrorClass, RowId,
+    operate::{BlockCause, BlockedKey, FailingRows, Outage},
+    spi::delivery::Table,
+};
+use sea_orm::{DbErr, QueryResult};
+use std::collections::HashMap;
+
+/// Each group with its newest row.
+const GROUPS: &str = "SELECT g.n, g.since, o.id, {event_of o.event_type} AS event_type, o.event_version, o.error_class, o.last_error
+      FROM (SELECT COUNT(*) AS n, MIN(failing_since) AS since, MAX(id) AS id
+              FROM (SELECT f.id, f.failing_since, {tenant_mark f.last_error} AS tenant,
+                           CASE WHEN f.error_class = 'unavailable' THEN {until_colon f.last_error} END AS named
+                      FROM {outbox} AS f WHERE {failing f}
+                     LIMIT :limit) AS failing
+             GROUP BY tenant, named) AS g
+      JOIN {outbox} AS o ON o.id = g.id";
+
+const HEADS: &str =
+    "SELECT {bigint 0} AS n, failing_since AS since, id, {event_of event_type} AS event_type, event_version,
+        error_class, last_error
+      FROM {outbox}{by_id} WHERE id {ids} AND failing_since IS NOT NULL";
+
+/// Returns the failing rows of one table, and whether these are all. `keys` are the blocked keys of both tables.
+pub(super) async fn failing_rows(
+    store: &SeaOrmStore,
+    keys: &[BlockedKey],
+) -> Result<(Vec<FailingRows>, bool), DbErr> {
+    let params = Params::default().with("limit", i64::from(Outage::MAX_READ));
+    let mut groups = store.search(GROUPS, &params).await?.iter().map(read).collect::<Result<Vec<_>, _>>()?;
+    let has_all = groups.iter().map(|group| group.rows).sum::<u64>() < Outage::MAX_READ.into();
+    let table = store.names.table;
+    let holds_up = |key: &&BlockedKey| {
+        matches!(key.cause, BlockCause::Backoff { .. }) && key.followers > 0 && Table::of(key.head) == table
+    };
+    let behind: HashMap<_, _> =
+        keys.iter().filter(holds_up).map(|key| (table.id(key.head).0, key.followers)).collect();
+    if !behind.is_empty() && groups.iter().any(FailingRows::has_tenant) {
+        let params = Params::default().with("ids", store.dialect.ids(behind.keys().copied()));
+        for row in store.search(HEADS, &params).await? {
+            let head = read(&row)?;
+            groups.push(FailingRows { behind: behind.get(&head.id.0).copied().unwrap_or(0), ..head });
+        }
+    }
+    Ok((groups, has_all))
+}
+
+fn read(row: &QueryResult) -> Result<FailingRows, DbErr> {
+    let class: Option<String> = row.try_get("", "error_class")?;
+    Ok(FailingRows {
+        rows: row.try_get::<i64>("", "n")?.unsigned_abs(),
+        behind: 0,
+        since: row.try_get("", "since")?,
+        id: RowId(row.try_get("", "id")?),
+        event: event_name(row)?,
+        is_unavailable: class.as_deref() == Some(ErrorClass::Unavailable.as_str()),
+        error: row.try_get::<Option<String>>("", "last_error")?.unwrap_or_default(),
+    })
+}
