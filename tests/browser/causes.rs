@@ -140,11 +140,6 @@ async fn the_worst_is_on_the_first_screen_among_400_event_names() {
     assert!(
         browser.find("#unfinished tbody th").await.text().await.unwrap().starts_with("orders.order-placed")
     );
-    if let Some(path) = std::env::var_os("SHOT") {
-        size(&browser, 1280, 2300, "light").await;
-        std::fs::write(path, browser.0.screenshot().await.unwrap()).unwrap();
-        size(&browser, 1280, 900, "light").await;
-    }
     browser.click("Show all 803").await;
     browser.sees("No relay handles area.event-399 v1").await;
     browser.goto(&service.url("doctor")).await;

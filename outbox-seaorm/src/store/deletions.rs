@@ -20,15 +20,15 @@ const DISPATCHED_UNTIL: &str =
     "SELECT updated_at FROM {control} WHERE kind = 'deleted' AND name IN ('purge', 'marks')
     ORDER BY updated_at DESC LIMIT 1";
 
-/// Records that marks delete rows, if they do. Returns them without the deletions of events that have to be archived first.
+/// Records that marks delete events, if they do. Returns them without the deletions of events that have to be archived first.
 pub(super) async fn before_marks<'a>(
     store: &SeaOrmStore,
     marks: &'a [Mark],
 ) -> Result<Cow<'a, [Mark]>, DbErr> {
     let mut marks = Cow::Borrowed(marks);
-    let deletes = |mark: &Mark| *mark.transition.of_row() == Transition::Deleted;
-    let deletes_event = |mark: &Mark| deletes(mark) && !mark.id.is_delivery();
-    if marks.iter().any(deletes) && record(store).await? && marks.iter().any(deletes_event) {
+    let deletes_event =
+        |mark: &Mark| *mark.transition.of_row() == Transition::Deleted && !mark.id.is_delivery();
+    if marks.iter().any(deletes_event) && record(store).await? {
         for mark in marks.to_mut().iter_mut().filter(|mark| deletes_event(mark)) {
             match &mut mark.transition {
                 Transition::HandOver { then, .. } => **then = Transition::Dispatched,
