@@ -30,7 +30,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::CatchUp) -> Resu
             return if args.dry_run { Ok(Exit::Success) } else { check(&counted) };
         }
         context.console.confirm(&format!(
-            "In {}, {}.\nIt runs again for those that it has already handled, which repeats their effects, also with `Tx`.",
+            "In {}, {}.\nIt runs again for those that it has already handled, which repeats their effects, also with `Tx`.\nIf you interrupt it, a relay finishes it.",
             context.target.url,
             summary(args, "will get", &counted)
         ))?;
@@ -69,7 +69,7 @@ fn check(report: &CatchUpReport) -> Result<Exit, Failure> {
         return Ok(Exit::Success);
     }
     Err(Failure::refused(format!(
-        "{} left out, although still kept; `outbox show ID` shows each, and `outbox process-again ID` gives it to all handlers",
+        "{} left out, although still kept; `outbox show ID` shows each, and docs/independent.md explains the reasons",
         count(report.left_out.count, "event")
     )))
 }

@@ -28,14 +28,17 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::Erase) -> Result
     let mut request = Erase::new(&aggregate_type, &aggregate_id);
     let events = |report: &EraseReport| {
         let (events, aggregate) = (count(report.events, "event"), cell(&args.aggregate));
-        format!("{events} of {aggregate}, with {} that some handler hasn't had", report.undelivered)
+        format!(
+            "{events} of {aggregate}, with {} that some handler hasn't had",
+            report.undelivered.min(report.events)
+        )
     };
     if args.dry_run || !args.yes {
         request.dry_run = true;
         let counted = context.target.store.erase(&request).await?;
         if args.dry_run || counted.events == 0 {
             context.print(|| format!("would delete {}", events(&counted)), || to_json(&counted, true));
-            return Ok(Exit::Success);
+            return check(&counted);
         }
         context.console.confirm(&format!(
             "In {}, this deletes {}.\nIt includes their deliveries, failed attempts and receipts, and archives nothing.",
@@ -46,12 +49,16 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::Erase) -> Result
     request.dry_run = false;
     let report = context.target.store.erase(&request).await?;
     context.print(|| format!("deleted {}", events(&report)), || to_json(&report, false));
+    check(&report)
+}
+
+fn check(report: &EraseReport) -> Result<Exit, Failure> {
     if report.left.is_empty() {
         return Ok(Exit::Success);
     }
     let named: Vec<_> = report.left.iter().take(NAMED_ROWS).map(ToString::to_string).collect();
     Err(Failure::refused(format!(
-        "{} left, because relays are handling their events or they can't be read: {}{}; repeat the command, if necessary after `outbox pause --all`",
+        "{} left, because relays are handling their events or they can't be read: {}{}; repeat the command, if necessary after `outbox pause --all`. If `outbox show ID` can't read a row, correct the column that it names first",
         count(report.left.len() as u64, "row"),
         named.join(", "),
         if report.left.len() > NAMED_ROWS { " and more" } else { "" }

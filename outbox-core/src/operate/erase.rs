@@ -47,7 +47,8 @@ pub struct EraseReport {
     pub events: u64,
     /// How many of the events that it found at first were unfinished or unresolved dead letters, for some handler.
     pub undelivered: u64,
-    /// The rows that are still stored, because a relay has their events or this version can't read them. Repeat the call.
+    /// The rows that are still stored, because a relay has their events or this version can't read them. A dry run names only the
+    /// unreadable ones.
     pub left: Vec<RowId>,
 }
 
@@ -57,6 +58,7 @@ struct Found {
     messages: BTreeSet<MessageId>,
     undelivered: BTreeSet<MessageId>,
     rows: Vec<RowId>,
+    unreadable: Vec<RowId>,
 }
 
 pub(super) async fn erase<S: OutboxOperator + ?Sized>(
@@ -74,7 +76,7 @@ pub(super) async fn erase<S: OutboxOperator + ?Sized>(
     let mut found = find(store, request).await?;
     let mut report = EraseReport { undelivered: found.undelivered.len() as u64, ..EraseReport::default() };
     if request.dry_run {
-        return Ok(EraseReport { events: found.messages.len() as u64, ..report });
+        return Ok(EraseReport { events: found.messages.len() as u64, left: found.unreadable, ..report });
     }
     for _ in 0..ROUNDS {
         if found.messages.is_empty() {
@@ -85,7 +87,7 @@ pub(super) async fn erase<S: OutboxOperator + ?Sized>(
         }
         found = find(store, request).await?;
     }
-    Ok(EraseReport { left: found.rows, ..report })
+    Ok(EraseReport { left: [found.rows, found.unreadable].concat(), ..report })
 }
 
 async fn find<S: OutboxOperator + ?Sized>(store: &S, request: &Erase<'_>) -> Result<Found, OperateError> {
@@ -105,7 +107,8 @@ async fn find<S: OutboxOperator + ?Sized>(store: &S, request: &Erase<'_>) -> Res
                 found.undelivered.insert(row.message_id);
             }
         }
-        found.rows.extend(page.rows.iter().map(|row| row.id).chain(page.unreadable.iter().map(|row| row.id)));
+        found.rows.extend(page.rows.iter().map(|row| row.id));
+        found.unreadable.extend(page.unreadable.iter().map(|row| row.id));
         list.after = page.next;
         if list.after.is_none() {
             return Ok(found);

@@ -68,6 +68,8 @@ pub struct PastRow {
     pub died_at: Option<Time>,
     /// The state of the newest row of the message.
     pub state: Past,
+    /// Whether that row is an unresolved dead letter.
+    pub is_dead_letter: bool,
     /// The progress of that row.
     pub progress: Progress,
 }
@@ -104,14 +106,25 @@ pub struct Step {
     events: BTreeMap<String, BTreeSet<u16>>,
     /// Event types whose dead letters don't block their ordering key.
     proceed: BTreeSet<String>,
+    /// Event types that a live relay handles. Of the others, it is unknown whether their dead letters block.
+    known: BTreeSet<String>,
 }
 
 impl Step {
     /// The first step of a new job, or the next one of a stored job.
     pub fn new(job: Job, control: &Control, now: Option<Time>) -> Self {
         let (is_stored, events, proceed) = (!job.token.is_empty(), BTreeMap::new(), BTreeSet::new());
-        let mut step =
-            Self { job, is_stored, dry_run: false, rows: CHUNK, reached: Reached::Row, now, events, proceed };
+        let mut step = Self {
+            job,
+            is_stored,
+            dry_run: false,
+            rows: CHUNK,
+            reached: Reached::Row,
+            now,
+            events,
+            proceed,
+            known: BTreeSet::new(),
+        };
         step.learn(control);
         step
     }
@@ -124,6 +137,8 @@ impl Step {
         self.events =
             wanted.map(|(name, subscription)| (name.clone(), subscription.declined().collect())).collect();
         self.proceed.extend(control.proceed().into_iter().map(str::to_owned));
+        let handled = control.relays.iter().flat_map(|relay| relay.handlers.keys());
+        self.known.extend(handled.map(|event| event.name.to_string()));
     }
 
     /// Whether the handler is owed any event of the job. Otherwise the job only has to end.
@@ -152,6 +167,7 @@ impl Step {
         let is_past = match row.state {
             // Its relay may be one without the handler.
             Past::Leased if row.key.is_some() && !self.dry_run => true,
+            Past::Open if row.is_dead_letter && !self.is_done(row) => row.died_at >= Some(*since),
             Past::Leased | Past::Open | Past::Cancelled => self.is_done(row),
             Past::Dispatched | Past::Skipped | Past::TooLate => true,
         };
@@ -189,9 +205,10 @@ impl Step {
                 continue;
             }
             let is_declined = self.events[&*row.event.name].contains(&row.event.version);
-            let is_overtaken = row.key.is_some()
-                && row.died_at.is_some()
-                && self.passed_at(row).is_some_and(|at| at < complete_since);
+            let passed_at =
+                if self.known.contains(&*row.event.name) { self.passed_at(row) } else { row.died_at };
+            let is_overtaken =
+                row.key.is_some() && row.died_at.is_some() && passed_at.is_some_and(|at| at < complete_since);
             match (&row.key, delivery(row.id)) {
                 (Some(key), _) if !self.dry_run && (row.state == Past::Leased || busy.contains(key)) => {
                     self.job.put_off.insert(key.clone(), row.id.0);
@@ -204,6 +221,7 @@ impl Step {
                 _ if !self.is_done(row) && row.state == Past::TooLate => {
                     self.leave_out(row, Omission::TooLate)
                 }
+                _ if !self.is_done(row) && row.is_dead_letter => self.leave_out(row, Omission::Dead),
                 _ if !self.is_done(row) => self.leave_out(row, Omission::Skipped),
                 _ if is_overtaken => self.leave_out(row, Omission::Overtaken),
                 _ => {

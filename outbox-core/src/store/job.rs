@@ -66,15 +66,18 @@ pub enum Omission {
     /// It is or was a dead letter. Later events of its key may be purged, or were dispatched before the catch-up's start. So the
     /// handler could end on this old one.
     Overtaken,
+    /// It is a dead letter that the handler hasn't had. The handler gets it only with a replay.
+    Dead,
 }
 
 impl Omission {
-    /// `skipped`, `too-late` or `overtaken`.
+    /// `skipped`, `too-late`, `overtaken` or `dead`.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Skipped => "skipped",
             Self::TooLate => "too-late",
             Self::Overtaken => "overtaken",
+            Self::Dead => "dead",
         }
     }
 }

@@ -38,7 +38,8 @@ const FIRST: &str = "SELECT MIN(id) AS id FROM (
 /// The first rows of the next messages, each with the state of its newest row.
 const ROWS: &str = "SELECT o.id, o.event_type, o.event_version, o.ordering_key, o.status = 'dead' AS is_dead, o.finished_at,
         o.resolved_at, n.lease_token IS NOT NULL AS leased, n.status = 'dispatched' OR n.resolved_at IS NOT NULL AS ended,
-        n.error_class, n.operated_by, {text n.handler_progress} AS handler_progress
+        n.status = 'dead' AND n.resolved_at IS NULL AS is_dead_letter, n.error_class, n.operated_by,
+        {text n.handler_progress} AS handler_progress
       FROM (SELECT id, message_id, event_type, event_version, ordering_key, status, resolved_at, finished_at
               FROM {outbox} WHERE id > :after AND replay = 0 ORDER BY id LIMIT :limit) AS o
       JOIN {outbox} AS n ON n.id = CASE WHEN o.status = 'dead'
@@ -232,6 +233,7 @@ fn past_rows(rows: &[QueryResult]) -> Result<Vec<PastRow>, DbErr> {
             ended_at: if is_dead { row.try_get("", "resolved_at")? } else { finished_at },
             died_at: finished_at.filter(|_| is_dead),
             state: state(row)?,
+            is_dead_letter: row.try_get("", "is_dead_letter")?,
             // A row whose progress can't be read isn't dispatched, so its handlers are still owed it.
             progress: progress(row, id).unwrap_or_default(),
         })

@@ -1,7 +1,7 @@
 //! Adds deliveries, and finds the keys that have open ones. `outbox_core::spi::delivery` describes how they are stored.
 
 use super::{
-    SeaOrmStore,
+    SeaOrmStore, effects,
     turns::{keys_params, places},
 };
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
 };
 use outbox_core::{
     MessageId, RowId,
-    spi::delivery::{queue_key, queue_name},
+    spi::delivery::{queue_key, queue_name, split_queue_name},
 };
 use sea_orm::{ConnectionTrait, DbErr};
 use std::collections::BTreeSet;
@@ -38,6 +38,8 @@ const REUSED: &str = "SELECT o.id, o.message_id, (
 
 const RENAME: &str = "UPDATE {deliveries} SET message_id = :new
      WHERE message_id = :old AND occurred_at <> (SELECT occurred_at FROM {outbox} WHERE id = :id)";
+
+const RENAMED: &str = "SELECT event_type FROM {deliveries} WHERE message_id = :new";
 
 const COPY_EFFECTS: &str = "INSERT INTO {effects} (message_id, handler_id, state, token, replay, receipt, started_at)
     SELECT :new, handler_id, state, token, replay, receipt, started_at FROM {effects} WHERE message_id = :old";
@@ -70,7 +72,8 @@ pub(super) async fn open_queues(
 }
 
 /// Call it before rows are handed over. If their message ids were used before, the deliveries of those earlier events get new
-/// ids, because they would count as deliveries of these rows. They keep the records of their calls.
+/// ids, because they would count as deliveries of these rows. They keep the records of their calls. A call that mustn't repeat
+/// needs consent under the new id, because both events may be the same request.
 pub(super) async fn free_ids(
     store: &SeaOrmStore,
     tx: &GuardedTransaction,
@@ -81,14 +84,21 @@ pub(super) async fn free_ids(
     }
     let params = Params::default().with("ids", store.dialect.ids(rows.iter().map(|id| id.0)));
     for row in tx.query_all_raw(store.statement(REUSED, &params)).await? {
+        let new = MessageId::new();
         let params = Params::default()
             .with("id", row.try_get::<i64>("", "id")?)
             .with("old", row.try_get::<Uuid>("", "message_id")?)
-            .with("new", MessageId::new().as_uuid());
+            .with("new", new.as_uuid());
         store.execute(tx, RENAME, &params).await?;
         if row.try_get("", "has_effects")? {
             store.execute(tx, COPY_EFFECTS, &params).await?;
         }
+        let mut handlers = BTreeSet::new();
+        for renamed in tx.query_all_raw(store.statement(RENAMED, &params)).await? {
+            let name: String = renamed.try_get("", "event_type")?;
+            handlers.extend(split_queue_name(&name).map(|(handler, _)| handler.to_owned()));
+        }
+        effects::forbid_calls(store, tx, new, handlers).await?;
     }
     Ok(())
 }

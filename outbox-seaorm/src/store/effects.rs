@@ -58,6 +58,27 @@ pub(super) async fn change(store: &SeaOrmStore, change: &EffectChange<'_>) -> Re
     Ok(of_message(store, message_id).await?.into_iter().find(|effect| effect.handler == handler))
 }
 
+/// Keeps these handlers from being called without an operator's consent, unless their calls have records.
+pub(super) async fn forbid_calls(
+    store: &SeaOrmStore,
+    tx: &impl ConnectionTrait,
+    message: MessageId,
+    handlers: impl IntoIterator<Item = String>,
+) -> Result<(), DbErr> {
+    for handler in handlers {
+        let params = Params::default()
+            .with("message_id", message.as_uuid())
+            .with("handler", handler)
+            .with("state", EffectState::Uncertain.as_str())
+            .with("token", LeaseToken::new().0)
+            .with("replay", 0_i32)
+            .with("receipt", None::<String>)
+            .with("started_at", store.later(std::time::Duration::ZERO));
+        store.execute(tx, ADD, &params).await?;
+    }
+    Ok(())
+}
+
 /// Lets these handlers be called again, although their effects are uncertain.
 pub(super) async fn allow_repeats(
     store: &SeaOrmStore,

@@ -24,6 +24,10 @@ const ROWS: &str =
 
 const DELETE_ROWS: &str = "{delete outbox} FROM {with_ids outbox}";
 const DELETE_ATTEMPTS: &str = "DELETE FROM {attempts} WHERE outbox_id {ids}";
+
+/// A delivery that has succeeded is gone, but its attempts aren't. This reads the whole table, so it locks nothing.
+const OTHER_ATTEMPTS: &str = "SELECT DISTINCT outbox_id FROM {attempts} WHERE message_id IN (:messages)";
+
 const DELETE_EFFECTS: &str = "DELETE FROM {effects} WHERE message_id IN (:messages)";
 
 struct Row {
@@ -62,10 +66,27 @@ pub(super) async fn erase(
     if !erased.is_empty() {
         let params = Params::default().with("messages", one_of(erased.iter().copied()));
         store.execute(&tx, DELETE_EFFECTS, &params).await?;
+        for table in Table::ALL {
+            delete_other_attempts(&store.of(table), &tx, &params).await?;
+        }
         deletions::note(store, &tx, "erase", store.later(std::time::Duration::ZERO)).await?;
     }
     tx.commit().await?;
     Ok(erased.len() as u64)
+}
+
+async fn delete_other_attempts(
+    store: &SeaOrmStore,
+    tx: &GuardedTransaction,
+    messages: &Params,
+) -> Result<(), DbErr> {
+    let rows = tx.query_all_raw(store.statement(OTHER_ATTEMPTS, messages)).await?;
+    let ids = rows.iter().map(|row| row.try_get_by_index(0)).collect::<Result<Vec<i64>, _>>()?;
+    for ids in ids.chunks(500) {
+        let params = Params::default().with("ids", store.dialect.ids(ids.iter().copied()));
+        store.execute(tx, DELETE_ATTEMPTS, &params).await?;
+    }
+    Ok(())
 }
 
 /// The rows of each table.

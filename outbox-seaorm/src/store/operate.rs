@@ -63,6 +63,9 @@ const SKIP_LIVE: &str = "UPDATE {outbox}
            operated_by = :by, operator_reason = :reason, claimed_by = NULL, lease_token = NULL, lease_expires_at = NULL
      WHERE id = :id AND (status = 'pending' OR lease_expires_at <= :now)";
 
+const UNCERTAIN: &str = "SELECT id, {text handler_progress} AS handler_progress FROM {outbox}
+     WHERE message_id = :message_id AND event_type = :event_type AND error_class = 'uncertain'";
+
 const RETRY_NOW: &str =
     "UPDATE {outbox} SET available_at = CASE WHEN available_at > :now THEN :now ELSE available_at END,
            turn_at = CASE WHEN turn_at > :now THEN :now ELSE turn_at END
@@ -123,6 +126,23 @@ impl SeaOrmStore {
             Ok(table.id(new))
         })
         .await
+    }
+
+    /// The consent that a replay has given ends with that replay. Otherwise a catch-up could repeat the effect.
+    async fn withdraw_consent(
+        &self,
+        tx: &GuardedTransaction,
+        message: &RowMessage,
+    ) -> Result<(), StoreError> {
+        let params = Params::default()
+            .with("message_id", message.id.as_uuid())
+            .with("event_type", &*message.event_type);
+        for row in tx.query_all_raw(self.statement(UNCERTAIN, &params)).await.map_err(failed)? {
+            let progress = progress(&row, RowId(row.try_get("", "id").map_err(failed)?)).unwrap_or_default();
+            let shown = shown_as_uncertain(Some(ErrorClass::Uncertain), &progress);
+            effects::forbid_calls(self, tx, message.id, shown).await.map_err(failed)?;
+        }
+        Ok(())
     }
 }
 
@@ -205,6 +225,9 @@ impl OutboxOperator for SeaOrmStore {
                 .with("error", SKIPPED);
             let sql = if status == Status::Dead { RESOLVE_DEAD } else { SKIP_LIVE };
             store.resolve(&tx, sql, &params, &message).await.map_err(failed)?;
+            if message.replay > 0 {
+                store.withdraw_consent(&tx, &message).await?;
+            }
             Ok(tx.commit().await.map_err(commit_failed)?)
         })
         .await

@@ -4,8 +4,11 @@ use chrono::DateTime;
 use outbox_core::{
     AtMostOnce, ErrorClass, HandlerError, OutboxOperator, OutboxStore, Relay, RelayConfig, Router,
     RouterBuilder, RowId,
-    operate::CatchUp,
-    spi::catch_up::{Job, Step},
+    operate::{CatchUp, Omission},
+    spi::{
+        EffectState,
+        catch_up::{Job, Step},
+    },
     testing::MemoryStore,
 };
 use outbox_seaorm::{
@@ -22,6 +25,7 @@ use outbox_tests::{
     subject::{Sql, Subject},
     wait::until,
 };
+use sea_orm::ConnectionTrait;
 use serde_json::json;
 use std::{
     sync::{Arc, Mutex},
@@ -30,6 +34,9 @@ use std::{
 
 for_each_database! {
     crashes_hide_no_uncertain_effect_and_no_event_from_an_independent_handler,
+    skipping_a_replay_withdraws_its_consent,
+    a_catch_up_names_a_dead_letter_that_the_handler_has_not_had,
+    a_catch_up_without_relays_repeats_no_dead_letter_that_may_be_overtaken,
     a_catch_up_that_leaves_out_an_event_names_it_and_fails,
     a_catch_up_that_was_interrupted_is_reported_and_ended_by_the_next_one,
     erase_asks_and_deletes_an_aggregate_from_all_tables,
@@ -116,6 +123,51 @@ async fn the_replay_of_a_dead_letter_of_another_class_is_no_consent() {
     store.replay(RowId(1), "ann", None).await.unwrap();
     Relay::new(store.clone(), calls.router(true).build().unwrap()).pass().await.unwrap();
     assert_eq!((store.rows()[1].last_error.clone().unwrap().0, calls.of("pay")), (ErrorClass::Uncertain, 1));
+}
+
+async fn skipping_a_replay_withdraws_its_consent(database: &TestDatabase) {
+    let subject = Sql::new(database);
+    let (store, id) = (subject.store(), subject.append(&[placed(1)]).await[0]);
+    Relay::new(store.clone(), Calls::default().router(true).build().unwrap()).pass().await.unwrap();
+    let states =
+        async || Vec::from_iter(store.show(id, false).await.unwrap().effects.iter().map(|call| call.state));
+    let replay = store.replay(id, "ann", None).await.unwrap();
+    assert_eq!(states().await, []);
+    store.skip(replay, "ann", Some("it was paid")).await.unwrap();
+    assert_eq!(states().await, [EffectState::Uncertain]);
+}
+
+/// Two events of a key. `tests.pay` has made the first one a dead letter, and `tests.render` has handled it.
+async fn dead_letter(database: &TestDatabase) -> RowId {
+    let subject = Sql::new(database);
+    let id = subject.append(&[1, 2].map(|order| placed(order).with_ordering_key("k"))).await[0];
+    Relay::new(subject.store().clone(), Calls::default().router(true).build().unwrap()).pass().await.unwrap();
+    id
+}
+
+async fn a_catch_up_names_a_dead_letter_that_the_handler_has_not_had(database: &TestDatabase) {
+    let (id, store) = (dead_letter(database).await, SeaOrmStore::new(database.db.clone()));
+    let request = CatchUp::new("tests.pay", DateTime::UNIX_EPOCH);
+    assert_eq!(store.catch_up(&request, "ann", None).await.unwrap().left_out.rows, [(id, Omission::Dead)]);
+    store.replay(id, "ann", None).await.unwrap();
+    assert!(store.catch_up(&request, "ann", None).await.unwrap().is_complete());
+}
+
+/// Only a live relay tells whether later events have passed the dead letter.
+async fn a_catch_up_without_relays_repeats_no_dead_letter_that_may_be_overtaken(database: &TestDatabase) {
+    let (id, store) = (dead_letter(database).await, SeaOrmStore::new(database.db.clone()));
+    Sql::new(database).append(&[placed(3)]).await;
+    let dispatch =
+        "UPDATE outbox SET status = 'dispatched', finished_at = created_at WHERE ordering_key IS NULL";
+    database.db.execute_unprepared(dispatch).await.unwrap();
+    outbox(database, &["purge", "--older-than", "0s", "--yes"]).await.success();
+    let mut request = CatchUp::new("tests.render", DateTime::UNIX_EPOCH);
+    request.dry_run = true;
+    announce(database, "shop-1", &["tests.render"]).await;
+    assert_eq!(store.catch_up(&request, "ann", None).await.unwrap().events, 1);
+    database.db.execute_unprepared("DELETE FROM outbox_control WHERE kind = 'relay'").await.unwrap();
+    let report = store.catch_up(&request, "ann", None).await.unwrap();
+    assert_eq!((report.events, report.left_out.rows), (0, vec![(id, Omission::Overtaken)]));
 }
 
 async fn a_catch_up_that_leaves_out_an_event_names_it_and_fails(database: &TestDatabase) {
@@ -211,4 +263,8 @@ async fn erase_asks_and_deletes_an_aggregate_from_all_tables(database: &TestData
     let json = outbox(database, &[&erase[..], &["--yes", "--json"]].concat()).await.success().json();
     assert_eq!(json, json!({ "dry_run": false, "count": 1, "undelivered": 1, "left": [] }));
     assert_eq!(counts().await, [2, 3, 1]);
+    // A delivery that succeeds is deleted, and leaves its attempts.
+    database.db.execute_unprepared("DELETE FROM outbox_deliveries WHERE status = 'dead'").await.unwrap();
+    outbox(database, &["erase", "--aggregate", "customer/2", "--yes"]).await.success();
+    assert_eq!(counts().await, [1, 1, 0]);
 }

@@ -10,8 +10,8 @@ use outbox_core::{
     Envelope, ErrorClass, EventName, OutboxEvent, OutboxOperator, OutboxStore, RowId, Status,
     operate::{BlockCause, EventSignals, HandlerSignals, ListFilter, ListRequest, OperateError, StateFilter},
     spi::{
-        AttemptOutcome, ClaimRequest, ClaimedRow, Control, Effect, EffectChange, FailedAttempt, LeaseToken,
-        Progress, Purge, PurgeReport, PurgeTarget, RegistryUpdate, Renewal, Transition,
+        AttemptOutcome, ClaimRequest, ClaimedRow, Control, Effect, EffectChange, EffectState, FailedAttempt,
+        LeaseToken, Progress, Purge, PurgeReport, PurgeTarget, RegistryUpdate, Renewal, Transition,
         delivery::{queue_key, queue_name},
     },
     testing::Inspect,
@@ -126,6 +126,9 @@ pub async fn deliveries_of_a_purged_event_hide_no_new_event_with_its_id(subject:
     assert_eq!((orders(&mail), orders(&sms)), (vec![2], vec![1, 2]));
     assert_eq!(mail[0].envelope.message_id, old.message_id);
     assert_eq!(store.show(sms[0].id, false).await.unwrap().effects, [call], "the call still isn't repeated");
+    let read = EffectChange { message_id: sms[0].envelope.message_id, handler: MAIL, from: None, to: None };
+    let state = store.change_effect(&read).await.unwrap().unwrap().state;
+    assert_eq!(state, EffectState::Uncertain, "a call without a record needs consent under the other id");
 }
 
 pub async fn a_hand_over_is_part_of_the_mark_and_needs_the_lease(subject: &impl Subject) {

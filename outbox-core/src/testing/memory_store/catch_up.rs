@@ -35,7 +35,7 @@ impl MemoryStore {
             let row = OutboxRow { give_up_at: None, ..outbox.rows[id].clone() };
             deliveries.rows.retain(|_, copy| !is_copy(copy, &row));
             if let Some(new_id) = deliveries.free_id(&row) {
-                outbox.copy_effects(row.envelope.message_id, new_id);
+                outbox.copy_effects(row.envelope.message_id, new_id, now);
             }
             deliveries.add_delivery(
                 &handler,
@@ -64,6 +64,7 @@ impl Tables {
             ended_at: if is_dead { row.resolved_at } else { row.finished_at },
             died_at: row.finished_at.filter(|_| is_dead),
             state: state(newest),
+            is_dead_letter: newest.status == Status::Dead && is_open(newest),
             progress: newest.progress.clone(),
         }
     }

@@ -5,8 +5,8 @@ use crate::{
     event::MessageId,
     row::{OperatorAction, OutboxRow, RowId},
     store::{
-        Ended, RegistryUpdate,
-        delivery::{Table, queue_key, queue_name},
+        Effect, EffectState, Ended, RegistryUpdate,
+        delivery::{Table, queue_key, queue_name, split_queue_name},
     },
 };
 use chrono::{DateTime, Utc};
@@ -39,25 +39,41 @@ impl MemoryStore {
 }
 
 impl Tables {
-    /// Gives the deliveries of an earlier event with the id of this row another one, which it returns.
-    pub(super) fn free_id(&mut self, row: &OutboxRow) -> Option<MessageId> {
-        let mut new_id = None;
+    /// Gives the deliveries of an earlier event with the id of this row another one. Returns it, and their handlers.
+    pub(super) fn free_id(&mut self, row: &OutboxRow) -> Option<(MessageId, Vec<String>)> {
+        let (new_id, mut handlers) = (MessageId::new(), Vec::new());
         for OutboxRow { envelope, .. } in self.rows.values_mut() {
             if envelope.message_id == row.envelope.message_id
                 && envelope.occurred_at != row.envelope.occurred_at
             {
-                envelope.message_id = *new_id.get_or_insert_with(MessageId::new);
+                envelope.message_id = new_id;
+                handlers
+                    .extend(split_queue_name(&envelope.event_type).map(|(handler, _)| handler.to_owned()));
             }
         }
-        new_id
+        (!handlers.is_empty()).then_some((new_id, handlers))
     }
 
-    /// Gives a message that has got another id the records of its calls.
-    pub(super) fn copy_effects(&mut self, from: MessageId, to: MessageId) {
+    /// Gives a message that has got another id the records of its calls. Its other calls that mustn't repeat need consent.
+    pub(super) fn copy_effects(
+        &mut self,
+        from: MessageId,
+        (to, handlers): (MessageId, Vec<String>),
+        now: DateTime<Utc>,
+    ) {
         let effects = self.effects.iter().filter(|((id, _), _)| *id == from);
         let copies: Vec<_> =
             effects.map(|((_, handler), effect)| ((to, handler.clone()), effect.clone())).collect();
         self.effects.extend(copies);
+        for handler in handlers {
+            self.forbid_call(to, &handler, now);
+        }
+    }
+
+    /// Keeps a handler from being called without an operator's consent, unless its call has a record.
+    pub(super) fn forbid_call(&mut self, message: MessageId, handler: &str, now: DateTime<Utc>) {
+        let effect = Effect { state: EffectState::Uncertain, ..Effect::started(handler, 0, now) };
+        self.effects.entry((message, handler.to_owned())).or_insert(effect);
     }
 
     /// Copies a row of the outbox for a handler, unless that has a delivery of the message.

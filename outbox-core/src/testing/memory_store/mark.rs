@@ -36,7 +36,7 @@ impl MemoryStore {
                 }
                 let failed = apply(row, &transition, now);
                 if let Some(new_id) = new_id {
-                    tables.copy_effects(message, new_id);
+                    tables.copy_effects(message, new_id, now);
                 }
                 if matches!(transition.of_row(), Transition::Dispatched | Transition::Deleted) && is_replay {
                     tables.resolve_earlier(id, now);

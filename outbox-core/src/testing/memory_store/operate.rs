@@ -114,7 +114,7 @@ impl OutboxOperator for MemoryStore {
     ) -> Result<(), OperateError> {
         OperateError::check_texts(by, reason)?;
         let now = self.at(now);
-        self.act(id, |tables, id| {
+        let (message, shown) = self.act(id, |tables, id| {
             let row = tables.permitted(id, now, RowState::skip)?;
             if row.status != Status::Dead {
                 finish(row, Status::Dead, now);
@@ -123,9 +123,19 @@ impl OutboxOperator for MemoryStore {
             let action = row.operated.as_ref().map(|earlier| earlier.followed_by(by, reason));
             row.operated = Some(action.unwrap_or_else(|| operated(by, reason)));
             row.resolved_at = Some(now);
+            let (message, replay) = (row.envelope.clone(), row.replay);
             tables.resolve_earlier(id, now);
-            Ok(())
-        })
+            let earlier = tables.of_message(&message).filter(|row| row.replay < replay);
+            let shown = earlier.flat_map(|row| {
+                shown_as_uncertain(row.last_error.as_ref().map(|(class, _)| *class), &row.progress)
+            });
+            Ok((message.message_id, Vec::from_iter(shown)))
+        })?;
+        // The consent that a replay has given ends with that replay.
+        for handler in shown {
+            self.lock().forbid_call(message, &handler, now);
+        }
+        Ok(())
     }
 
     async fn retry_now_at(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<(), OperateError> {

@@ -1,4 +1,3 @@
-use super::execute;
 use outbox_tests::{
     command::outbox,
     database::TestDatabase,
