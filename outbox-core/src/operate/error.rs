@@ -108,7 +108,7 @@ pub enum OperateError {
         name: String,
     },
     /// Some events that are kept weren't published again.
-    #[error("{events} events are published again, but {} are left out: {left_out}", left_out.count)]
+    #[error("events published again: {events}; left out, although still kept: {left_out}")]
     LeftOut {
         /// The number of events that are published again.
         events: u64,

@@ -13,6 +13,7 @@ mod failures;
 mod handlers;
 mod left_out;
 mod list;
+mod outage;
 mod outages;
 mod parse;
 mod publish_again;
@@ -45,9 +46,9 @@ pub use list::{
     ListFilter, ListPage, ListRequest, ListedAttempt, ListedRow, RowContents, RowDetails, StateFilter,
     WaitsFor,
 };
+pub use outage::Outage;
 #[doc(hidden)]
 pub use outages::FailingRows;
-pub use outages::Outage;
 pub(crate) use outages::mark_tenant;
 pub use parse::{SPAN_HINT, TIME_HINT, parse_event, parse_span, parse_time, stored_word};
 pub use publish_again::PublishAgain;

@@ -1,8 +1,8 @@
-//! Handlers and tenants that fail, each with the events that wait for it.
+//! Finds the handlers and tenants that fail, each with the events that wait for it.
 //!
 //! A row has no column for its tenant. So the relay ends the row's error with a mark, by which stores group and select rows.
 
-use super::{EventSignals, ListFilter, Signals, StateFilter, WaitsFor};
+use super::{EventSignals, ListFilter, Outage, Signals, StateFilter, WaitsFor};
 use crate::{
     event::EventName,
     row::{ErrorClass, MAX_ERROR_CHARS, RowId},
@@ -15,35 +15,6 @@ const MARK: &str = " [tenant \"";
 
 /// What a circuit adds to the error of an earlier call.
 const NOT_CALLED: &str = " (not called for this event: ";
-
-/// A handler that fails, for all events or for one tenant.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Outage {
-    /// The stored id of the handler or publication.
-    pub handler: String,
-    /// The value of its `circuit_by`, such as the endpoint of a webhook.
-    pub tenant: Option<String>,
-    /// An event for which it has failed.
-    pub event: EventName,
-    /// The events that wait for it, without scheduled ones. Those of a tenant are counted once a relay has claimed them.
-    pub backlog: u64,
-    /// Later events of the ordering keys of a tenant's backlog.
-    pub behind: u64,
-    /// Whether the whole backlog was counted.
-    pub is_complete: bool,
-    /// The text of the last failure, or the error of the newest event that waits.
-    pub error: String,
-    /// When it first failed for one of these events (database clock).
-    pub since: DateTime<Utc>,
-    /// Lists the backlog.
-    pub filter: ListFilter,
-}
-
-impl Outage {
-    /// Number of failing rows that are read, in the outbox and among the deliveries.
-    pub const MAX_READ: u32 = 50_000;
-}
 
 /// For stores: failing rows whose errors name the same handler and tenant. The other fields are those of the newest.
 #[derive(Clone, Debug)]

@@ -195,7 +195,7 @@ async fn a_catch_up_that_leaves_out_an_event_names_it_and_fails(database: &TestD
     store.announce(&announcement).await.unwrap();
     for confirmed in [&["--yes"][..], &[]] {
         let again = [&["publish-again", "--publication", "fax.send", "--since", "7d"], confirmed].concat();
-        outbox(database, &again).await.failed(1, "1 are left out: row 2 (skipped)");
+        outbox(database, &again).await.failed(1, "left out, although still kept: row 2 (skipped)");
     }
 }
 

@@ -73,6 +73,7 @@ impl OutboxStore for ByRole {
         relay: take_permits(request: &PermitRequest<'_>) -> Result<Permits, StoreError>;
         relay: catch_up_step(step: &mut Step) -> Result<(), StoreError>;
         relay: change_effect(change: &EffectChange<'_>) -> Result<Option<Effect>, StoreError>;
+        relay: correct_due_times(now: Option<Time>) -> Result<u64, StoreError>;
         relay: unfinished_events() -> Result<BTreeSet<EventName>, StoreError>;
         relay: find(id: MessageId) -> Result<Option<OutboxRow>, StoreError>;
     }

@@ -85,22 +85,28 @@ async fn an_operator_may_run_every_command(database: &TestDatabase) {
     expire_leases(database).await;
     let logins = Logins::create(database).await;
     let url = logins.url("operator");
+    let again = [&["publish-again", "--yes"], &SINCE[..]].concat();
+    let catch_up = ["catch-up", "--handler", "mail.confirm-order", "--since", "1d", "--yes"];
     for arguments in [
         &["replay", &ids[0]][..],
         &["process-again", &ids[1], "--yes"],
         &["skip", &ids[2], "--yes"],
         &["release", &lost, "--yes"],
         &["retry-now", &lost],
-        &[&["publish-again", "--yes"], &SINCE[..]].concat(),
-        &["pause", "--all", "--yes"],
+    ] {
+        outbox_at(&url, arguments).await.success();
+    }
+    outbox_at(&url, &again).await.failed(1, "events published again: 1; left out");
+    for arguments in [
+        &["pause", "--all", "--yes"][..],
         &["resume", "--all"],
         &["retire", "search.index", "--yes"],
         &["forget", "worker"],
         &["skip", "--handler", "broker.orders", "--live", "--yes"],
-        &["catch-up", "--handler", "mail.confirm-order", "--since", "1d", "--yes"],
     ] {
         outbox_at(&url, arguments).await.success();
     }
+    outbox_at(&url, &catch_up).await.failed(1, "left out, although still kept");
     backdate(database).await;
     for what in [&[][..], &["--resolved"], &["--history"]] {
         outbox_at(&url, &[&["purge", "--older-than", "1d", "--yes"], what].concat()).await.success();
