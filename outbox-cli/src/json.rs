@@ -173,7 +173,7 @@ pub(crate) fn catch_up(report: &CatchUpReport, since: DateTime<Utc>, dry_run: bo
         "oldest_dispatched_at": optional_time(report.oldest),
         "busy_keys": report.busy_keys,
         "left_out": report.left_out.count,
-        "left_out_rows": Vec::from_iter(report.left_out.rows.iter().map(|(id, why)| json!({ "id": id.0, "reason": why.as_str() }))),
+        "left_out_rows": report.left_out.rows.iter().map(|(id, why)| json!({ "id": id.0, "reason": why.as_str() })).collect::<Vec<_>>(),
     })
 }
 

@@ -219,7 +219,7 @@ impl Step {
                 (_, delivery) if is_declined && delivery != Some(Past::Open) => {}
                 (_, Some(Past::Skipped)) => self.leave_out(row, Omission::Skipped),
                 _ if !self.is_done(row) && row.state == Past::TooLate => {
-                    self.leave_out(row, Omission::TooLate)
+                    self.leave_out(row, Omission::TooLate);
                 }
                 _ if !self.is_done(row) && row.is_dead_letter => self.leave_out(row, Omission::Dead),
                 _ if !self.is_done(row) => self.leave_out(row, Omission::Skipped),

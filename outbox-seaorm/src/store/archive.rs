@@ -177,7 +177,7 @@ mod tests {
         };
         let mut calls = Vec::new();
         for _ in 0..6 {
-            let rows: Vec<_> = archive.next_part(&[(1, 1); 2_000]).into_iter().map(row).collect();
+            let rows: Vec<_> = archive.next_part(&vec![(1, 1); 2_000]).into_iter().map(row).collect();
             calls.push(rows.len());
             archive.store(rows).await?;
         }

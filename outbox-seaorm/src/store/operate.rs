@@ -296,7 +296,7 @@ impl OutboxOperator for SeaOrmStore {
 
     async fn resume(&self, pause: &Pause) -> Result<bool, OperateError> {
         let (stored, mut ended) = (self.control(None).await?, 0);
-        for pause in Vec::from_iter(stored.pauses_like(pause).map(|entry| &entry.pause)) {
+        for pause in stored.pauses_like(pause).map(|entry| &entry.pause).collect::<Vec<_>>() {
             let params = Params::default().with("kind", kind_of(pause)).with("name", pause.name());
             ended += self.write(control::RESUME, &params, false).await.map_err(failed)?;
         }

@@ -129,8 +129,9 @@ async fn skipping_a_replay_withdraws_its_consent(database: &TestDatabase) {
     let subject = Sql::new(database);
     let (store, id) = (subject.store(), subject.append(&[placed(1)]).await[0]);
     Relay::new(store.clone(), Calls::default().router(true).build().unwrap()).pass().await.unwrap();
-    let states =
-        async || Vec::from_iter(store.show(id, false).await.unwrap().effects.iter().map(|call| call.state));
+    let states = async || {
+        store.show(id, false).await.unwrap().effects.iter().map(|call| call.state).collect::<Vec<_>>()
+    };
     let replay = store.replay(id, "ann", None).await.unwrap();
     assert_eq!(states().await, []);
     store.skip(replay, "ann", Some("it was paid")).await.unwrap();
@@ -147,6 +148,7 @@ async fn dead_letter(database: &TestDatabase) -> RowId {
 
 async fn a_catch_up_names_a_dead_letter_that_the_handler_has_not_had(database: &TestDatabase) {
     let (id, store) = (dead_letter(database).await, SeaOrmStore::new(database.db.clone()));
+    announce(database, "shop-1", &["tests.pay"]).await;
     let request = CatchUp::new("tests.pay", DateTime::UNIX_EPOCH);
     assert_eq!(store.catch_up(&request, "ann", None).await.unwrap().left_out.rows, [(id, Omission::Dead)]);
     store.replay(id, "ann", None).await.unwrap();

@@ -82,3 +82,32 @@ async fn events_wait_until_their_destination_has_passed_a_recent_check() {
     }
     relay.stop().await;
 }
+
+/// Only its `publish` works.
+struct Panicking(MemoryBroker);
+
+impl Publisher for Panicking {
+    async fn publish(&self, message: Outgoing) -> Result<(), PublishError> {
+        self.0.publish(message).await
+    }
+
+    fn keeps_order(&self) -> bool {
+        panic!("no order")
+    }
+
+    async fn check(&self, _: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+        panic!("no check")
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_panics_of_a_publisher_do_not_stop_the_relay() {
+    let store = MemoryStore::default();
+    let publisher = Arc::new(Panicking(MemoryBroker::default()));
+    let router = Router::builder().discover_only([]).publish(publication(publisher, "")).build().unwrap();
+    store.append_envelopes(&(0..3).map(|n| numbered(n).with_ordering_key("k")).collect::<Vec<_>>()).unwrap();
+    let relay = Running::start(Relay::new(store.clone(), router));
+    until("the first has failed", async || store.rows()[0].last_error.is_some()).await;
+    assert!(store.rows()[0].last_error.as_ref().unwrap().1.contains("no check"));
+    relay.stop().await;
+}

@@ -26,11 +26,11 @@ async fn events_from_a_clock_that_was_ahead_are_delivered_in_order(database: &Te
     subject.append(&[placed(3).with_ordering_key("k"), Envelope::new(&scheduled).unwrap()]).await;
     let handled = Arc::new(Mutex::new(Vec::new()));
     let log = handled.clone();
-    let handler = move |order: OrderPlaced| {
+    let mail = move |order: OrderPlaced| {
         log.lock().unwrap().push(order.order_id);
         async { Ok::<_, HandlerError>(()) }
     };
-    let router = Router::builder().on("mail.send", handler).build().unwrap();
+    let router = Router::builder().on("mail.send", mail).build().unwrap();
     let running = Running::start(Relay::new(subject.store().clone(), router).with_config(fast()));
     until("they are delivered", async || database.count("outbox WHERE status = 'dispatched'").await >= 4)
         .await;

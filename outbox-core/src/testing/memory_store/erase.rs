@@ -19,7 +19,7 @@ impl MemoryStore {
         for table in &mut tables {
             let is_free =
                 |_: &_, row: &mut OutboxRow| is_own(row) && !held.contains(&row.envelope.message_id);
-            for (id, row) in Vec::from_iter(table.rows.extract_if(.., is_free)) {
+            for (id, row) in table.rows.extract_if(.., is_free).collect::<Vec<_>>() {
                 table.history.retain(|entry| entry.id != id);
                 erased.insert(row.envelope.message_id);
                 if let Some(key) = &row.envelope.ordering_key {

@@ -129,7 +129,7 @@ impl OutboxOperator for MemoryStore {
             let shown = earlier.flat_map(|row| {
                 shown_as_uncertain(row.last_error.as_ref().map(|(class, _)| *class), &row.progress)
             });
-            Ok((message.message_id, Vec::from_iter(shown)))
+            Ok((message.message_id, shown.collect::<Vec<_>>()))
         })?;
         // The consent that a replay has given ends with that replay.
         for handler in shown {
