@@ -20,7 +20,7 @@ use uuid::Uuid;
 /// A delivery can have the message id of another aggregate's event, if its own event is purged.
 const ROWS: &str =
     "SELECT id, message_id, ordering_key, COALESCE(lease_expires_at > :now, FALSE) AS is_held FROM {outbox}
-     WHERE message_id IN (:messages) AND aggregate_type = :type AND aggregate_id = :id ORDER BY id:lock";
+     WHERE message_id IN (:messages) AND aggregate_type = :type AND aggregate_id = :id :lock";
 
 const DELETE_ROWS: &str = "{delete outbox} FROM {with_ids outbox}";
 const DELETE_ATTEMPTS: &str = "DELETE FROM {attempts} WHERE outbox_id {ids}";

@@ -101,7 +101,8 @@ async fn a_backlog_is_not_scanned_with_plans_for_an_empty_table(database: &TestD
 }
 
 pub(super) async fn empty(database: &TestDatabase) {
-    for table in LARGE.into_iter().chain(["outbox_control WHERE kind NOT IN ('lock', 'version')"]) {
+    let others = ["outbox_effects", "outbox_control WHERE kind NOT IN ('lock', 'version')"];
+    for table in LARGE.into_iter().chain(others) {
         database.db.execute_unprepared(&format!("DELETE FROM {table}")).await.unwrap();
     }
 }
@@ -160,9 +161,13 @@ fn is_explained(sql: &str) -> bool {
         // `Inspect::all_deliveries`
         || sql.replace(['"', '`'], "").ends_with("FROM outbox_deliveries ORDER BY id");
     let is_purge = sql.contains("ORDER BY finished_at");
+    // The manual says that it reads the whole history.
+    let is_erase = sql.starts_with("SELECT DISTINCT outbox_id");
+    let reads_no_row = sql.ends_with("WHERE 1 = 0");
     let words = ["SELECT", "WITH", "UPDATE", "DELETE", "INSERT"];
     let is_insert_of_values = sql.starts_with("INSERT") && !sql.contains("SELECT");
-    !is_list && !is_purge && !is_insert_of_values && words.iter().any(|word| sql.starts_with(word))
+    !(is_list || is_purge || is_erase || reads_no_row || is_insert_of_values)
+        && words.iter().any(|word| sql.starts_with(word))
 }
 
 /// Returns the steps of a plan that read a whole large table. On PostgreSQL the statement is planned with and without
@@ -171,7 +176,9 @@ async fn plan_walks(database: &TestDatabase, sql: &str, bitmaps: bool) -> Vec<St
     let backend = database.db.get_database_backend();
     // PostgreSQL can't infer the type of a time in the text.
     let typed = if database.backend == Backend::Postgres { "TIMESTAMPTZ '2040-" } else { "'2040-" };
-    let sql = &sql.replace("'2040-", typed);
+    let sql = &sql
+        .replace("'2040-", typed)
+        .replace("+00:00' + make_interval", "+00:00'::timestamptz + make_interval");
     let explain = match database.backend {
         Backend::Postgres => "EXPLAIN (FORMAT JSON)",
         Backend::MySql => "EXPLAIN",

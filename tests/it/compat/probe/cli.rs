@@ -29,6 +29,7 @@ pub(super) const WITHOUT_A_RELAY: &[&str] = &[
     "list --limit 1",
     "show 2 --payload",
     "show 8",
+    "erase --aggregate probe/none --yes",
     "retire probe.all --by ann --yes",
     "forget probe",
     "purge --older-than 1d --dry-run",
