@@ -98,6 +98,8 @@ pub(super) async fn catch_up<S: OutboxStore + ?Sized>(
     for earlier in control.catch_ups.iter().filter(|earlier| earlier.handler == step.job.handler && !dry_run)
     {
         finish(store, earlier.clone(), &control, now).await?;
+        // That can take seconds, in which a deploy can give the handler other events.
+        step.learn(&store.control(now).await?);
     }
     run(store, &mut step, PATIENCE).await?;
     match step.reached {

@@ -35,9 +35,10 @@ async fn no_statement_scans_a_table_with_statistics_of_an_empty_one(database: &T
     let mut walks = Vec::new();
     for sql in sent.iter().filter(|sql| is_explained(sql)) {
         let mut steps = plan_walks(database, sql, false).await;
-        // Many ids, the last failures and the start of a catch-up are looked up only in transactions that switch off scans.
+        // Many ids, the last failures, erased attempts and the start of a catch-up are looked up only in transactions that switch off scans.
         let is_of_search = sql.starts_with("SELECT a.handler_id")
             || sql.ends_with("AS firsts")
+            || (sql.starts_with("DELETE") && sql.contains("attempts\" WHERE outbox_id"))
             || (sql.starts_with("SELECT message_id") && sql.matches(',').count() > 20);
         if !is_of_search {
             steps.extend(plan_walks(database, sql, true).await);
