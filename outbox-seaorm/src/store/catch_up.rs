@@ -15,7 +15,7 @@ use outbox_core::{
     spi::{
         StoreErrorKind,
         catch_up::{Past, PastRow, Reached, Step},
-        delivery::{Table, queue_name},
+        delivery::{Table, queue_key, queue_name},
     },
 };
 use sea_orm::{ConnectionTrait, DbBackend, DbErr, QueryResult};
@@ -111,6 +111,15 @@ async fn make_step(
             tx.rollback().await.map_err(failed)?;
             let text = "cannot catch up, because a purge keeps deleting the events; choose a later start";
             return Err(StoreError::new(StoreErrorKind::Conflict, text));
+        }
+        if !step.dry_run {
+            // A delivery of an earlier step can have lost its turn behind one that is now replaced.
+            let replaced = rows.iter().filter(|row| known.contains_key(&row.id) && chosen.contains(&row.id));
+            let keys: BTreeSet<_> =
+                replaced.filter_map(|row| Some(queue_key(&step.job.handler, row.key.as_ref()?))).collect();
+            if !keys.is_empty() {
+                store.of(Table::Deliveries).give_turns(&tx, &Vec::from_iter(keys)).await.map_err(failed)?;
+            }
         }
     }
     step.advance(&rows);

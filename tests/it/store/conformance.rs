@@ -30,6 +30,7 @@ for_each_store! {
     catch_up::a_catch_up_of_one_event_leaves_only_open_deliveries_out,
     catch_up::a_skipped_event_is_given_to_the_handlers_that_had_it_and_named_for_others,
     catch_up::a_dead_letter_is_not_repeated_if_later_events_may_be_purged,
+    catch_up::a_delivery_gets_its_turn_when_the_one_before_it_is_replaced,
     catch_up::no_event_is_purged_until_a_catch_up_has_ended,
     erase::an_aggregate_is_erased_everywhere_once_no_relay_has_its_events,
     permits::each_handler_gets_permits_at_its_rate,

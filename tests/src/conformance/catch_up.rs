@@ -59,6 +59,27 @@ pub async fn a_dead_letter_is_not_repeated_if_later_events_may_be_purged(subject
     assert_eq!((report.events, report.left_out.rows), (0, vec![(ids[0], Omission::Overtaken)]));
 }
 
+pub async fn a_delivery_gets_its_turn_when_the_one_before_it_is_replaced(subject: &impl Subject) {
+    open_queues(subject).await;
+    let (store, mut events) = (subject.store(), [1, 2].map(of_key));
+    events[1].event_version = 2;
+    subject.append(&events).await;
+    let routes = [1, 2].map(|version| EventName::new(OrderPlaced::EVENT_TYPE, version));
+    let request = ClaimRequest { routes: &routes, ..request(9, at(0)) };
+    let rows = store.claim_ordered(&request, BESIDE).await.unwrap().rows;
+    mark(subject, request.token, &rows[..1], &Transition::Dispatched, at(0)).await;
+    mark(subject, request.token, &rows[1..], &handing(&[MAIL], Transition::Dispatched), at(0)).await;
+    let job = Job::new(MAIL, DateTime::UNIX_EPOCH, "ann");
+    let mut step = Step::new(job, &store.control(None).await.unwrap(), None);
+    step.rows = 1;
+    store.catch_up_step(&mut step).await.unwrap();
+    assert_eq!(claim_queue(subject, MAIL, 1).await.1, [], "it is behind a version that nothing reads");
+    while step.reached == Reached::Row {
+        store.catch_up_step(&mut step).await.unwrap();
+    }
+    assert_eq!(orders(&claim_queue(subject, MAIL, 2).await.1), [1]);
+}
+
 pub async fn no_event_is_purged_until_a_catch_up_has_ended(subject: &impl Subject) {
     first_is_skipped(subject).await;
     let store = subject.store();

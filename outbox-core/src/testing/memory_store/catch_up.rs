@@ -5,7 +5,7 @@ use crate::{
     row::{OperatorAction, OutboxRow, Status},
     store::{
         catch_up::{Job, Past, PastRow, Reached, Step},
-        delivery::{Table, queue_name},
+        delivery::{Table, queue_key, queue_name},
     },
 };
 use std::collections::BTreeSet;
@@ -43,6 +43,10 @@ impl MemoryStore {
                 Some(OperatorAction { by: by.clone(), reason: reason.clone() }),
                 now,
             );
+            // A delivery of an earlier step can have lost its turn behind the one that is now replaced.
+            if let Some(key) = &row.envelope.ordering_key {
+                deliveries.give_turn(&queue_key(&handler, key), now);
+            }
         }
         step.advance(&rows);
         outbox.catch_ups.remove(&id);
