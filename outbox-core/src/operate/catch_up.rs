@@ -95,15 +95,15 @@ pub(super) async fn catch_up<S: OutboxStore + ?Sized>(
         return Err(not_owed(&control, &step.job));
     }
     // Without a relay that keeps running, nothing else would end them.
-    for earlier in control.catch_ups.iter().filter(|earlier| earlier.handler == step.job.handler && !dry_run)
-    {
+    let id = step.job.handler.clone();
+    for earlier in control.catch_ups.iter().filter(|earlier| earlier.handler == id && !dry_run) {
         finish(store, earlier.clone(), &control, now).await?;
         // That can take seconds, in which a deploy can give the handler other events.
         step.learn(&store.control(now).await?);
     }
     run(store, &mut step, PATIENCE).await?;
     match step.reached {
-        Reached::TakenOver => Err(OperateError::TakenOver { id: step.job.handler }),
+        Reached::TakenOver => Err(OperateError::TakenOver { id }),
         _ if !step.is_owed() => Err(not_owed(&control, &step.job)),
         _ => Ok(CatchUpReport::of(step.job)),
     }
