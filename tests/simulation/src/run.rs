@@ -20,6 +20,9 @@ use tokio::{runtime::Runtime, task::JoinHandle, time::sleep};
 /// How long the system gets to deliver after the faults have stopped.
 const PATIENCE: Duration = Duration::from_mins(5);
 
+/// The same with one slot. Each call waits there for the timeouts of the independent handlers that still hang.
+const PATIENCE_FOR_ONE_SLOT: Duration = Duration::from_mins(30);
+
 /// The result of a run. `Display` prints its history.
 #[derive(Debug, PartialEq)]
 pub struct Report {
@@ -206,7 +209,8 @@ impl<D: Database> Run<D> {
         replays: impl Fn(&Self, &OpenRow) -> bool,
         check: impl Fn(&Self, &[OpenRow]) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
-        let (deadline, mut pause) = (self.stage.elapsed() + PATIENCE, Duration::from_millis(250));
+        let patience = if self.stage.settings.concurrency == 1 { PATIENCE_FOR_ONE_SLOT } else { PATIENCE };
+        let (deadline, mut pause) = (self.stage.elapsed() + patience, Duration::from_millis(250));
         loop {
             self.checker.read(&self.stage.state().history)?;
             for tables in &self.tables {
