@@ -87,7 +87,7 @@ pub async fn outages(database: &TestDatabase) {
     subject.store().announce(&announcement).await.unwrap();
 }
 
-/// So many event names, each with a dead letter and an event that no relay handles. They sort before those of [`outages`].
+/// Adds event names that sort before the names of [`outages`]. Each has a dead letter, and an event that no relay handles.
 ///
 /// # Panics
 ///

@@ -72,7 +72,7 @@ pub struct MarksHeldUp {
 ///
 /// # Errors
 ///
-/// That of the operation, or [`StoreErrorKind::Unavailable`] if it takes too long.
+/// The operation's error, or [`StoreErrorKind::Unavailable`] if the operation takes too long.
 pub async fn with_time_limit<T>(
     limit: Duration,
     operation: impl Future<Output = Result<T, StoreError>>,

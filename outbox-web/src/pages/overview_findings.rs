@@ -84,7 +84,7 @@ pub(super) fn findings(cx: &Context, snapshot: &Snapshot) -> Vec<Attention> {
     found
 }
 
-/// Splits sorted findings into those of the first screen and the others. The worst of each kind is chosen before any second.
+/// Returns the findings for the first screen, and the rest. Each kind first gets a place for its worst finding.
 pub(super) fn first_screen(found: &[Attention]) -> (Vec<&Attention>, Vec<&Attention>) {
     let mut seen = std::collections::BTreeMap::new();
     let mut turn = |kind| {

@@ -155,7 +155,7 @@ async fn a_catch_up_names_a_dead_letter_that_the_handler_has_not_had(database: &
     assert!(store.catch_up(&request, "ann", None).await.unwrap().is_complete());
 }
 
-/// Only a live relay tells whether later events have passed the dead letter.
+/// Without a live relay, it is unknown whether the dead letter blocks its key.
 async fn a_catch_up_without_relays_repeats_no_dead_letter_that_may_be_overtaken(database: &TestDatabase) {
     let (id, store) = (dead_letter(database).await, SeaOrmStore::new(database.db.clone()));
     Sql::new(database).append(&[placed(3)]).await;

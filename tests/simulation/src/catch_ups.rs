@@ -1,4 +1,4 @@
-//! Notes what each catch-up promises, whoever makes its steps, and purges between them.
+//! Records which events each catch-up promises, and runs a purge after each of its steps.
 
 use crate::{
     database::Database,

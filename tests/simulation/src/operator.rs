@@ -88,7 +88,7 @@ impl<D: Database> Tables<D> {
         handlers
     }
 
-    /// Records those of the rows that an operator now sees as dead letters, and the relay that has marked them, if it is known.
+    /// Records which of these rows are now dead letters, and which relay has marked them, if that is known.
     pub(crate) async fn record_dead(&self, ids: &[RowId], by: Option<Process>) {
         if ids.is_empty() {
             return;
