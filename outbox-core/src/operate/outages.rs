@@ -16,7 +16,8 @@ const MARK: &str = " [tenant \"";
 /// What a circuit adds to the error of an earlier call.
 const NOT_CALLED: &str = " (not called for this event: ";
 
-/// For stores: a group of failing rows whose errors name the same handler and tenant. The id, event and error are from its newest row.
+/// For stores: a group of failing rows whose errors name the same handler and tenant.
+/// The id, event and error are from its newest row.
 #[derive(Clone, Debug)]
 #[doc(hidden)]
 pub struct FailingRows {
