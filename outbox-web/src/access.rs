@@ -81,9 +81,9 @@ impl Operator {
 pub struct Action<'a> {
     /// The operator's name.
     pub by: &'a str,
-    /// `replay`, `skip`, `retry-now`, `release`, `pause`, `resume`, `purge` or `show-payload`.
+    /// `replay`, `skip`, `retry-now`, `release`, `catch-up`, `pause`, `resume`, `purge` or `show-payload`.
     pub verb: &'static str,
-    /// The event's id, or what was paused or deleted.
+    /// The event's id, or what was paused, sent again or deleted.
     pub target: &'a str,
     /// The reason that the operator gave.
     pub reason: Option<&'a str>,

@@ -123,6 +123,7 @@ fn routes(shared: Arc<Shared>) -> Router {
         // Only a form needs it, but a browser can open the address of the answer again.
         .route("/retry", get(async || Redirect::to("events")).post(actions::retry::run))
         .route("/release", get(actions::release::check).post(actions::release::run))
+        .route("/catch-up", get(actions::catch_up::check).post(actions::catch_up::run))
         .route("/pause", get(actions::pause::check).post(actions::pause::run))
         .route("/resume", get(actions::resume::check).post(actions::resume::run))
         .route("/purge", get(actions::purge::check).post(actions::purge::run));

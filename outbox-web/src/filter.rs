@@ -13,6 +13,16 @@ use outbox_core::{
     operate::{ListFilter, ListedRow, Signals, StateFilter, TIME_HINT, parse_time, stored_word},
 };
 
+/// A handler whose tenant is the value of a header.
+pub(crate) struct TenantHeader {
+    pub(crate) handler: &'static str,
+    pub(crate) header: &'static str,
+}
+
+/// `outbox-webhooks` stores these names, so they never change.
+pub(crate) const WEBHOOKS: TenantHeader =
+    TenantHeader { handler: "webhooks.send", header: "webhook-endpoint" };
+
 /// A state as it appears in the address and in a heading.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct State {
@@ -29,6 +39,8 @@ pub(crate) const DEAD: State = state("replayable", "Dead letters", StateFilter::
 
 pub(crate) const SKIPPED: State = state("skipped", "Skipped", StateFilter::Skipped);
 
+pub(crate) const UNFINISHED: State = state("unfinished", "Unfinished", StateFilter::Live);
+
 const STATES: [State; 13] = [
     DEAD,
     state("retrying", "Retrying", StateFilter::Retrying),
@@ -39,7 +51,7 @@ const STATES: [State; 13] = [
     state("claimed", "Claimed", StateFilter::Status(Status::Claimed)),
     state("expired", "Expired leases", StateFilter::Expired),
     state("backlog", "Backlog", StateFilter::Backlog),
-    state("unfinished", "Unfinished", StateFilter::Live),
+    UNFINISHED,
     state("dispatched", "Dispatched", StateFilter::Status(Status::Dispatched)),
     SKIPPED,
     state("all", "All", StateFilter::Any),
@@ -68,7 +80,7 @@ pub(crate) fn path_of(row: &ListedRow, now: DateTime<Utc>, base: &str) -> Markup
 }
 
 /// The other conditions. All texts must match exactly.
-const FIELDS: [&str; 15] = [
+const FIELDS: [&str; 16] = [
     "event",
     "handler",
     "class",
@@ -76,6 +88,7 @@ const FIELDS: [&str; 15] = [
     "aggregate",
     "message",
     "correlation",
+    "header",
     "claimed-by",
     "older-than",
     "newer-than",
@@ -191,6 +204,12 @@ impl Filter {
     pub(crate) fn list_link(&self, state: &str, others: &[(&str, &str)]) -> String {
         let state = Some(("state", state)).filter(|(_, state)| *state != DEAD.name);
         link("events", state.into_iter().chain(self.with(others)))
+    }
+
+    /// Whether all matches can be skipped at once. Without a header, they could be the events of all customers.
+    pub(crate) fn is_skippable(&self) -> bool {
+        let is_finished = matches!(self.state.name, "dispatched" | "skipped" | "all");
+        self.list.header.is_some() && !is_finished
     }
 
     /// Whether the signals can count the matching dead letters: there is nothing but an event and a class.

@@ -53,8 +53,12 @@ async fn a_viewer_finds_the_reason_of_a_failure_and_can_change_nothing() {
     browser.sees("no relay handles it").await;
     browser.goto(&service.url("relays")).await;
     browser.sees("kafka.billing-events publication").await;
-    let pages =
-        [format!("events/{}?show=payload", ids[0]), format!("replay?id={}", ids[0]), "purge".to_owned()];
+    let pages = [
+        format!("events/{}?show=payload", ids[0]),
+        format!("replay?id={}", ids[0]),
+        "purge".to_owned(),
+        "catch-up?header=a%3Db".to_owned(),
+    ];
     for page in pages {
         browser.goto(&service.url(&page)).await;
         browser.sees("Not permitted").await;

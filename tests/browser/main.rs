@@ -15,6 +15,7 @@ mod charts;
 /// The command `outbox web`.
 mod command;
 /// Handlers, and the events that were handed over to them.
+mod customers;
 mod deliveries;
 /// The same actions without a mouse.
 mod keyboard;

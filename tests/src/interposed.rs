@@ -2,7 +2,7 @@
 
 use crate::conformance::Time;
 use outbox_core::{
-    EventName, MessageId, OutboxRow, OutboxStore, StoreError,
+    EventName, MessageId, OutboxRow, OutboxStore, RowId, StoreError,
     spi::{
         Announcement, ClaimRequest, Claimed, Control, Mark, MarkReport, PermitRequest, Permits, Purge,
         PurgeReport, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
@@ -194,6 +194,10 @@ impl<S: OutboxStore> OutboxStore for Interposed<S> {
 
     async fn unfinished_events(&self) -> Result<BTreeSet<EventName>, StoreError> {
         self.store.unfinished_events().await
+    }
+
+    async fn age_of(&self, id: RowId, now: Option<Time>) -> Result<Option<Duration>, StoreError> {
+        self.store.age_of(id, now).await
     }
 
     async fn find(&self, id: MessageId) -> Result<Option<OutboxRow>, StoreError> {

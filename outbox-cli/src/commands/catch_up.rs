@@ -20,6 +20,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::CatchUp) -> Resu
     let handler = &*args.handler;
     let mut request = CatchUp::new(handler, args.since.0);
     (request.event, request.dry_run) = (args.event.as_deref(), true);
+    request.header = args.header.as_ref();
     if args.dry_run || !args.yes {
         let counted = context.target.store.catch_up(&request, &by, reason).await?;
         if args.dry_run || counted.events == 0 {
@@ -56,8 +57,10 @@ fn summary(args: &args::CatchUp, verb: &str, report: &CatchUpReport) -> String {
         _ => format!("; left out: {}", report.left_out),
     };
     let (handler, since) = (&args.handler, instant(args.since.0));
+    let header =
+        args.header.as_ref().map(|header| format!(" with {}", cell(header.as_str()))).unwrap_or_default();
     format!(
-        "{handler} {verb} {}{} since {since}{reach}{left_out}",
+        "{handler} {verb} {}{}{header} since {since}{reach}{left_out}",
         count(report.events, "event"),
         only(args.event.as_deref())
     )

@@ -22,6 +22,7 @@ pub(super) fn parse(args: &Filter) -> Result<ListFilter, Failure> {
         ("aggregate", &args.aggregate),
         ("message", &args.message),
         ("correlation", &args.correlation),
+        ("header", &args.header),
         ("older-than", &args.older_than),
         ("newer-than", &args.newer_than),
     ] {

@@ -13,7 +13,7 @@ use outbox_core::{
 };
 
 /// Maximum number of rows that one call searches without an index.
-const MAX_READ: u32 = 200_000;
+pub(super) const MAX_READ: u32 = 200_000;
 
 pub(super) async fn run(context: &mut Context<'_>, args: &List) -> Result<Exit, Failure> {
     let mut filter = filter::resolve(context, &args.filter).await?;

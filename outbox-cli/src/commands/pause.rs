@@ -1,6 +1,6 @@
 //! `outbox pause` and `outbox resume`.
 
-use super::{Context, operator_name};
+use super::{Context, list::MAX_READ, operator_name};
 use crate::{
     args::{self, PauseTarget},
     failure::{Exit, Failure},
@@ -9,21 +9,18 @@ use crate::{
 };
 use outbox_core::{
     OutboxOperator, OutboxStore,
-    operate::{OperateError, Pause, PauseEntry, Signals},
+    operate::{HeaderFilter, ListFilter, ListRequest, OperateError, Pause, PauseEntry, Signals},
     spi::Control,
 };
 use serde_json::{Value, json};
 
 fn parse(target: &PauseTarget) -> Pause {
-    match (&target.event, &target.handler) {
-        (Some(event), _) => Pause::Event(event.clone()),
-        (_, Some(handler)) => Pause::Handler(handler.trim().to_owned()),
+    match (&target.event, &target.handler, &target.header) {
+        (Some(event), ..) => Pause::Event(event.clone()),
+        (_, Some(handler), _) => Pause::Handler(handler.trim().to_owned()),
+        (.., Some(header)) => Pause::Header(header.clone()),
         _ => Pause::All,
     }
-}
-
-fn is_pattern(pause: &Pause) -> bool {
-    *pause != Pause::All && pause.name().contains('*')
 }
 
 pub(super) async fn pause(context: &mut Context<'_>, args: &args::Pause) -> Result<Exit, Failure> {
@@ -39,7 +36,7 @@ pub(super) async fn pause(context: &mut Context<'_>, args: &args::Pause) -> Resu
         let url = &context.target.url;
         context.console.confirm(&format!("This stops all delivery in {url} until `outbox resume --all`."))?;
     }
-    if is_pattern(&wanted) {
+    if wanted.is_pattern() {
         pauses = matching.iter().map(|(_, pause)| pause.clone()).collect();
         pauses.sort_by(|a, b| a.name().cmp(b.name()));
         pauses.dedup();
@@ -58,8 +55,10 @@ pub(super) async fn pause(context: &mut Context<'_>, args: &args::Pause) -> Resu
     let is_known = is_known(&control, &wanted);
     let advice =
         nearest.map_or_else(|| "check the spelling".to_owned(), |id| format!("did you mean {id:?}?"));
-    let warning = if is_pattern(&wanted) {
+    let warning = if wanted.is_pattern() {
         format!("\nA new {} that matches won't be paused.", wanted.kind())
+    } else if let Some(header) = wanted.header() {
+        typo_warning(context, header).await?
     } else if wanted != Pause::All && (is_known == Some(false) || matching.is_empty()) {
         format!("\nwarning: no live relay has this name; {advice}")
     } else {
@@ -70,6 +69,25 @@ pub(super) async fn pause(context: &mut Context<'_>, args: &args::Pause) -> Resu
         || json!({ "paused": json::pause_target(&wanted), "matched": targets(&pauses), "by": by, "is_known": is_known }),
     );
     Ok(Exit::Success)
+}
+
+/// Warns if none of the newest rows has the header. A pause with a typo would silently stop nothing.
+async fn typo_warning(context: &Context<'_>, header: &HeaderFilter) -> Result<String, Failure> {
+    let mut filter = ListFilter::default();
+    filter.header = Some(header.clone());
+    for without_deliveries in [true, false] {
+        filter.without_deliveries = without_deliveries;
+        let request = ListRequest {
+            newest_first: true,
+            limit: 1,
+            max_read: Some(MAX_READ),
+            ..ListRequest::new(&filter)
+        };
+        if !context.target.store.list(&request).await?.rows.is_empty() {
+            return Ok(String::new());
+        }
+    }
+    Ok("\nwarning: no recent row has this header; check its name and value, also their case".to_owned())
 }
 
 /// The names of all known events and handlers, each with its pause. A renamed handler has two names.
@@ -122,7 +140,7 @@ pub(super) async fn resume(context: &mut Context<'_>, target: &PauseTarget) -> R
     let (typed, control) = (parse(target), context.target.store.control(None).await?);
     let (wanted, _) = stored(&control, typed.clone());
     let mut renamed = Vec::new();
-    if is_pattern(&wanted) {
+    if wanted.is_pattern() {
         renamed = pausable(&context.target.store.signals().await?);
     }
     let mut ended = Vec::new();
@@ -139,7 +157,7 @@ pub(super) async fn resume(context: &mut Context<'_>, target: &PauseTarget) -> R
     }
     context.print(
         || format!("{} resumed", subject(&ended)),
-        || json!({ "resumed": json::pause_target(if is_pattern(&wanted) { &wanted } else { &ended[0] }), "matched": targets(&ended) }),
+        || json!({ "resumed": json::pause_target(if wanted.is_pattern() { &wanted } else { &ended[0] }), "matched": targets(&ended) }),
     );
     Ok(Exit::Success)
 }

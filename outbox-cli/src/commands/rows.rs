@@ -92,11 +92,12 @@ pub(super) async fn process_again(context: &mut Context<'_>, args: &ProcessAgain
     report(context, "processed again", results).await
 }
 
-/// Other filters alone could select the events of all handlers.
+/// Other filters alone could select the events of all handlers and customers.
 pub(super) fn check_skip(args: &Skip) -> Result<(), Failure> {
-    if filter::parse(&args.filter)?.handler.is_none() && args.ids.is_empty() {
+    let filter = filter::parse(&args.filter)?;
+    if filter.handler.is_none() && filter.header.is_none() && args.ids.is_empty() {
         return Err(Failure::usage(
-            "ids or --handler are required; other filters only narrow --handler down",
+            "ids, --handler or --header are required; other filters only narrow them down",
         ));
     }
     Ok(())
@@ -105,7 +106,7 @@ pub(super) fn check_skip(args: &Skip) -> Result<(), Failure> {
 pub(super) async fn skip(context: &mut Context<'_>, args: &Skip) -> Result<Exit, Failure> {
     let (by, reason) = (operator_name(args.operator.by.as_deref())?, args.operator.reason.as_deref());
     OperateError::check_texts(&by, reason)?;
-    let ids = if args.ids.is_empty() { deliveries(context, args).await? } else { args.ids.clone() };
+    let ids = if args.ids.is_empty() { matching(context, args).await? } else { args.ids.clone() };
     if !args.yes && !ids.is_empty() {
         confirm(context, &ids, "resolved without being delivered").await?;
     }
@@ -114,8 +115,8 @@ pub(super) async fn skip(context: &mut Context<'_>, args: &Skip) -> Result<Exit,
     report(context, "skipped", results).await
 }
 
-/// The oldest deliveries that match the filters of `outbox skip --handler`.
-async fn deliveries(context: &mut Context<'_>, args: &Skip) -> Result<Vec<i64>, Failure> {
+/// The oldest rows that match the filters of `outbox skip`.
+async fn matching(context: &mut Context<'_>, args: &Skip) -> Result<Vec<i64>, Failure> {
     let mut filter = filter::resolve(context, &args.filter).await?;
     filter.state = if args.live { StateFilter::Live } else { StateFilter::Replayable };
     let request = ListRequest { limit: ListRequest::MAX_LIMIT, ..ListRequest::new(&filter) };
@@ -123,7 +124,7 @@ async fn deliveries(context: &mut Context<'_>, args: &Skip) -> Result<Vec<i64>, 
     if page.rows.is_empty() {
         filter::explain_nothing(context, &filter);
     } else if page.next.is_some() {
-        context.console.print_error("more deliveries may match; repeat the command for them");
+        context.console.print_error("more rows may match; repeat the command for them");
     }
     Ok(page.rows.iter().map(|row| row.id.0).collect())
 }

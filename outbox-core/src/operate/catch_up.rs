@@ -4,7 +4,7 @@ use super::{LeftOut, OperateError};
 use crate::{
     row::RowId,
     store::{
-        Control, OutboxStore, Registered, RegistryUpdate,
+        Control, HeaderFilter, OutboxStore, Registered, RegistryUpdate,
         catch_up::{Job, Reached, Step},
         suggestion,
     },
@@ -29,6 +29,8 @@ pub struct CatchUp<'a> {
     pub handler: &'a str,
     /// The name of the only event, without the version; `None`: all that the handler is owed.
     pub event: Option<&'a str>,
+    /// Only the events with this header, such as those of one customer.
+    pub header: Option<&'a HeaderFilter>,
     /// Events that were dispatched at this time or later.
     pub since: DateTime<Utc>,
     /// Events that were dispatched until this time; `None`: all. With a time, the handler can end on an old event.
@@ -42,7 +44,7 @@ pub struct CatchUp<'a> {
 impl<'a> CatchUp<'a> {
     /// All events of this handler since this time.
     pub fn new(handler: &'a str, since: DateTime<Utc>) -> Self {
-        Self { handler, event: None, since, until: None, dry_run: false, now: None }
+        Self { handler, event: None, header: None, since, until: None, dry_run: false, now: None }
     }
 }
 
@@ -85,10 +87,11 @@ pub(super) async fn catch_up<S: OutboxStore + ?Sized>(
     reason: Option<&str>,
 ) -> Result<CatchUpReport, OperateError> {
     OperateError::check_texts(by, reason)?;
-    let CatchUp { handler, event, since, until, dry_run, now } = *request;
+    let CatchUp { handler, event, header, since, until, dry_run, now } = *request;
     let control = store.control(now).await?;
     let mut job = Job::new(control.handler(handler)?, since, by);
     (job.event, job.until, job.reason) = (event.map(str::to_owned), until, reason.map(str::to_owned));
+    job.header = header.cloned();
     let mut step = Step::new(job, &control, now);
     step.dry_run = dry_run;
     if !step.is_owed() {

@@ -133,6 +133,8 @@ fn instead(nearest: Option<&str>, otherwise: &str) -> String {
 const MAX_BY: usize = 200;
 /// Maximum length of an event name or a handler id, in bytes.
 const MAX_PAUSED: usize = 200;
+/// The same for a header with its value.
+const MAX_PAUSED_HEADER: usize = 1_000;
 
 impl OperateError {
     /// Checks the operator's name and reason before anything is written.
@@ -160,10 +162,11 @@ impl OperateError {
     #[doc(hidden)]
     pub fn check_pause(pause: &Pause) -> Result<(), Self> {
         let name = pause.name();
-        if !(1..=MAX_PAUSED).contains(&name.len()) || name.contains('\0') {
-            return Err(Self::Text { what: "the paused name", limit: MAX_PAUSED });
+        let limit = if pause.header().is_some() { MAX_PAUSED_HEADER } else { MAX_PAUSED };
+        if !(1..=limit).contains(&name.len()) || name.contains('\0') {
+            return Err(Self::Text { what: "the paused name", limit });
         }
-        if *pause != Pause::All && name.contains('*') {
+        if pause.is_pattern() {
             return Err(Self::Pattern { name: name.to_owned() });
         }
         match name.parse() {

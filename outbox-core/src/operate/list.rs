@@ -3,6 +3,7 @@
 use crate::{
     event::{EventName, MessageId},
     row::{ErrorClass, RowId, Status, UnreadableRow},
+    store::HeaderFilter,
 };
 use chrono::{DateTime, Utc};
 use std::time::Duration;
@@ -46,6 +47,8 @@ pub struct ListFilter {
     pub message_id: Option<MessageId>,
     /// Correlation id. The id of a message also matches that message, which began the conversation.
     pub correlation_id: Option<String>,
+    /// A header with its value, such as the tenant of an event or the endpoint of a webhook. No index has it.
+    pub header: Option<HeaderFilter>,
     /// Relay that claimed the row.
     pub claimed_by: Option<String>,
     /// Stored longer ago than this (database clock).

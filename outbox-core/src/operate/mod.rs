@@ -23,8 +23,8 @@ mod signals;
 pub use crate::{
     row::{HandlerState, Lease, OperatorAction, Progress, UnreadableRow},
     store::{
-        Effect, EffectState, HandlerSets, LiveRelay, Pause, PauseEntry, Purge, PurgeReport, PurgeTarget,
-        catch_up::Omission,
+        Effect, EffectState, HandlerSets, HeaderFilter, LiveRelay, Pause, PauseEntry, Purge, PurgeReport,
+        PurgeTarget, catch_up::Omission,
     },
 };
 pub use absence::Absence;
@@ -298,13 +298,13 @@ pub trait OutboxOperator: OutboxStore {
         contents: bool,
     ) -> impl Future<Output = Result<RowDetails, OperateError>> + Send;
 
-    /// Pauses delivery of everything, one event or one handler. Relays follow within about a second. Repeating a pause
+    /// Pauses delivery of everything, one event, one handler or the events with a header. Relays follow within about a second. Repeating a pause
     /// replaces its operator and reason. A renamed handler is paused under its stored id, which all builds know.
     ///
     /// # Errors
     ///
-    /// [`OperateError::Text`]; [`OperateError::Version`] for a single version of an event; [`OperateError::Pattern`]; the store's
-    /// error.
+    /// [`OperateError::Text`]; [`OperateError::Version`] for a single version of an event; [`OperateError::Pattern`];
+    /// [`OperateError::OldRelays`] if a live relay would ignore the pause of a header; the store's error.
     fn pause(
         &self,
         pause: &Pause,

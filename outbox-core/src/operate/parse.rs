@@ -89,7 +89,7 @@ pub fn parse_event(text: &str) -> (String, Option<u16>) {
 
 impl ListFilter {
     /// Sets a condition that an operator has written. Its name is that of the command line's flag: `event`, `handler`, `class`,
-    /// `key`, `aggregate`, `message`, `correlation`, `claimed-by`, `older-than` or `newer-than`. `failing-for` has no flag.
+    /// `key`, `aggregate`, `message`, `correlation`, `header`, `claimed-by`, `older-than` or `newer-than`. `failing-for` has no flag.
     ///
     /// ```
     /// # use outbox_core as outbox_seaorm;
@@ -127,6 +127,7 @@ impl ListFilter {
                 self.message_id = Some(plain(value).parse::<Uuid>().map_err(|_| "must be a UUID")?.into());
             }
             "correlation" => self.correlation_id = text,
+            "header" => self.header = Some(value.parse()?),
             "claimed-by" => self.claimed_by = text,
             "older-than" => self.older_than = Some(span()?),
             "newer-than" => self.newer_than = Some(span()?),

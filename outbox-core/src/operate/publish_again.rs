@@ -93,7 +93,7 @@ impl<'a> PublishAgain<'a> {
 
     fn request(&self, dry_run: bool) -> CatchUp<'a> {
         let Self { publication: handler, event, since, until, now, .. } = *self;
-        CatchUp { handler, event, since, until, dry_run, now }
+        CatchUp { handler, event, header: None, since, until, dry_run, now }
     }
 
     /// Checks the number of events before anything is written. For stores.

@@ -12,7 +12,7 @@ use crate::{
     observe::Observed,
     operate::mark_tenant,
     raise::trace,
-    router::Entry,
+    router::{Entry, patience::PatienceLeft},
     row::{ClaimedRow, ErrorClass, Failure},
     store::OutboxStore,
 };
@@ -76,7 +76,12 @@ async fn call<S: OutboxStore>(
         Some((_, running)) => Some(slots.wait(crate::clock::now() + half_lease, running.acquire()).await?),
         None => None,
     };
-    if let Err(failure) = gate.admit(&mut ticket, &first.work.claimed) {
+    if let Some(patience) = entry.patience {
+        let message = rows[0].message(shared, entry);
+        ticket.patience = Some(Box::pin(patience.left(&*shared.store, &message, shared.now)).await);
+    }
+    let claimed = rows.iter().map(|owned| &*owned.row.work.claimed);
+    if let Err(failure) = gate.admit(&mut ticket, &first.work.claimed, claimed) {
         if let [single] = rows {
             report(shared, handler, &ticket, single, Err(failure));
         }
@@ -123,7 +128,7 @@ async fn invoke<'a, S: OutboxStore>(
     // The circuit would end the tenant's other old events without a call, so one failure isn't enough to open it.
     if let Err(failure) = &mut result
         && failure.class == ErrorClass::Unavailable
-        && entry.patience.is_some_and(|patience| patience.is_over(&owned.message(shared, entry)))
+        && ticket.patience.is_some_and(PatienceLeft::is_over)
     {
         failure.class = ErrorClass::Transient;
     }
@@ -220,8 +225,8 @@ fn report<S>(
     result: Result<(), Failure>,
 ) {
     let entry = shared.router.entry(handler);
-    let result = result.map_err(|failure| match &entry.patience {
-        Some(patience) => patience.apply(&owned.message(shared, entry), failure),
+    let result = result.map_err(|failure| match ticket.patience {
+        Some(patience) => patience.apply(failure),
         None => failure,
     });
     if result.as_ref().is_err_and(|failure| failure.class.uses_no_attempt() && !failure.only_this_event) {

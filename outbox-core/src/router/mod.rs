@@ -10,6 +10,7 @@ mod layers;
 mod location;
 mod names;
 mod options;
+pub(crate) mod patience;
 mod register;
 mod routes;
 mod settings;
@@ -83,7 +84,7 @@ pub(crate) struct Entry {
     pub(crate) rate: Option<Rate>,
     /// The function of `circuit_by`.
     pub(crate) tenant_of: Option<Arc<settings::TenantOf>>,
-    pub(crate) patience: Option<settings::Patience>,
+    pub(crate) patience: Option<patience::Patience>,
     /// The most events of a call, if it takes batches.
     pub(crate) batch_size: Option<usize>,
     /// Whether it takes `AtMostOnce`.

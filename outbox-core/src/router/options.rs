@@ -4,7 +4,8 @@
 use super::layers::{HandlerService, wrap};
 use super::{
     CodeLocation, RouterBuilder,
-    settings::{Kind, Patience, Setting},
+    patience::Patience,
+    settings::{Kind, Setting},
 };
 #[cfg(feature = "tower")]
 use crate::handler::Call;
@@ -123,6 +124,7 @@ impl RouterBuilder {
     }
 
     /// Makes an event a dead letter if it fails, or waits for the handler's circuit, when its `age` has reached the limit.
+    /// A replay or a catch-up starts that time anew.
     #[doc(hidden)]
     #[track_caller]
     pub fn fail_at_most(self, id: &str, limit: Duration, age: fn(&MessageContext) -> Duration) -> Self {

@@ -1,48 +1,15 @@
 //! The settings of single handlers. The builder collects them, and applies them when it knows all handlers.
 
-use super::{CodeLocation, Entry, RouterError};
+use super::{CodeLocation, Entry, RouterError, patience::Patience};
 use crate::{
     event::matches,
     handler::{ErasedHandler, MessageContext},
-    row::{ErrorClass, Failure},
     store::{Rate, suggestion},
 };
 use std::{fmt, sync::Arc, time::Duration};
 use tokio::sync::Semaphore;
 
 pub(crate) type TenantOf = dyn Fn(&MessageContext) -> Option<String> + Send + Sync;
-
-/// How long the events of a handler may fail or wait for its circuit.
-#[derive(Clone, Copy)]
-pub(crate) struct Patience {
-    pub(super) limit: Duration,
-    pub(super) age: fn(&MessageContext) -> Duration,
-}
-
-impl Patience {
-    pub(crate) fn is_over(&self, message: &MessageContext) -> bool {
-        (self.age)(message) >= self.limit
-    }
-
-    /// Makes the failure of an event final if the event is too old. Otherwise a wait ends in time.
-    pub(crate) fn apply(&self, message: &MessageContext, failure: Failure) -> Failure {
-        if failure.class.is_final() || matches!(failure.class, ErrorClass::Paused | ErrorClass::LeaseExpired)
-        {
-            return failure;
-        }
-        let left = self.limit.saturating_sub((self.age)(message));
-        if left.is_zero() {
-            return Failure::new(
-                ErrorClass::Terminal,
-                &format!("{}; given up after {:?}", failure.error, self.limit),
-            );
-        }
-        if failure.class != ErrorClass::Unavailable {
-            return failure;
-        }
-        Failure { retry_after: failure.retry_after.map(|wait| wait.min(left)), ..failure }
-    }
-}
 
 /// A setting of a handler, with the place where it was given.
 #[derive(Debug)]

@@ -70,6 +70,8 @@ pub struct PastRow {
     pub state: Past,
     /// Whether that row is an unresolved dead letter.
     pub is_dead_letter: bool,
+    /// Whether it has the job's header, or the job has none.
+    pub has_header: bool,
     /// The progress of that row.
     pub progress: Progress,
 }
@@ -178,23 +180,26 @@ impl Step {
         let first = |keys: &BTreeMap<String, i64>| row.key.as_ref().and_then(|key| keys.get(key)).copied();
         is_past
             && is_in_time
+            && row.has_header
             && self.events.contains_key(&*row.event.name)
             && first(put_off).is_none()
             && busy_keys.as_ref().is_none_or(|keys| first(keys).is_some_and(|first| row.id.0 >= first))
     }
 
     /// Returns the rows that get deliveries, and counts them. `busy` are the keys of which a relay has a row in the
-    /// outbox. The store holds the lanes of all keys since before it read any of this. Events that were dispatched before
+    /// outbox. `mixed` are those of which the handler has an unfinished delivery without the job's header. The store holds the lanes of all keys since before it read any of this. Events that were dispatched before
     /// `deleted_until` may be deleted.
     pub fn choose(
         &mut self,
         rows: &[PastRow],
         busy: &BTreeSet<String>,
+        mixed: &BTreeSet<String>,
         deleted_until: Option<Time>,
         delivery: impl Fn(RowId) -> Option<Past>,
     ) -> Vec<RowId> {
         // Replacing only some deliveries of a key would move them behind later ones.
         let is_part = self.job.event.is_some() || self.job.until.is_some();
+        let is_part = |row: &PastRow| is_part || row.key.as_ref().is_some_and(|key| mixed.contains(key));
         let complete_since = deleted_until.unwrap_or(self.job.since).max(self.job.since);
         // Earlier events would come behind a delivery that runs.
         let running = rows.iter().filter(|row| delivery(row.id) == Some(Past::Leased));
@@ -214,7 +219,7 @@ impl Step {
                     self.job.put_off.insert(key.clone(), row.id.0);
                 }
                 (None, Some(Past::Leased)) => {}
-                (_, Some(Past::Open)) if is_part || is_overtaken => {}
+                (_, Some(Past::Open)) if is_part(row) || is_overtaken => {}
                 // A delivery of such a version can still run, so it must stay behind the earlier events.
                 (_, delivery) if is_declined && delivery != Some(Past::Open) => {}
                 (_, Some(Past::Skipped)) => self.leave_out(row, Omission::Skipped),

@@ -2,6 +2,7 @@
 
 use super::{
     delivery::split_queue_name,
+    header::HeaderFilter,
     job::Job,
     registry::{Ended, Evidence, HandlerSets, Registered, Registry, suggestion},
 };
@@ -31,30 +32,47 @@ pub enum Pause {
     Event(String),
     /// One handler. It isn't called, and rows without another handler aren't claimed.
     Handler(String),
+    /// The events with a header, such as those of one customer. No handler is called for them, and later events of their
+    /// ordering keys wait too.
+    Header(HeaderFilter),
 }
 
 impl Pause {
-    /// The kind of pause: `all`, `event` or `handler`.
+    /// The kind of pause: `all`, `event`, `handler` or `header`.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::All => "all",
             Self::Event(_) => "event",
             Self::Handler(_) => "handler",
+            Self::Header(_) => "header",
         }
     }
 
-    /// The event type or the handler id; `*` for all.
+    /// The event type, the handler id or `name=value`; `*` for all.
     pub fn name(&self) -> &str {
         match self {
             Self::All => "*",
             Self::Event(name) | Self::Handler(name) => name,
+            Self::Header(header) => header.as_str(),
         }
     }
 
-    /// Whether another pause is of the same kind, and has a name that matches this one. `*` stands for any characters.
+    /// The header, if the pause is for one.
+    pub fn header(&self) -> Option<&HeaderFilter> {
+        if let Self::Header(header) = self { Some(header) } else { None }
+    }
+
+    /// Whether its name has a `*` that stands for any characters. In a header, `*` is only itself.
+    #[doc(hidden)]
+    pub fn is_pattern(&self) -> bool {
+        matches!(self, Self::Event(name) | Self::Handler(name) if name.contains('*'))
+    }
+
+    /// Whether another pause is of the same kind, and has a name that matches this one.
     #[doc(hidden)]
     pub fn covers(&self, other: &Self) -> bool {
-        self.kind() == other.kind() && matches(self.name(), other.name())
+        self == other
+            || (self.is_pattern() && self.kind() == other.kind() && matches(self.name(), other.name()))
     }
 
     /// Creates a pause from its [`kind`](Self::kind) and [`name`](Self::name).
@@ -63,6 +81,9 @@ impl Pause {
             "all" => Some(Self::All),
             "event" => Some(Self::Event(name.to_owned())),
             "handler" => Some(Self::Handler(name.to_owned())),
+            "header" => {
+                name.split_once('=').map(|(name, value)| Self::Header(HeaderFilter::new(name, value)))
+            }
             _ => None,
         }
     }
@@ -74,6 +95,7 @@ impl fmt::Display for Pause {
             Self::All => f.write_str("everything"),
             Self::Event(name) => write!(f, "event {name}"),
             Self::Handler(id) => write!(f, "handler {id}"),
+            Self::Header(header) => write!(f, "header {header}"),
         }
     }
 }
@@ -147,6 +169,9 @@ pub struct Control {
     pub queues: BTreeSet<String>,
     /// The names of live relays whose release has no deliveries.
     pub old_relays: BTreeSet<String>,
+    /// The names of live relays whose release ignores [`Pause::Header`].
+    #[doc(hidden)]
+    pub ignore_headers: BTreeSet<String>,
     /// The handlers of the program [`FENCE`], which exists while there are queues.
     pub fence: HandlerSets,
     /// The catch-ups that haven't ended.

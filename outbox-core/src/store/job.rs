@@ -1,5 +1,6 @@
 //! What a store keeps of a catch-up between its steps.
 
+use super::HeaderFilter;
 use crate::event::MessageId;
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
@@ -19,6 +20,8 @@ pub struct Job {
     pub handler: String,
     /// The only event.
     pub event: Option<String>,
+    /// Selects the events with this header.
+    pub header: Option<HeaderFilter>,
     /// Selects the events that were dispatched at this time or later.
     pub since: Time,
     /// Selects the events that were dispatched until this time.

@@ -7,6 +7,7 @@ mod control;
 pub mod delivery;
 mod effect;
 mod error;
+mod header;
 mod job;
 mod permits;
 mod queue;
@@ -18,6 +19,7 @@ pub(crate) use crate::tuning::{LOCK_TIMEOUT, STORE_TIMEOUT};
 pub use control::{Announcement, Control, FENCE, LiveRelay, Pause, PauseEntry, RegistryUpdate};
 pub use effect::{Effect, EffectChange, EffectState, shown_as_uncertain};
 pub use error::{MarksHeldUp, StoreError, StoreErrorKind, with_time_limit};
+pub use header::HeaderFilter;
 pub use permits::{PermitRequest, Permits, Rate};
 pub use queue::{BLOCKED, Behind, JUST_CLAIMED, LockedRow, Queue, QueuedRow, Selection, WITHOUT_TURN};
 pub use registry::{Ended, HandlerSets, Registry};
@@ -264,6 +266,20 @@ pub trait OutboxStore: Send + Sync + 'static {
     ) -> impl Future<Output = Result<u64, StoreError>> + Send {
         let _ = now;
         std::future::ready(Ok(0))
+    }
+
+    /// How long ago a row or a delivery was stored. A delivery from a catch-up has the times of its old event, so its age counts
+    /// from its first failure. `now` replaces the clock in tests. `None` if there is no such row, and by default.
+    ///
+    /// # Errors
+    ///
+    /// The database's error.
+    fn age_of(
+        &self,
+        _id: RowId,
+        _now: Option<DateTime<Utc>>,
+    ) -> impl Future<Output = Result<Option<Duration>, StoreError>> + Send {
+        std::future::ready(Ok(None))
     }
 
     /// Finds the newest row of a message: its last replay, if there is one.

@@ -4,7 +4,7 @@ use super::Inspect;
 use crate::{
     event::{EventName, MessageId},
     handler::{Call, ErasedHandler},
-    row::{OutboxRow, Recovery},
+    row::{OutboxRow, Recovery, RowId},
     store::{
         Announcement, ClaimRequest, Claimed, Control, Mark, MarkReport, OutboxStore, Purge, PurgeReport,
         RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport, StoreError,
@@ -15,6 +15,7 @@ use std::{
     collections::BTreeSet,
     future::pending,
     sync::{Arc, Mutex, PoisonError},
+    time::Duration,
 };
 use tokio::sync::Notify;
 
@@ -155,6 +156,10 @@ impl<S: Inspect> OutboxStore for FaultyStore<S> {
 
     async fn unfinished_events(&self) -> Result<BTreeSet<EventName>, StoreError> {
         self.store.unfinished_events().await
+    }
+
+    async fn age_of(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<Option<Duration>, StoreError> {
+        self.store.age_of(id, now).await
     }
 
     async fn find(&self, id: MessageId) -> Result<Option<OutboxRow>, StoreError> {

@@ -89,6 +89,7 @@ fn pauses(cx: &Context<'_>, control: &Control) -> Vec<Finding> {
         let flag = match &entry.pause {
             Pause::Event(name) => format!("--event {}", shell(name)),
             Pause::Handler(id) => format!("--handler {}", shell(id)),
+            Pause::Header(header) => format!("--header {}", shell(header.as_str())),
             _ => "--all".to_owned(),
         };
         let reason = entry.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();

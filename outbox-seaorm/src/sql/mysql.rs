@@ -117,6 +117,7 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("share", " LOCK IN SHARE MODE"),
         ("event_of", "substr(@, instr(@, ':') + 1)"),
         ("tenant_mark", "CASE WHEN instr(@, ' [tenant \"') > 0 THEN substr(@, instr(@, ' [tenant \"')) END"),
+        ("has_header", "CASE WHEN JSON_VALID(@) THEN JSON_CONTAINS(@, :object) ELSE 0 END = 1"),
         ("until_colon", "substr(@, 1, instr(@, ':'))"),
         ("queue_name", "CONCAT(:queue, @)"),
         ("queue_key", "CONCAT(:queue_key, @)"),

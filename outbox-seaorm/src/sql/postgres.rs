@@ -230,6 +230,9 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("share", " FOR KEY SHARE"),
         ("event_of", "substr(@, strpos(@, ':') + 1)"),
         ("tenant_mark", "CASE WHEN strpos(@, ' [tenant \"') > 0 THEN substr(@, strpos(@, ' [tenant \"')) END"),
+        // `->>` fails if any header of the row has a NUL, so that is replaced.
+        ("has_header", "COALESCE(CAST(replace(CAST(@ AS text), {json_nul}) AS json) ->> CAST(:name AS text) = replace(:value, {json_nul}), FALSE)"),
+        ("json_nul", "chr(92) || 'u0000', chr(92) || 'u0001'"),
         ("until_colon", "substr(@, 1, strpos(@, ':'))"),
         ("queue_name", "CAST(:queue AS text) || @"),
         ("queue_key", "CAST(:queue_key AS text) || @"),

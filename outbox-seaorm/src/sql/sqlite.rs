@@ -110,6 +110,8 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("share", ""),
         ("event_of", "substr(@, instr(@, ':') + 1)"),
         ("tenant_mark", "CASE WHEN instr(@, ' [tenant \"') > 0 THEN substr(@, instr(@, ' [tenant \"')) END"),
+        ("has_header", "EXISTS (SELECT 1 FROM json_each(CASE WHEN json_valid(@) THEN @ END) AS h
+            WHERE h.key = :name AND h.value = :value)"),
         ("until_colon", "substr(@, 1, instr(@, ':'))"),
         ("queue_name", ":queue || @"),
         ("queue_key", ":queue_key || @"),

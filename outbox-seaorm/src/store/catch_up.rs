@@ -7,9 +7,13 @@ use super::{
     deletions,
     deliveries::{free_ids, hand_over, open_queues},
     jobs,
+    list::has_header,
     turns::{keys_params, places},
 };
-use crate::{connection::GuardedTransaction, sql::template::Params};
+use crate::{
+    connection::GuardedTransaction,
+    sql::template::{Param, Params},
+};
 use outbox_core::{
     ErrorClass, RowId, StoreError,
     spi::{
@@ -39,8 +43,9 @@ const FIRST: &str = "SELECT MIN(id) AS id FROM (
 const ROWS: &str = "SELECT o.id, o.event_type, o.event_version, o.ordering_key, o.status = 'dead' AS is_dead, o.finished_at,
         o.resolved_at, n.lease_token IS NOT NULL AS leased, n.status = 'dispatched' OR n.resolved_at IS NOT NULL AS ended,
         n.status = 'dead' AND n.resolved_at IS NULL AS is_dead_letter, n.error_class, n.operated_by,
-        {text n.handler_progress} AS handler_progress
-      FROM (SELECT id, message_id, event_type, event_version, ordering_key, status, resolved_at, finished_at
+        {text n.handler_progress} AS handler_progress, o.has_header
+      FROM (SELECT id, message_id, event_type, event_version, ordering_key, status, resolved_at, finished_at,
+                   :has_header AS has_header
               FROM {outbox} WHERE id > :after AND replay = 0 ORDER BY id LIMIT :limit) AS o
       JOIN {outbox} AS n ON n.id = CASE WHEN o.status = 'dead'
            THEN (SELECT r.id FROM {outbox} AS r WHERE r.message_id = o.message_id ORDER BY r.replay DESC LIMIT 1) ELSE o.id END
@@ -50,6 +55,12 @@ const ROWS: &str = "SELECT o.id, o.event_type, o.event_version, o.ordering_key, 
 const LEASED: &str = "SELECT {bigint r.n} AS n, (
         SELECT id FROM {outbox} {live_key_index}
          WHERE finished_at IS NULL AND {same_key r.k} AND lease_token IS NOT NULL ORDER BY ordering_key, id LIMIT 1) AS id
+      FROM {key_list}";
+
+/// An unfinished delivery of each key that lacks the header.
+const MIXED: &str = "SELECT {bigint r.n} AS n, (
+        SELECT id FROM {outbox} {live_key_index}
+         WHERE finished_at IS NULL AND {same_key r.k} AND NOT (:has_header) ORDER BY ordering_key, id LIMIT 1) AS id
       FROM {key_list}";
 
 /// The deliveries that the handler has of some events.
@@ -72,6 +83,7 @@ pub(super) async fn step(store: &SeaOrmStore, step: &mut Step) -> Result<(), Sto
     };
     let params =
         Params::default().with("after", after.unwrap_or(i64::MAX)).with("limit", i64::from(step.rows));
+    let params = params.with("has_header", header_condition(step));
     let seen = past_rows(&store.search(ROWS, &params).await.map_err(failed)?).map_err(failed)?;
     let (started, locks_lanes) = (Instant::now(), !step.dry_run && seen.iter().any(|row| step.wants(row)));
     *step = retried(|| make_step(store, step.clone(), &params, &seen)).await?;
@@ -80,6 +92,10 @@ pub(super) async fn step(store: &SeaOrmStore, step: &mut Step) -> Result<(), Sto
         sleep(started.elapsed()).await;
     }
     Ok(())
+}
+
+fn header_condition(step: &Step) -> Param {
+    Param::All(vec![step.job.header.as_ref().map_or_else(|| ("1 = 1", Params::default()), has_header)])
 }
 
 async fn before_first(store: &SeaOrmStore, step: &Step) -> Result<Option<i64>, DbErr> {
@@ -106,7 +122,9 @@ async fn make_step(
     if rows.iter().any(|row| step.wants(row)) {
         let (busy, known) = look(store, &tx, &step, params, &mut rows).await.map_err(failed)?;
         let deleted_until = deletions::dispatched_until(store, &tx).await.map_err(failed)?;
-        let chosen = step.choose(&rows, &busy, deleted_until, |id| known.get(&id).map(|(state, _)| *state));
+        let mixed = mixed_keys(store, &tx, &step, &rows, &known).await.map_err(failed)?;
+        let chosen =
+            step.choose(&rows, &busy, &mixed, deleted_until, |id| known.get(&id).map(|(state, _)| *state));
         if !step.dry_run && !replace(store, &tx, &step, &chosen, &known).await.map_err(failed)? {
             tx.rollback().await.map_err(failed)?;
             let text = "cannot catch up, because a purge keeps deleting the events; choose a later start";
@@ -198,6 +216,27 @@ async fn leased_keys(
     Ok(leased.into_iter().map(|(place, _)| keys[place].clone()).collect())
 }
 
+/// Among the keys whose deliveries could be replaced, those that also have one without the job's header.
+async fn mixed_keys(
+    store: &SeaOrmStore,
+    tx: &GuardedTransaction,
+    step: &Step,
+    rows: &[PastRow],
+    known: &Deliveries,
+) -> Result<BTreeSet<String>, DbErr> {
+    let delivered = rows.iter().filter(|row| step.job.header.is_some() && known.contains_key(&row.id));
+    let keys = Vec::from_iter(delivered.flat_map(|row| &row.key).collect::<BTreeSet<_>>());
+    if keys.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+    let (store, stored) =
+        (store.of(Table::Deliveries), keys.iter().map(|key| queue_key(&step.job.handler, key)));
+    let params = keys_params(&store, stored.collect::<Vec<_>>().iter(), &[])
+        .with("has_header", header_condition(step));
+    let mixed = places(&tx.query_all_raw(store.statement(MIXED, &params)).await?)?;
+    Ok(mixed.into_iter().map(|(place, _)| keys[place].clone()).collect())
+}
+
 async fn deliveries_of(
     store: &SeaOrmStore,
     tx: &GuardedTransaction,
@@ -243,6 +282,7 @@ fn past_rows(rows: &[QueryResult]) -> Result<Vec<PastRow>, DbErr> {
             died_at: finished_at.filter(|_| is_dead),
             state: state(row)?,
             is_dead_letter: row.try_get("", "is_dead_letter")?,
+            has_header: row.try_get("", "has_header")?,
             // A row whose progress can't be read isn't dispatched, so its handlers are still owed it.
             progress: progress(row, id).unwrap_or_default(),
         })

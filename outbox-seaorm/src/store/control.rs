@@ -1,7 +1,10 @@
 //! Pauses, and announcements of running relays.
 
 use super::SeaOrmStore;
-use crate::{sql::template::Param, store::convert::store_error};
+use crate::{
+    sql::template::{Param, Params},
+    store::convert::store_error,
+};
 use outbox_core::{
     MessageId, StoreError,
     spi::{Announcement, Control, HandlerSets, LiveRelay, Pause, PauseEntry, catch_up::Job, delivery::Table},
@@ -24,6 +27,9 @@ struct Announced {
     /// Whether its release has deliveries.
     #[serde(default)]
     deliveries: bool,
+    /// Whether its release follows pauses of headers.
+    #[serde(default)]
+    header_pauses: bool,
 }
 
 /// The prefix of a pause in the column `kind`.
@@ -50,18 +56,23 @@ pub(super) const WITHDRAW: &str = "DELETE FROM {control} WHERE kind = 'relay' AN
 
 const READ: &str =
     "SELECT kind, name, {text value} AS value, set_by, reason, updated_at, :clock AS at FROM {control}
-     WHERE kind IN ('pause-all', 'pause-event', 'pause-handler', 'version', 'program', 'registry', 'queue', 'catch-up')
+     WHERE kind IN ('pause-all', 'pause-event', 'pause-handler', 'pause-header', 'version', 'program', 'registry', 'queue', 'catch-up')
         OR (kind = 'relay' AND expires_at > :now)
      ORDER BY kind, name";
 
-pub(super) const PAUSE: &str = "INSERT INTO {control} (kind, name, set_by, reason, updated_at)
-    VALUES (:kind, :name, :by, :reason, :now)
+pub(super) const PAUSE: &str = "INSERT INTO {control} (kind, name, value, set_by, reason, updated_at)
+    VALUES (:kind, :name, {json :value}, :by, :reason, :now)
     {on_conflict kind, name} set_by = {new set_by}, reason = {new reason}, updated_at = {new updated_at}";
 
 pub(super) const RESUME: &str = "DELETE FROM {control} WHERE kind = :kind AND name = :name";
 
-pub(super) fn kind_of(pause: &Pause) -> String {
-    format!("{PREFIX}{}", pause.kind())
+/// Adds the columns of a pause. A header can be too long for `name`, so it is stored in `value`, and `name` has its hash.
+pub(super) fn with_pause(params: Params, pause: &Pause) -> Params {
+    let value = pause.header().map(|header| json!(header).to_string());
+    let name = value
+        .as_ref()
+        .map_or_else(|| pause.name().to_owned(), |value| MessageId::from_name(value).to_string());
+    params.with("kind", format!("{PREFIX}{}", pause.kind())).with("name", name).with("value", value)
 }
 
 pub(super) async fn announce(store: &SeaOrmStore, announcement: &Announcement<'_>) -> Result<(), StoreError> {
@@ -77,6 +88,7 @@ pub(super) async fn announce(store: &SeaOrmStore, announcement: &Announcement<'_
                 "publications": announcement.publications,
                 "proceed": announcement.proceed,
                 "deliveries": true,
+                "header_pauses": true,
             })
             .to_string(),
         )
@@ -126,8 +138,8 @@ pub(super) fn as_stored(store: &SeaOrmStore, rows: &[QueryResult]) -> Result<Con
 
 fn add(control: &mut Control, row: &QueryResult) -> Result<(), DbErr> {
     let (kind, name): (String, String) = (row.try_get("", "kind")?, row.try_get("", "name")?);
+    let value: Option<String> = row.try_get("", "value")?;
     let Some(pause) = kind.strip_prefix(PREFIX) else {
-        let value: Option<String> = row.try_get("", "value")?;
         match &*kind {
             "version" => control.version = value.clone().unwrap_or_default(),
             "queue" => drop(control.queues.insert(name.clone())),
@@ -150,17 +162,21 @@ fn add(control: &mut Control, row: &QueryResult) -> Result<(), DbErr> {
         // Ignores announcements that this version can't read.
         let value = value.filter(|_| kind == "program" || kind == "relay");
         let announced = value.and_then(|text| serde_json::from_str::<Announced>(&text).ok());
-        if let Some(Announced { program, handlers, publications, proceed, deliveries }) = announced {
+        if let Some(Announced { program, handlers, publications, proceed, deliveries, header_pauses }) =
+            announced
+        {
             if kind == "program" {
                 control.programs.insert(name, handlers);
             } else {
                 control.old_relays.extend((!deliveries).then(|| name.clone()));
+                control.ignore_headers.extend((!header_pauses).then(|| name.clone()));
                 control.relays.push(LiveRelay { name, program, handlers, publications, proceed });
             }
         }
         return Ok(());
     };
-    if let Some(pause) = Pause::from_parts(pause, &name) {
+    let header = value.and_then(|value| serde_json::from_str(&value).ok()).map(Pause::Header);
+    if let Some(pause) = header.or_else(|| Pause::from_parts(pause, &name)) {
         let by = row.try_get::<Option<String>>("", "set_by")?.unwrap_or_default();
         let (reason, since) = (row.try_get("", "reason")?, row.try_get("", "updated_at")?);
         control.pauses.push(PauseEntry { pause, by, reason, since });

@@ -12,8 +12,8 @@ use chrono::{DateTime, Utc};
 use outbox_core::{
     MessageId, RowId, Status, StoreError,
     operate::{
-        ListFilter, ListPage, ListRequest, ListedAttempt, ListedRow, OperateError, RowContents, RowDetails,
-        StateFilter, WaitsFor,
+        HeaderFilter, ListFilter, ListPage, ListRequest, ListedAttempt, ListedRow, OperateError, RowContents,
+        RowDetails, StateFilter, WaitsFor,
     },
     spi::{Ended, UnreadableRow, delivery::Table},
 };
@@ -257,6 +257,7 @@ fn conditions(
         all.push(("o.event_version = :v", none().with("v", i32::from(version))));
     }
     all.extend(filter.waits_for.iter().map(|wanted| waits_for(store, wanted)));
+    all.extend(filter.header.as_ref().map(has_header));
     all.extend(filter.correlation_id.as_deref().map(of_conversation));
     if let Some(id) = filter.message_id {
         all.push(("o.message_id = :v", none().with("v", id.as_uuid())));
@@ -321,6 +322,19 @@ fn waits_for(store: &SeaOrmStore, wanted: &WaitsFor) -> (&'static str, Params) {
             )
         }
     }
+}
+
+/// The condition that a row has a header. It is never NULL.
+pub(super) fn has_header(header: &HeaderFilter) -> (&'static str, Params) {
+    if header.as_str().contains('\0') {
+        return ("1 = 0", Params::default());
+    }
+    let (name, value) = (header.name(), header.value());
+    let object = serde_json::json!({ name: value }).to_string();
+    (
+        "{has_header headers}",
+        Params::default().with("name", name).with("value", value).with("object", object),
+    )
 }
 
 /// The message that began a conversation may have no correlation id.

@@ -1,5 +1,6 @@
 //! The store of the relay and the operators. `outbox-core` decides what happens to a row; this module writes it.
 
+mod age;
 pub(crate) mod ahead;
 mod archive;
 mod blocked;
@@ -48,7 +49,7 @@ use crate::{
 use chrono::{DateTime, Utc};
 use conflict::retried;
 use outbox_core::{
-    EventName, MessageId, OutboxRow, OutboxStore, StoreError,
+    EventName, MessageId, OutboxRow, OutboxStore, RowId, StoreError,
     spi::{
         Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, Mark, MarkReport, PermitRequest,
         Permits, Purge, PurgeReport, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
@@ -446,6 +447,11 @@ impl OutboxStore for SeaOrmStore {
             events.append(&mut found.map_err(|error| store_error("read the events that wait", error))?);
         }
         Ok(events)
+    }
+
+    async fn age_of(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<Option<Duration>, StoreError> {
+        let age = age::age_of(&self.view(Table::of(id), now), id).await;
+        age.map_err(|error| store_error("read the age of a row", error))
     }
 
     async fn find(&self, id: MessageId) -> Result<Option<OutboxRow>, StoreError> {

@@ -3,7 +3,7 @@
 use super::{
     SeaOrmStore,
     conflict::{retried, retried_action},
-    control::{self, kind_of},
+    control::{self, with_pause},
     effects,
     history::record,
 };
@@ -282,12 +282,11 @@ impl OutboxOperator for SeaOrmStore {
     async fn pause(&self, pause: &Pause, by: &str, reason: Option<&str>) -> Result<(), OperateError> {
         OperateError::check_texts(by, reason)?;
         OperateError::check_pause(pause)?;
-        let pause = &self.control(None).await?.stored_pause(pause);
-        let params = self
-            .dialect
-            .at(None)
-            .with("kind", kind_of(pause))
-            .with("name", pause.name())
+        let stored = self.control(None).await?;
+        if pause.header().is_some() && !stored.ignore_headers.is_empty() {
+            return Err(OperateError::OldRelays { relays: stored.ignore_headers.into_iter().collect() });
+        }
+        let params = with_pause(self.dialect.at(None), &stored.stored_pause(pause))
             .with("by", by)
             .with("reason", reason);
         self.write(control::PAUSE, &params, false).await.map_err(failed)?;
@@ -297,7 +296,7 @@ impl OutboxOperator for SeaOrmStore {
     async fn resume(&self, pause: &Pause) -> Result<bool, OperateError> {
         let (stored, mut ended) = (self.control(None).await?, 0);
         for pause in stored.pauses_like(pause).map(|entry| &entry.pause).collect::<Vec<_>>() {
-            let params = Params::default().with("kind", kind_of(pause)).with("name", pause.name());
+            let params = with_pause(Params::default(), pause);
             ended += self.write(control::RESUME, &params, false).await.map_err(failed)?;
         }
         Ok(ended > 0)

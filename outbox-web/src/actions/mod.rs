@@ -1,6 +1,7 @@
 //! Actions: a page to check what will change, then the change. Only POST changes anything.
 
 mod already_replayed;
+pub(crate) mod catch_up;
 pub(crate) mod pause;
 pub(crate) mod purge;
 pub(crate) mod release;

@@ -1,4 +1,4 @@
-//! Pauses everything, an event or a handler.
+//! Pauses everything, an event, a handler, or the events with a header.
 
 use super::Fields;
 use crate::{
@@ -19,7 +19,7 @@ use axum::{
 use maud::html;
 use outbox_core::{
     OutboxOperator, OutboxStore,
-    operate::{EventSignals, OperateError, Pause, PauseEntry, parse_event},
+    operate::{EventSignals, HeaderFilter, OperateError, Pause, PauseEntry, parse_event},
 };
 
 /// What a link or a form names, with the field that names it.
@@ -34,8 +34,14 @@ pub(super) fn target(fields: &Params) -> Result<(Pause, (&'static str, String)),
         [("handler", id)] if !id.is_empty() => {
             Ok((Pause::Handler(id.to_owned()), ("handler", id.to_owned())))
         }
+        [("header", text)] => match text.parse::<HeaderFilter>() {
+            Ok(header) => Ok((Pause::Header(header.clone()), ("header", header.to_string()))),
+            Err(problem) => Err(Failure::address(format!("header {problem}."))),
+        },
         [("all", "1")] => Ok((Pause::All, ("all", "1".to_owned()))),
-        _ => Err(Failure::address("It needs one of event=NAME, handler=ID and all=1, and nothing else.")),
+        _ => Err(Failure::address(
+            "It needs one of event=NAME, handler=ID, header=NAME=VALUE and all=1, and nothing else.",
+        )),
     }
 }
 
@@ -128,6 +134,8 @@ fn ask(
             p.lead {
                 (paused_by(entry, snapshot.now())) " If you continue, your name and reason replace these. Delivery stays paused."
             }
+        } @else if pause.header().is_some() {
+            p.lead { "Nothing has been changed yet. The events with this header will wait until you resume it. Saving events goes on." }
         } @else {
             p.lead {
                 "Nothing has been changed yet. " (counted(waiting(&pause, snapshot), snapshot.is_complete(), "unfinished event"))

@@ -8,16 +8,42 @@ use crate::{
     access::Right,
     context::{Context, Cx},
     failure::Failure,
+    filter::Filter,
     params::Params,
 };
-use axum::{Extension, Form, response::Response};
-use maud::html;
-use outbox_core::{OutboxOperator, RowId};
-use std::{collections::BTreeSet, sync::Arc};
+use axum::{Extension, Form, http::StatusCode, response::Response};
+use maud::{Markup, html};
+use outbox_core::{
+    OutboxOperator, RowId,
+    operate::{ListRequest, RowDetails},
+};
+use std::sync::Arc;
 
 pub(crate) async fn check(Extension(cx): Cx) -> Result<Response, Failure> {
     cx.require(Right::Act)?;
-    ask(&cx, &cx.params.ids()?, None).await
+    if cx.params.get("header").is_some() {
+        return ask_for_matches(&cx).await;
+    }
+    ask(&cx, &selected::read(&cx, &cx.params.ids()?).await?, html! {}, None)
+}
+
+/// Selects the oldest events that match a filter. The form has their ids, so later ones aren't skipped.
+async fn ask_for_matches(cx: &Context) -> Result<Response, Failure> {
+    let snapshot = cx.snapshot()?;
+    let filter = Filter::parse(&cx.params, &[], &snapshot.signals, snapshot.now())?;
+    if !filter.is_skippable() {
+        return Err(Failure::address("Only dead letters and unfinished events can be skipped."));
+    }
+    let request = ListRequest { limit: ListRequest::MAX_LIMIT, ..ListRequest::new(&filter.list) };
+    let page = cx.shared.list(&request).await?;
+    if page.rows.is_empty() {
+        return Err(Failure::new(StatusCode::NOT_FOUND, "No event matches", "There is nothing to skip."));
+    }
+    let facts =
+        html! { @if page.next.is_some() { p.problem { "More events may match. Repeat this for them." } } };
+    let events: Vec<_> =
+        page.rows.into_iter().map(|row| RowDetails::new(row, Vec::new(), Vec::new())).collect();
+    ask(cx, &events, facts, None)
 }
 
 pub(crate) async fn run(Extension(cx): Cx, Form(fields): Fields) -> Result<Response, Failure> {
@@ -25,7 +51,7 @@ pub(crate) async fn run(Extension(cx): Cx, Form(fields): Fields) -> Result<Respo
     let fields = Params(fields);
     let ids = fields.ids()?;
     let Some(reason) = fields.get("reason") else {
-        return ask(&cx, &ids, Some("Say why it is not delivered.")).await;
+        return ask(&cx, &selected::read(&cx, &ids).await?, html! {}, Some("Say why it is not delivered."));
     };
     let mut outcomes = Vec::new();
     for id in ids {
@@ -34,14 +60,18 @@ pub(crate) async fn run(Extension(cx): Cx, Form(fields): Fields) -> Result<Respo
     selected::outcome(&cx, "skipped", outcomes)
 }
 
-async fn ask(cx: &Context, ids: &BTreeSet<RowId>, problem: Option<&str>) -> Result<Response, Failure> {
-    let events = selected::read(cx, ids).await?;
+fn ask(
+    cx: &Context,
+    events: &[RowDetails],
+    facts: Markup,
+    problem: Option<&str>,
+) -> Result<Response, Failure> {
     let note = match events.len() {
         1 => "It will never be delivered. Later events of its key continue.",
         _ => "They will never be delivered. Later events of their keys continue.",
     };
-    let question = Question { path: "skip", verb: "Skip", note, reason: Some(true), facts: html! {} };
-    selected::check(cx, &events, &question, problem)
+    let question = Question { path: "skip", verb: "Skip", note, reason: Some(true), facts };
+    selected::check(cx, events, &question, problem)
 }
 
 async fn skip(cx: &Arc<Context>, id: RowId, reason: &str) -> Result<(), Failure> {

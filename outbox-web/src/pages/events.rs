@@ -60,6 +60,7 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
         (form(snapshot, &filter))
         form method="get" action="replay" {
             section.card {
+                (header_actions(&cx, snapshot, &filter))
                 (toolbar(&cx, snapshot, &filter))
                 div #later data-live {}
                 (table(&cx, snapshot, &filter, &page))
@@ -161,6 +162,7 @@ fn form(snapshot: &Snapshot, filter: &Filter) -> Markup {
         ("handler", "Deliveries of handler", "mail.send"),
         ("aggregate", "Aggregate", "order/48112"),
         ("correlation", "Conversation", ""),
+        ("header", "Header", "webhook-endpoint=17"),
         ("message", "Message id", ""),
         ("claimed-by", "Relay", ""),
         ("waits-for", "Waits for handler", "mail.send"),
@@ -216,6 +218,24 @@ fn text(filter: &Filter, name: &str, label: &str, example: &str) -> Markup {
         div.field {
             label for={ "f-" (name) } { (label) }
             input id={ "f-" (name) } name=(name) value=(value) placeholder=(example) autocomplete="off";
+        }
+    }
+}
+
+/// What an operator can do with the events of one customer or endpoint.
+fn header_actions(cx: &Context, snapshot: &Snapshot, filter: &Filter) -> Markup {
+    let Some(header) = filter.list.header.as_ref().filter(|_| cx.may(Right::Act)) else { return html! {} };
+    let is_paused = snapshot.signals.pauses.iter().any(|entry| entry.pause.header() == Some(header));
+    let (path, verb) = if is_paused { ("resume", "Resume…") } else { ("pause", "Pause…") };
+    let only = [("header", header.as_str())];
+    html! {
+        div.toolbar #header-actions {
+            span.muted { "Events with " code { (header) } }
+            a.button href=(link(path, only)) { (verb) }
+            a.button href=(link("catch-up", only)) { "Send again…" }
+            @if filter.is_skippable() {
+                a.button href=(link("skip", filter.with(&[("state", filter.state.name)]))) { "Skip all matches…" }
+            }
         }
     }
 }

@@ -2,7 +2,8 @@
 
 use crate::{
     context::Context,
-    filter::link_of,
+    filter::{UNFINISHED, WEBHOOKS, link_of},
+    params::link,
     parts::{first_rows, show_all, when},
     shared::Snapshot,
     text::{at_least, number},
@@ -35,7 +36,7 @@ fn row(snapshot: &Snapshot, outage: &Outage) -> Markup {
     html! {
         tr {
             th scope="row" { code { (snapshot.name_of(&outage.handler)) } }
-            td data-title="Tenant" { @if let Some(tenant) = &outage.tenant { code { (tenant) } } @else { span.muted { "all" } } }
+            td data-title="Tenant" { @if let Some(tenant) = &outage.tenant { (tenant_name(&outage.handler, tenant)) } @else { span.muted { "all" } } }
             td.number data-title="Backlog" {
                 a href=(link_of(&outage.filter)) { (at_least(outage.backlog, outage.is_complete)) }
                 @if outage.behind > 0 { span.second { (number(outage.behind)) " more behind them" } }
@@ -43,5 +44,15 @@ fn row(snapshot: &Snapshot, outage: &Outage) -> Markup {
             td.error { div.two-lines { (outage.error) } }
             td { (when(outage.since, snapshot.now())) }
         }
+    }
+}
+
+/// An endpoint leads to all its requests, where an operator can pause or repair them.
+fn tenant_name(handler: &str, tenant: &str) -> Markup {
+    let header = format!("{}={tenant}", WEBHOOKS.header);
+    html! {
+        @if handler == WEBHOOKS.handler {
+            a href=(link("events", [("state", UNFINISHED.name), ("header", &*header)])) { code { (tenant) } }
+        } @else { code { (tenant) } }
     }
 }

@@ -269,6 +269,7 @@ pub(crate) fn pause_title(pause: &Pause) -> (String, Vec<(&'static str, &str)>) 
     match pause {
         Pause::Event(name) => (format!("Event {name}"), vec![("event", name)]),
         Pause::Handler(id) => (format!("Handler {id}"), vec![("handler", id)]),
+        Pause::Header(header) => (format!("Header {header}"), vec![("header", header.as_str())]),
         _ => ("All delivery".to_owned(), vec![("all", "1")]),
     }
 }

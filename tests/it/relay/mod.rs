@@ -12,6 +12,9 @@ mod faults;
 /// Unavailable and paused handlers use no attempts and don't delay others.
 mod circuits;
 
+/// The events of one customer are paused.
+mod paused_headers;
+
 /// Relays with different handlers, as during a deploy.
 mod deploy;
 

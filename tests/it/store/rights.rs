@@ -75,6 +75,7 @@ impl OutboxStore for ByRole {
         relay: change_effect(change: &EffectChange<'_>) -> Result<Option<Effect>, StoreError>;
         relay: correct_due_times(now: Option<Time>) -> Result<u64, StoreError>;
         relay: unfinished_events() -> Result<BTreeSet<EventName>, StoreError>;
+        relay: age_of(id: RowId, now: Option<Time>) -> Result<Option<Duration>, StoreError>;
         relay: find(id: MessageId) -> Result<Option<OutboxRow>, StoreError>;
     }
 }

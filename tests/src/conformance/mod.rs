@@ -1,6 +1,7 @@
 //! Tests that every store must pass. They pin the time, so they never wait. [`publish`] and
 //! [`consume`] have those for brokers.
 
+pub mod age;
 pub mod catch_up;
 pub mod claim;
 pub mod consume;
@@ -8,6 +9,7 @@ pub mod control;
 pub mod deliveries;
 pub mod erase;
 pub mod foreign;
+pub mod headers;
 pub mod inbound;
 pub mod list;
 pub mod mark;

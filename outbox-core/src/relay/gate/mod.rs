@@ -20,10 +20,10 @@ pub(super) use waits::not_started;
 use super::config::RelayConfig;
 use crate::{
     event::EventName,
-    router::{CircuitPolicy, Entry, Router},
+    router::{CircuitPolicy, Entry, Router, patience::PatienceLeft},
     row::{ClaimedRow, Failure, RowId},
     store::{
-        Pause,
+        HeaderFilter, Pause,
         delivery::{Table, event_type_of},
     },
     tuning::{DESTINATION_WAIT, MAX_REMEMBERED, PATIENCE, ROWS_OF_A_PROBE, TENANT_PARTS},
@@ -53,9 +53,13 @@ pub(super) struct OpenRoute {
     pub(super) hands_over: bool,
 }
 
-/// The gate at which a row waits, and the row's tenant.
+/// Where a row waits, and for what.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Awaited(usize, Option<String>);
+pub(super) struct Awaited {
+    handler: usize,
+    tenant: Option<String>,
+    paused_header: Option<HeaderFilter>,
+}
 
 /// The gates of one relay, in the order of the router's handlers.
 pub(super) struct Gates {
@@ -83,9 +87,16 @@ impl Gates {
         if *known == pauses {
             return false;
         }
+        let headers: Arc<[_]> = pauses.iter().filter_map(Pause::header).cloned().collect();
+        let is_resumed = known.difference(&pauses).any(|ended| ended.header().is_some());
         for gate in &self.gates {
-            gate.lock().is_paused =
+            let mut state = gate.lock();
+            state.is_paused =
                 pauses.contains(&Pause::All) || pauses.contains(&Pause::Handler(gate.id.to_string()));
+            state.paused_headers = headers.clone();
+            if is_resumed {
+                state.retries.resume();
+            }
         }
         *known = pauses;
         true
@@ -130,11 +141,14 @@ impl Gates {
     }
 
     /// The mark of a row that waits is written. So the row can be made due, even if its gate has opened meanwhile.
-    pub(super) fn marked(&self, Awaited(handler, tenant): &Awaited) {
+    pub(super) fn marked(&self, Awaited { handler, tenant, paused_header }: &Awaited) {
         let mut state = self.get(*handler).lock();
-        // The success of a tenant that is down makes its rows due anyway.
-        if !tenant.as_ref().is_some_and(|tenant| state.tenants.is_down(tenant)) {
-            state.retries.request(Some(Instant::now()));
+        // The end of a header's pause makes its rows due anyway, and so does the success of a tenant that is down.
+        match paused_header {
+            Some(header) if state.paused_headers.contains(header) => {}
+            Some(_) => state.retries.resume(),
+            None if tenant.as_ref().is_some_and(|tenant| state.tenants.is_down(tenant)) => {}
+            None => state.retries.request(Some(Instant::now())),
         }
     }
 }
@@ -146,11 +160,21 @@ pub(super) struct Ticket {
     tenant: Option<String>,
     tenant_slot: Option<TenantSlot>,
     tenant_probe: Option<Probes>,
+    paused_header: Option<HeaderFilter>,
+    pub(super) patience: Option<PatienceLeft>,
 }
 
 impl Ticket {
     pub(super) fn new(role: Option<Role>, is_batch: bool) -> Self {
-        Self { role, is_batch, tenant: None, tenant_slot: None, tenant_probe: None }
+        Self {
+            role,
+            is_batch,
+            tenant: None,
+            tenant_slot: None,
+            tenant_probe: None,
+            paused_header: None,
+            patience: None,
+        }
     }
 
     /// Sets the value of `circuit_by`.
@@ -163,7 +187,7 @@ impl Ticket {
     }
 
     pub(super) fn awaited(&self, handler: usize) -> Awaited {
-        Awaited(handler, self.tenant.clone())
+        Awaited { handler, tenant: self.tenant.clone(), paused_header: self.paused_header.clone() }
     }
 }
 
@@ -184,6 +208,8 @@ pub(super) struct Gate {
 
 struct State {
     is_paused: bool,
+    /// Claims can't leave out the rows with these headers. So they are claimed, and get a wait instead of a call.
+    paused_headers: Arc<[HeaderFilter]>,
     /// With `circuit_by`, it only counts the successes, and the tenants have their own.
     breaker: Breaker,
     /// It exists while the breaker's circuit is open.
@@ -203,6 +229,7 @@ impl Gate {
         let share = (config.concurrency / TENANT_PARTS).max(1);
         let state = State {
             is_paused: false,
+            paused_headers: Arc::default(),
             breaker: Breaker::default(),
             search: None,
             tenants: Tenants::new(share),
@@ -289,14 +316,27 @@ impl Gate {
         }
     }
 
-    /// Checks whether the handler may be called now.
+    /// Checks whether the handler may be called now. `row` is the first of `all` rows of the call.
     ///
     /// # Errors
     ///
     /// The result to report instead of a call.
-    pub(super) fn admit(&self, ticket: &mut Ticket, row: &ClaimedRow) -> Result<(), Failure> {
-        let State { is_paused, breaker, search, tenants, turned_away, .. } = &mut *self.lock();
+    pub(super) fn admit<'a>(
+        &self,
+        ticket: &mut Ticket,
+        row: &ClaimedRow,
+        mut all: impl Iterator<Item = &'a ClaimedRow>,
+    ) -> Result<(), Failure> {
+        let State { is_paused, paused_headers, breaker, search, tenants, turned_away, .. } =
+            &mut *self.lock();
         if *is_paused {
+            return Err(breaker.waits.add(Wait::Paused));
+        }
+        let pause_of =
+            |row: &ClaimedRow| paused_headers.iter().find(|header| header.matches(&row.envelope.headers));
+        if let Some(header) = all.find_map(pause_of) {
+            ticket.paused_header = Some(header.clone());
+            *turned_away += 1;
             return Err(breaker.waits.add(Wait::Paused));
         }
         if let Some(tenant) = &ticket.tenant {
@@ -414,8 +454,10 @@ impl Gate {
     /// Whether rows wait for the handler, and are to be made due now.
     pub(super) fn has_early_retry(&self) -> bool {
         let is_callable = self.is_callable();
-        let State { retries, tenants, .. } = &*self.lock();
-        is_callable && retries.is_due(|| retries.in_vain >= self.policy.failures || tenants.is_any_down())
+        let State { retries, tenants, paused_headers, .. } = &*self.lock();
+        let is_costly =
+            || retries.in_vain >= self.policy.failures || tenants.is_any_down() || !paused_headers.is_empty();
+        is_callable && retries.is_due(is_costly)
     }
 
     pub(super) fn take_early_retry(&self) -> Option<EarlyRetry> {

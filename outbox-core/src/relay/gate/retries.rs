@@ -25,6 +25,12 @@ impl EarlyRetries {
         self.requested = self.requested.into_iter().chain([EarlyRetry { failing_since }]).min();
     }
 
+    /// An operator has ended a pause, so its rows are made due whatever that costs.
+    pub(super) fn resume(&mut self) {
+        self.made_at = None;
+        self.request(Some(Instant::now()));
+    }
+
     /// A row that had come back has succeeded. Others may wait for the same reason, also if another relay has turned them away.
     pub(super) fn guess(&mut self, is_any_tenant_down: impl FnOnce() -> bool) {
         let elapsed = self.guessed_at.map_or(Duration::MAX, |at| at.elapsed());

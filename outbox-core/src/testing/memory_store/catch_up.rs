@@ -14,13 +14,16 @@ impl MemoryStore {
     pub(super) fn make_step(&self, step: &mut Step) {
         let now = self.at(step.now);
         let (mut outbox, mut deliveries) = (self.lock(), self.table(Table::Deliveries));
-        let Job { id, token, handler, by, reason, after, .. } = step.job.clone();
+        let Job { id, token, handler, by, reason, after, header, .. } = step.job.clone();
         if step.is_stored && outbox.catch_ups.get(&id).is_none_or(|stored| stored.token != token) {
             step.reached = Reached::TakenOver;
             return;
         }
+        let has_header =
+            |row: &OutboxRow| header.as_ref().is_none_or(|header| header.matches(&row.envelope.headers));
         let firsts = outbox.rows.values().filter(|row| row.replay == 0 && Some(row.id.0) > after);
-        let rows: Vec<_> = firsts.take(step.rows as usize).map(|row| outbox.past(row)).collect();
+        let rows: Vec<_> =
+            firsts.take(step.rows as usize).map(|row| outbox.past(row, has_header(row))).collect();
         let leased = outbox.rows.values().filter(|row| row.lease.is_some());
         let busy: BTreeSet<_> = leased.filter_map(|row| row.envelope.ordering_key.clone()).collect();
         let is_copy = |copy: &OutboxRow, row: &OutboxRow| {
@@ -30,7 +33,11 @@ impl MemoryStore {
         };
         let delivery =
             |id| deliveries.rows.values().rfind(|copy| is_copy(copy, &outbox.rows[&id])).map(state);
-        let chosen = step.choose(&rows, &busy, outbox.deleted_until, delivery);
+        let others = deliveries.rows.values().filter(|copy| copy.finished_at.is_none() && !has_header(copy));
+        let others: BTreeSet<_> = others.filter_map(|copy| copy.envelope.ordering_key.as_ref()).collect();
+        let keys = rows.iter().filter_map(|row| row.key.clone());
+        let mixed = keys.filter(|key| others.contains(&queue_key(&handler, key))).collect();
+        let chosen = step.choose(&rows, &busy, &mixed, outbox.deleted_until, delivery);
         for id in chosen.iter().filter(|_| !step.dry_run) {
             let row = OutboxRow { give_up_at: None, ..outbox.rows[id].clone() };
             deliveries.rows.retain(|_, copy| !is_copy(copy, &row));
@@ -58,7 +65,7 @@ impl MemoryStore {
 }
 
 impl Tables {
-    fn past(&self, row: &OutboxRow) -> PastRow {
+    fn past(&self, row: &OutboxRow, has_header: bool) -> PastRow {
         let newest = self.of_message(&row.envelope).next_back().unwrap_or(row);
         let is_dead = row.status == Status::Dead;
         PastRow {
@@ -69,6 +76,7 @@ impl Tables {
             died_at: row.finished_at.filter(|_| is_dead),
             state: state(newest),
             is_dead_letter: newest.status == Status::Dead && is_open(newest),
+            has_header,
             progress: newest.progress.clone(),
         }
     }

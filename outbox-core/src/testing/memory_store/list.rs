@@ -128,6 +128,7 @@ impl Tables {
             && is(filter.ordering_key.as_deref(), key)
             && is(filter.aggregate_type.as_deref(), envelope.aggregate_type.as_deref())
             && is(filter.aggregate_id.as_deref(), envelope.aggregate_id.as_deref())
+            && filter.header.as_ref().is_none_or(|header| header.matches(&envelope.headers))
             && filter.message_id.is_none_or(|id| envelope.message_id == id)
             && filter.correlation_id.as_deref().is_none_or(|conversation| {
                 envelope.correlation_id.as_deref() == Some(conversation)

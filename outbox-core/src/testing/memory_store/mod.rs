@@ -327,6 +327,15 @@ impl OutboxStore for MemoryStore {
         Ok(events)
     }
 
+    async fn age_of(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<Option<Duration>, StoreError> {
+        let (now, table) = (self.at(now), Table::of(id));
+        Ok(self.table(table).rows.get(&table.id(id)).map(|row| {
+            let is_caught_up = id.is_delivery() && row.replay == 0 && row.operated.is_some();
+            let since = if is_caught_up { row.failing_since.unwrap_or(now) } else { row.created_at };
+            (now - since).to_std().unwrap_or_default()
+        }))
+    }
+
     async fn find(&self, id: MessageId) -> Result<Option<OutboxRow>, StoreError> {
         Ok(self.lock().rows.values().rfind(|row| row.envelope.message_id == id).cloned())
     }

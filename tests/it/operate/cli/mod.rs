@@ -3,6 +3,7 @@ mod causes;
 mod connection;
 mod deliveries;
 mod handlers;
+mod headers;
 mod inspect;
 mod large_ids;
 mod replay;

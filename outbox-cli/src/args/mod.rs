@@ -3,13 +3,15 @@
 // A flag is a bool.
 #![allow(clippy::struct_excessive_bools)]
 
-use crate::values::{Moment, TimeSpan, all_versions, backend, error_class, status, until};
-use clap::{Args, Parser, Subcommand};
-use outbox_core::Status;
-use sea_orm::DbBackend;
-use uuid::Uuid;
+mod rows;
 
-const FILTERS: &str = "Filters";
+pub(crate) use rows::{Filter, List, ProcessAgain, Release, Replay, RetryNow, Show, Skip};
+
+use crate::values::{Moment, TimeSpan, all_versions, backend, until};
+use clap::{Args, Parser, Subcommand};
+use outbox_core::operate::HeaderFilter;
+use sea_orm::DbBackend;
+
 const EXIT_CODES: &str = "\
 Exit codes:
   0  success
@@ -86,7 +88,7 @@ Example:
     Purge(Purge),
     /// Delete the events of one aggregate from all tables, also undelivered ones
     Erase(Erase),
-    /// Pause delivery of everything, one event or one handler
+    /// Pause delivery of everything, one event, one handler or one customer
     Pause(Pause),
     /// End a pause
     Resume(PauseTarget),
@@ -121,123 +123,6 @@ pub(crate) struct Operator {
     /// Reason to store
     #[arg(long, value_name = "TEXT")]
     pub(crate) reason: Option<String>,
-}
-
-#[derive(Debug, Default, Args)]
-#[command(next_help_heading = FILTERS)]
-pub(crate) struct Filter {
-    /// Event name, with or without version: orders.order-placed or orders.order-placed.v2
-    #[arg(long, value_name = "NAME")]
-    pub(crate) event: Option<String>,
-    /// Only the deliveries of this handler
-    #[arg(long, value_name = "ID")]
-    pub(crate) handler: Option<String>,
-    /// Only rows whose last attempt failed
-    #[arg(long)]
-    pub(crate) failed: bool,
-    /// Class of the last error
-    #[arg(long, value_name = "CLASS", value_parser = error_class())]
-    pub(crate) class: Option<String>,
-    /// Ordering key, as printed by `outbox show`
-    #[arg(long, value_name = "KEY")]
-    pub(crate) key: Option<String>,
-    /// Aggregate that raised the event: order or order/7
-    #[arg(long, value_name = "TYPE[/ID]")]
-    pub(crate) aggregate: Option<String>,
-    /// Message ID
-    #[arg(long, value_name = "UUID")]
-    pub(crate) message: Option<String>,
-    /// Correlation ID
-    #[arg(long, value_name = "ID")]
-    pub(crate) correlation: Option<String>,
-    /// Stored longer ago than this: 90s, 15m, 2h, 7d
-    #[arg(long, value_name = "DURATION")]
-    pub(crate) older_than: Option<String>,
-    /// Stored within this time span
-    #[arg(long, value_name = "DURATION")]
-    pub(crate) newer_than: Option<String>,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct List {
-    /// Status of the row
-    #[arg(long, value_name = "STATUS", value_parser = status(), group = "state", help_heading = FILTERS)]
-    pub(crate) status: Option<Status>,
-    /// Only pending and claimed rows
-    #[arg(long, group = "state", help_heading = FILTERS)]
-    pub(crate) live: bool,
-    /// Only dead letters that were neither skipped nor resolved by a replay
-    #[arg(long, group = "state", help_heading = FILTERS)]
-    pub(crate) unresolved: bool,
-    /// Only dead letters that wait for a decision: unresolved, and not replayed yet
-    #[arg(long, group = "state", help_heading = FILTERS)]
-    pub(crate) replayable: bool,
-    /// Only rows that an operator skipped or processed again as a new event, with the operator and the reason
-    #[arg(long, group = "state", help_heading = FILTERS)]
-    pub(crate) skipped: bool,
-    /// Relay that claimed the row
-    #[arg(long, value_name = "RELAY", help_heading = FILTERS)]
-    pub(crate) claimed_by: Option<String>,
-    /// Only the backlog of this handler: its deliveries, and the rows of its events
-    #[arg(long, value_name = "ID", group = "state", help_heading = FILTERS)]
-    pub(crate) waits_for: Option<String>,
-    /// Only the rows that have failed for this tenant or webhook endpoint; needs --waits-for
-    #[arg(long, value_name = "NAME", help_heading = FILTERS)]
-    pub(crate) tenant: Option<String>,
-    /// List the oldest rows first
-    #[arg(long)]
-    pub(crate) oldest_first: bool,
-    /// Maximum number of rows, up to 1000
-    #[arg(long, value_name = "N", default_value = "50", value_parser = clap::value_parser!(u32).range(1..=1000))]
-    pub(crate) limit: u32,
-    /// Continue after this row, as printed below the previous page
-    #[arg(long, value_name = "ID", allow_negative_numbers = true)]
-    pub(crate) after: Option<i64>,
-    /// Include payload and headers
-    #[arg(long)]
-    pub(crate) payload: bool,
-    // Last, because its help heading applies to all arguments after it.
-    #[command(flatten)]
-    pub(crate) filter: Filter,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Show {
-    /// Row ID; that of a delivery is negative
-    #[arg(value_name = "ID", required_unless_present = "message", allow_negative_numbers = true)]
-    pub(crate) id: Option<i64>,
-    /// Find the newest row of this message
-    #[arg(long, value_name = "UUID", conflicts_with = "id")]
-    pub(crate) message: Option<Uuid>,
-    /// Include payload and headers
-    #[arg(long)]
-    pub(crate) payload: bool,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Replay {
-    /// IDs of dead letters; use filters or --all to replay many
-    #[arg(value_name = "ID", allow_negative_numbers = true)]
-    pub(crate) ids: Vec<i64>,
-    /// Replay all dead letters, except those of class uncertain
-    #[arg(long)]
-    pub(crate) all: bool,
-    /// Deprecated: also run the handlers that have succeeded
-    #[arg(long, hide = true)]
-    pub(crate) all_handlers: bool,
-    /// List matching dead letters without replaying them
-    #[arg(long)]
-    pub(crate) dry_run: bool,
-    /// Maximum number of matching dead letters to replay, oldest first
-    #[arg(long, value_name = "N", default_value = "100", value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    pub(crate) limit: u32,
-    #[command(flatten)]
-    pub(crate) operator: Operator,
-    /// Skip the confirmation prompt
-    #[arg(long)]
-    pub(crate) yes: bool,
-    #[command(flatten)]
-    pub(crate) filter: Filter,
 }
 
 #[derive(Debug, Args)]
@@ -275,6 +160,9 @@ pub(crate) struct CatchUp {
     /// Only this event, in all versions
     #[arg(long, value_name = "NAME", value_parser = all_versions())]
     pub(crate) event: Option<String>,
+    /// Only the events with this header, such as webhook-endpoint=17
+    #[arg(long, value_name = "NAME=VALUE")]
+    pub(crate) header: Option<HeaderFilter>,
     /// Events that were dispatched since this time: 2026-12-01, '2026-12-01 08:00' (UTC), or 7d for a week ago
     #[arg(long, value_name = "TIME")]
     pub(crate) since: Moment,
@@ -311,56 +199,6 @@ pub(crate) struct Retire {
     /// Operator name to store [default: your user name on this machine]
     #[arg(long, value_name = "NAME")]
     pub(crate) by: Option<String>,
-    /// Skip the confirmation prompt
-    #[arg(long)]
-    pub(crate) yes: bool,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Skip {
-    /// Row IDs; --handler selects up to 1000 dead deliveries instead
-    #[arg(value_name = "ID", allow_negative_numbers = true)]
-    #[arg(required = true, conflicts_with_all = ["Filter", "live"])]
-    pub(crate) ids: Vec<i64>,
-    /// With --handler: its pending deliveries instead of the dead ones
-    #[arg(long)]
-    pub(crate) live: bool,
-    #[command(flatten)]
-    pub(crate) operator: Operator,
-    /// Skip the confirmation prompt
-    #[arg(long)]
-    pub(crate) yes: bool,
-    #[command(flatten)]
-    pub(crate) filter: Filter,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct ProcessAgain {
-    /// Row IDs
-    #[arg(required = true, value_name = "ID", allow_negative_numbers = true)]
-    pub(crate) ids: Vec<i64>,
-    #[command(flatten)]
-    pub(crate) operator: Operator,
-    /// Skip the confirmation prompt
-    #[arg(long)]
-    pub(crate) yes: bool,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct RetryNow {
-    /// Row IDs
-    #[arg(required = true, value_name = "ID", allow_negative_numbers = true)]
-    pub(crate) ids: Vec<i64>,
-    /// Deprecated: this command has no prompt
-    #[arg(long = "yes", hide = true)]
-    _yes: bool,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Release {
-    /// Row IDs
-    #[arg(required = true, value_name = "ID", allow_negative_numbers = true)]
-    pub(crate) ids: Vec<i64>,
     /// Skip the confirmation prompt
     #[arg(long)]
     pub(crate) yes: bool,
@@ -406,6 +244,9 @@ pub(crate) struct PauseTarget {
     /// One handler; with *, each known one that matches
     #[arg(long, value_name = "ID", group = "target")]
     pub(crate) handler: Option<String>,
+    /// The events with this header, such as tenant=acme or webhook-endpoint=17
+    #[arg(long, value_name = "NAME=VALUE", group = "target")]
+    pub(crate) header: Option<HeaderFilter>,
 }
 
 #[derive(Debug, Args)]

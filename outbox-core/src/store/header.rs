@@ -1,0 +1,81 @@
+//! Selects rows by one of their headers.
+
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, fmt, str::FromStr};
+
+/// A header with a value, such as `tenant=acme`. Lists, pauses and catch-ups take one, to select the events of one customer.
+/// Name and value must match exactly, also in their case.
+///
+/// ```
+/// # use outbox_core as outbox_seaorm;
+/// use outbox_seaorm::operate::{HeaderFilter, ListFilter};
+///
+/// let mut filter = ListFilter::default();
+/// filter.header = Some(HeaderFilter::new("tenant", "acme"));
+/// assert_eq!(filter.header, "tenant=acme".parse().ok());
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(from = "(String, String)", into = "(String, String)")]
+pub struct HeaderFilter {
+    text: String,
+    /// The name can contain `=` too.
+    name_bytes: usize,
+}
+
+impl HeaderFilter {
+    /// Selects the rows whose header with this name has this value.
+    pub fn new(name: &str, value: &str) -> Self {
+        Self { text: format!("{name}={value}"), name_bytes: name.len() }
+    }
+
+    /// The name of the header.
+    pub fn name(&self) -> &str {
+        &self.text[..self.name_bytes]
+    }
+
+    /// Its value.
+    pub fn value(&self) -> &str {
+        &self.text[self.name_bytes + 1..]
+    }
+
+    /// Both, written `name=value`.
+    pub fn as_str(&self) -> &str {
+        &self.text
+    }
+
+    /// Whether these headers are selected. A filter with NUL selects none, because PostgreSQL can't compare it.
+    pub fn matches(&self, headers: &BTreeMap<String, String>) -> bool {
+        headers.get(self.name()).is_some_and(|value| value == self.value()) && !self.text.contains('\0')
+    }
+}
+
+/// Reads `name=value`, without the spaces around each. The error completes a sentence that begins with the argument's name.
+impl FromStr for HeaderFilter {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, &'static str> {
+        match text.split_once('=').map(|(name, value)| (name.trim(), value.trim())) {
+            // An empty value is usually a variable that wasn't set.
+            Some((name, value)) if !name.is_empty() && !value.is_empty() => Ok(Self::new(name, value)),
+            _ => Err("must be a name and a value, such as tenant=acme or webhook-endpoint=17"),
+        }
+    }
+}
+
+impl fmt::Display for HeaderFilter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl From<(String, String)> for HeaderFilter {
+    fn from((name, value): (String, String)) -> Self {
+        Self::new(&name, &value)
+    }
+}
+
+impl From<HeaderFilter> for (String, String) {
+    fn from(header: HeaderFilter) -> Self {
+        (header.name().to_owned(), header.value().to_owned())
+    }
+}

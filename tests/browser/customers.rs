@@ -1,0 +1,75 @@
+use super::{Service, ann, browser::Browser, console, database};
+use outbox_core::{
+    ErrorClass, OutboxStore,
+    spi::{AttemptOutcome, FailedAttempt, Progress, Transition},
+};
+use outbox_tests::{
+    conformance::{claim, mark},
+    events::placed,
+    handed_over::announce,
+    subject::{Sql, Subject},
+};
+
+const ENDPOINT: &str = "<b>a&c=me</b>";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_events_of_one_endpoint_are_paused_replayed_skipped_and_sent_again() {
+    let database = database("web::customers").await;
+    let subject = Sql::new(&database);
+    announce(&database, "web-1", &["mail.send", "webhooks.send"]).await;
+    let of = |order: i32| {
+        placed(order).with_header("webhook-endpoint", if order % 2 == 0 { ENDPOINT } else { "other" })
+    };
+    subject.append(&(0..6).map(of).collect::<Vec<_>>()).await;
+    let (token, rows) = claim(&subject, 4, None).await;
+    let failed = FailedAttempt { handler: None, class: ErrorClass::Terminal, error: "no".into() };
+    mark(&subject, token, &rows[..2], &Transition::Dispatched, None).await;
+    mark(
+        &subject,
+        token,
+        &rows[2..],
+        &Transition::Dead(AttemptOutcome::new(Progress::new(), vec![failed])),
+        None,
+    )
+    .await;
+    let (service, browser) = (Service::start(console(&database), Some(ann())).await, Browser::open().await);
+    browser.goto(&service.url("events")).await;
+    browser.run("document.querySelectorAll('details').forEach(details => details.open = true)").await;
+    browser.write("#f-header", &format!("webhook-endpoint={ENDPOINT}")).await;
+    browser.find("form.filter > button").await.click().await.unwrap();
+    browser.sees(&format!("Events with webhook-endpoint={ENDPOINT}")).await;
+    let list = browser.0.current_url().await.unwrap().to_string();
+    let act = async |list: &str, action: &str, button: &str, result: &str| {
+        browser.goto(list).await;
+        browser.click(action).await;
+        browser.write("#reason", "the customer has asked").await;
+        browser.click(button).await;
+        browser.sees(result).await;
+    };
+
+    act(&list, "Pause…", "Pause header", &format!("Header webhook-endpoint={ENDPOINT}")).await;
+    let pauses = subject.store().control(None).await.unwrap().pauses;
+    assert_eq!(pauses[0].pause.header().unwrap().value(), ENDPOINT);
+    browser.click("Resume…").await;
+    browser.click("Resume header").await;
+    browser.sees("relay running").await;
+    assert_eq!(subject.store().control(None).await.unwrap().pauses, []);
+
+    act(&list, "Replay all matches", "Replay 1 event", "1 event replayed").await;
+    act(
+        &list.replace("state=replayable", "state=unfinished"),
+        "Skip all matches",
+        "Skip 2 events",
+        "2 events skipped",
+    )
+    .await;
+    assert_eq!(database.count("outbox WHERE status <> 'dispatched' AND resolved_at IS NULL").await, 2);
+    act(&list, "Send again…", "Send 1 event to webhooks.send", "webhooks.send gets 1 event again").await;
+    browser.sees("Left out: row 3 (skipped), row 5 (skipped)").await;
+    assert_eq!(database.count("outbox_deliveries WHERE operated_by = 'ann'").await, 1);
+    assert_eq!(browser.errors().await, Vec::<String>::new());
+    browser.goto(&service.url("skip?state=all&header=a%3Db")).await;
+    browser.sees("Only dead letters and unfinished events can be skipped").await;
+    browser.close().await;
+    database.drop().await;
+}
