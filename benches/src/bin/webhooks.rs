@@ -43,7 +43,6 @@ impl Endpoints for Customers {
 async fn main() {
     let db = connect(&std::env::args().nth(1).expect("usage: webhooks URL [ROUNDS]")).await;
     let rounds = std::env::args().nth(2).map_or(3, |rounds| rounds.parse().expect("a number of rounds"));
-    drop(rustls::crypto::ring::default_provider().install_default());
     println!(
         "| events | an endpoint takes | client alone | empty handler | webhooks | ratio to the lower |\n|{}",
         " --- |".repeat(6)

@@ -1,10 +1,15 @@
 //! Keeps requests away from the network in which the service runs.
 
-use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use futures_util::{FutureExt, future::BoxFuture};
+use hyper_util::client::legacy::connect::dns::Name;
 use std::{
-    net::{IpAddr, Ipv4Addr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
+    task::{Context, Poll},
+    vec::IntoIter,
 };
+use tokio::net::{TcpSocket, lookup_host};
+use tower::{BoxError, Service};
 
 pub(crate) type Allowed = Arc<dyn Fn(IpAddr) -> bool + Send + Sync>;
 
@@ -53,24 +58,43 @@ pub fn is_public(address: IpAddr) -> bool {
     }
 }
 
-/// An endpoint has only addresses that aren't allowed.
-#[derive(Debug, thiserror::Error)]
-#[error("its address {0} isn't public; if that is intended, pass it to `Webhooks::allow`")]
-pub(crate) struct Refused(pub(crate) IpAddr);
+/// Why no request may go to a URL.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub(crate) enum Refused {
+    /// The host has only addresses that aren't allowed.
+    #[error("its address {0} isn't public; if that is intended, pass it to `Webhooks::allow`")]
+    Address(IpAddr),
+    #[error("it isn't encrypted; begin its URL with https://")]
+    Unencrypted,
+}
 
 /// Gives the client only allowed addresses. So a name can't point elsewhere between the check and the connection.
+#[derive(Clone)]
 pub(crate) struct Resolver(pub(crate) Allowed);
 
-impl Resolve for Resolver {
-    fn resolve(&self, name: Name) -> Resolving {
-        let is_allowed = self.0.clone();
-        Box::pin(async move {
-            let found = tokio::net::lookup_host((name.as_str(), 0)).await?;
-            let (allowed, refused): (Vec<_>, Vec<_>) = found.partition(|address| is_allowed(address.ip()));
-            match refused.first() {
-                Some(address) if allowed.is_empty() => Err(Refused(address.ip()).into()),
-                _ => Ok(Box::new(allowed.into_iter()) as Addrs),
-            }
-        })
+impl Resolver {
+    pub(crate) async fn resolve(self, name: String) -> Result<IntoIter<SocketAddr>, BoxError> {
+        // A lookup without a free file descriptor says that the name is unknown. The attempt to make a socket names that cause.
+        let found =
+            lookup_host((name, 0)).await.map_err(|error| TcpSocket::new_v4().err().unwrap_or(error))?;
+        let (allowed, refused): (Vec<_>, Vec<_>) = found.partition(|address| self.0(address.ip()));
+        match refused.first() {
+            Some(address) if allowed.is_empty() => Err(Refused::Address(address.ip()).into()),
+            _ => Ok(allowed.into_iter()),
+        }
+    }
+}
+
+impl Service<Name> for Resolver {
+    type Response = IntoIter<SocketAddr>;
+    type Error = BoxError;
+    type Future = BoxFuture<'static, Result<Self::Response, BoxError>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, name: Name) -> Self::Future {
+        self.clone().resolve(name.as_str().to_owned()).boxed()
     }
 }

@@ -1,28 +1,42 @@
-//! The HTTP client: no redirects, no private addresses, and no answer without an end.
+//! Makes one signed request: no redirects, no private addresses, and no answer without an end.
 
 use crate::{
     Endpoint, WebhookError,
     addresses::{Allowed, Refused, Resolver, is_public},
+    connect::Connector,
+    connection::Connection,
+    pool::{Place, Pool},
+    urls,
 };
-use reqwest::{Proxy, StatusCode, header::RETRY_AFTER, redirect::Policy};
-use rustls::pki_types::{CertificateDer, pem::PemObject};
-use rustls_platform_verifier::Verifier;
+use hyper::{
+    Request, Response, StatusCode,
+    body::Incoming,
+    header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, PROXY_AUTHORIZATION, RETRY_AFTER, USER_AGENT},
+};
 use std::{
     error::Error,
-    net::IpAddr,
+    io,
     sync::Arc,
     time::{Duration, SystemTime},
 };
+use tokio::time::{Instant, timeout};
+use tower::BoxError;
+use url::Url;
 
-/// A short body is read, so that its connection can be used again. After so many bytes or so much time, it is closed.
-const MAX_BODY_BYTES: usize = 64 * 1024;
-const MAX_BODY_TIME: Duration = Duration::from_millis(100);
+/// How long a request waits for a place in the pool.
+pub(crate) const CONNECTION_WAIT: Duration = Duration::from_mins(1);
+
+/// The error numbers of a process and of a system without a free file descriptor: `EMFILE`, `ENFILE` and `WSAEMFILE`.
+const NO_DESCRIPTOR: &[i32] = if cfg!(windows) { &[10_024] } else { &[24, 23] };
 
 pub(crate) struct Settings {
     pub(crate) timeout: Duration,
     pub(crate) allowed: Allowed,
+    pub(crate) https_only: bool,
     pub(crate) authorities: Option<String>,
     pub(crate) proxy: Option<String>,
+    /// All clients with these settings share it.
+    pub(crate) pool: Arc<Pool>,
 }
 
 impl Default for Settings {
@@ -30,69 +44,41 @@ impl Default for Settings {
         Self {
             timeout: Duration::from_secs(15),
             allowed: Arc::new(is_public),
+            https_only: false,
             authorities: None,
             proxy: None,
+            pool: Pool::new(256),
         }
     }
 }
 
 impl Settings {
-    pub(crate) fn client(self) -> Result<Client, WebhookError> {
-        if self.timeout.is_zero() || self.timeout > Duration::from_hours(1) {
+    pub(crate) fn client(&self) -> Result<Client, WebhookError> {
+        let Self { timeout, allowed, https_only, authorities, proxy, pool } = self;
+        if timeout.is_zero() || *timeout > Duration::from_hours(1) {
             return Err(WebhookError(format!(
-                "the timeout of webhooks must be more than zero and at most 1 h; it is {:?}",
-                self.timeout
+                "the timeout of webhooks must be more than zero and at most 1 h; it is {timeout:?}"
             )));
         }
-        let http = reqwest::Client::builder()
-            .tls_backend_preconfigured(self.tls()?)
-            .user_agent(concat!("outbox-webhooks/", env!("CARGO_PKG_VERSION")))
-            .redirect(Policy::none())
-            .timeout(self.timeout)
-            .no_proxy();
-        let http = match &self.proxy {
-            Some(url) => {
-                let invalid = || {
-                    WebhookError(
-                        "the proxy of webhooks is invalid; write it like http://proxy:3128".to_owned(),
-                    )
-                };
-                let url = reqwest::Url::parse(url).ok().filter(|url| {
-                    matches!(url.scheme(), "http" | "https") && !crate::endpoint::has_unclear_login(url)
-                });
-                http.proxy(Proxy::all(url.ok_or_else(invalid)?).map_err(|_| invalid())?)
-            }
-            None => http.dns_resolver(Resolver(self.allowed.clone())),
-        };
-        let http =
-            http.build().map_err(|error| WebhookError(format!("cannot create the HTTP client: {error}")))?;
-        Ok(Client { http, allowed: self.allowed, timeout: self.timeout })
-    }
-
-    /// With its own provider of cryptography, so that it doesn't matter which ones the application links.
-    fn tls(&self) -> Result<rustls::ClientConfig, WebhookError> {
-        let pem = self.authorities.as_deref().unwrap_or_default().as_bytes();
-        let extra = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().unwrap_or_default();
-        if self.authorities.is_some() && extra.is_empty() {
-            return Err(WebhookError("the text given to `Webhooks::trust` has no valid certificates; pass the content of a PEM file".to_owned()));
+        if pool.limit == 0 {
+            return Err(WebhookError("`Webhooks::max_connections` must be at least 1".to_owned()));
         }
-        let failed = |error| {
-            WebhookError(format!(
-                "cannot set up TLS for webhooks: {error}; install the package ca-certificates"
-            ))
-        };
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let verifier = Arc::new(Verifier::new_with_extra_roots(extra, provider.clone()).map_err(failed)?);
-        let config = rustls::ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(failed)?;
-        Ok(config.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
+        let connector = Connector::new(allowed.clone(), authorities.as_deref(), proxy.as_deref())?;
+        Ok(Client {
+            connector,
+            pool: pool.clone(),
+            allowed: allowed.clone(),
+            https_only: *https_only,
+            timeout: *timeout,
+        })
     }
 }
 
 pub(crate) struct Client {
-    http: reqwest::Client,
+    connector: Connector,
+    pool: Arc<Pool>,
     allowed: Allowed,
+    https_only: bool,
     timeout: Duration,
 }
 
@@ -102,52 +88,164 @@ pub(crate) struct Answer {
     pub(crate) retry_after: Option<Duration>,
 }
 
-/// Why a request got no answer. The text never contains the URL.
+impl Answer {
+    /// What is wrong, unless the status is 2xx.
+    pub(crate) fn problem(&self) -> String {
+        let advice = if self.status.is_redirection() {
+            ", and redirects aren't followed; correct its URL"
+        } else {
+            ""
+        };
+        format!("it answered {}{advice}", self.status)
+    }
+}
+
+/// Why an endpoint gave no answer. The text never contains the URL.
 pub(crate) enum NoAnswer {
-    Refused(String),
+    Refused(Refused),
     Failed(String),
 }
 
-impl Client {
-    pub(crate) async fn post(&self, endpoint: &Endpoint, id: &str, body: String) -> Result<Answer, NoAnswer> {
-        // The resolver isn't asked for these. The parser of URLs has turned other spellings, such as 0x7f.1, into this one.
-        let literal =
-            endpoint.url.host_str().and_then(|host| host.trim_matches(['[', ']']).parse::<IpAddr>().ok());
-        if let Some(address) = literal.filter(|address| !(self.allowed)(*address)) {
-            return Err(NoAnswer::Refused(Refused(address).to_string()));
-        }
-        let timestamp = chrono::Utc::now().timestamp().to_string();
-        let request = self
-            .http
-            .post(endpoint.url.clone())
-            .header("content-type", "application/json")
-            .header("webhook-id", id)
-            .header("webhook-signature", endpoint.signatures(id, &timestamp, &body))
-            .header("webhook-timestamp", timestamp);
-        let mut response = request.body(body).send().await.map_err(|error| self.explain(error))?;
-        let retry_after = response.headers().get(RETRY_AFTER).and_then(|value| delay(value.to_str().ok()?));
-        let answer = Answer { status: response.status(), retry_after };
-        let read_body = async {
-            let mut bytes = 0;
-            while let (true, Ok(Some(chunk))) = (bytes < MAX_BODY_BYTES, response.chunk().await) {
-                bytes += chunk.len();
+impl NoAnswer {
+    /// Without the private address to which a name has led, and without advice for developers.
+    pub(crate) fn for_customers(&self) -> String {
+        match self {
+            Self::Refused(Refused::Address(_)) => {
+                "its address isn't public; use one that the internet can reach".to_owned()
             }
-        };
-        drop(tokio::time::timeout(MAX_BODY_TIME, read_body).await);
-        Ok(answer)
+            Self::Refused(refused) => refused.to_string(),
+            Self::Failed(text) => text.clone(),
+        }
+    }
+}
+
+/// A request that was made, and how long it took.
+pub(crate) struct Sent {
+    pub(crate) result: Result<Answer, NoAnswer>,
+    pub(crate) took: Duration,
+}
+
+/// Why this process couldn't make a request. It says nothing about the endpoint.
+pub(crate) struct NotSent(pub(crate) String);
+
+/// What is sent to the endpoint with the id `to`.
+#[derive(Clone, Copy)]
+pub(crate) struct Message<'a> {
+    pub(crate) to: &'a str,
+    pub(crate) id: &'a str,
+    pub(crate) body: &'a str,
+}
+
+impl Client {
+    /// Checks what can be seen in the URL itself. The resolver isn't asked for a host that is an address.
+    fn admit(&self, url: &Url) -> Result<(), Refused> {
+        if self.https_only && url.scheme() != "https" {
+            return Err(Refused::Unencrypted);
+        }
+        let refused = urls::address(url).filter(|address| !(self.allowed)(*address));
+        refused.map_or(Ok(()), |address| Err(Refused::Address(address)))
     }
 
-    fn explain(&self, error: reqwest::Error) -> NoAnswer {
-        if error.is_timeout() {
-            return NoAnswer::Failed(format!("it didn't answer within {:?}", self.timeout));
+    /// Checks a URL as a request would, up to the connection.
+    pub(crate) async fn check(&self, url: &Url) -> Result<(), NoAnswer> {
+        self.admit(url).map_err(NoAnswer::Refused)?;
+        let Some(name) = url.domain().filter(|_| self.connector.proxy.is_none()) else { return Ok(()) };
+        let found = timeout(self.timeout, Resolver(self.allowed.clone()).resolve(name.to_owned())).await;
+        match found.map_err(BoxError::from).and_then(|found| found) {
+            Ok(_) => Ok(()),
+            Err(error) => Err(error.downcast().map_or_else(
+                |_| NoAnswer::Failed("no address was found for its host".to_owned()),
+                |refused| NoAnswer::Refused(*refused),
+            )),
         }
-        let error = error.without_url();
-        let causes: Vec<_> =
-            std::iter::successors(Some(&error as &dyn Error), |error| (*error).source()).collect();
-        match causes.iter().find_map(|cause| cause.downcast_ref::<Refused>()) {
-            Some(refused) => NoAnswer::Refused(refused.to_string()),
-            None => NoAnswer::Failed(format!("it can't be reached: {}", causes[causes.len() - 1])),
+    }
+
+    pub(crate) async fn post(&self, endpoint: &Endpoint, message: Message<'_>) -> Result<Sent, NotSent> {
+        if let Err(refused) = self.admit(&endpoint.url) {
+            return Ok(Sent { result: Err(NoAnswer::Refused(refused)), took: Duration::ZERO });
         }
+        let place = timeout(CONNECTION_WAIT, self.pool.place(message.to)).await.map_err(|_| {
+            NotSent(format!(
+                "it wasn't called, because all {} connections of webhooks are in use; raise `Webhooks::max_connections`",
+                self.pool.limit
+            ))
+        })?;
+        let (started, limit) = (Instant::now(), endpoint.timeout.unwrap_or(self.timeout));
+        let answered = timeout(limit, self.exchange(&place, endpoint, message)).await;
+        let took = started.elapsed();
+        let result = match answered {
+            Ok(Ok((connection, response))) => {
+                let retry_after =
+                    response.headers().get(RETRY_AFTER).and_then(|value| delay(value.to_str().ok()?));
+                let answer = Answer { status: response.status(), retry_after };
+                if let Some(connection) = connection.finish(response.into_body()).await {
+                    place.keep(endpoint.url.origin(), connection);
+                }
+                Ok(answer)
+            }
+            Ok(Err(error)) => Err(self.explain(&*error)?),
+            Err(_) => Err(NoAnswer::Failed(format!("it didn't answer within {limit:?}"))),
+        };
+        Ok(Sent { result, took })
+    }
+
+    async fn exchange(
+        &self,
+        place: &Place,
+        endpoint: &Endpoint,
+        message: Message<'_>,
+    ) -> Result<(Connection, Response<Incoming>), BoxError> {
+        // A server can close an idle connection at any moment, so that is no failure of the endpoint.
+        while let Some(mut connection) = place.reuse(&endpoint.url.origin()) {
+            if connection.is_open().await {
+                match connection.send(self.request(endpoint, message)?).await {
+                    Ok(response) => return Ok((connection, response)),
+                    Err(error) if error.is_parse() => return Err(error.into()),
+                    Err(_) => break,
+                }
+            }
+        }
+        let mut connection = self.connector.connect(&endpoint.url).await?;
+        let response = connection.send(self.request(endpoint, message)?).await?;
+        Ok((connection, response))
+    }
+
+    fn request(
+        &self,
+        endpoint: &Endpoint,
+        Message { id, body, .. }: Message<'_>,
+    ) -> Result<Request<String>, BoxError> {
+        let (url, timestamp) = (&endpoint.url, chrono::Utc::now().timestamp().to_string());
+        // A request with TLS goes through a tunnel, where the proxy can't read it.
+        let proxy = self.connector.proxy.as_ref().filter(|_| url.scheme() == "http");
+        let mut request = Request::post(if proxy.is_some() { urls::whole(url) } else { urls::path(url) }?)
+            .header(HOST, urls::authority(url))
+            .header(USER_AGENT, concat!("outbox-webhooks/", env!("CARGO_PKG_VERSION")))
+            .header(ACCEPT, "*/*")
+            .header(CONTENT_TYPE, "application/json")
+            .header("webhook-id", id)
+            .header("webhook-signature", endpoint.signatures(id, &timestamp, body))
+            .header("webhook-timestamp", timestamp)
+            .body(body.to_owned())?;
+        let headers = request.headers_mut();
+        headers.extend(urls::login(url).map(|login| (AUTHORIZATION, login)));
+        headers.extend(proxy.and_then(|proxy| proxy.login.clone()).map(|login| (PROXY_AUTHORIZATION, login)));
+        headers.extend(endpoint.headers.iter().cloned());
+        Ok(request)
+    }
+
+    fn explain(&self, error: &(dyn Error + 'static)) -> Result<NoAnswer, NotSent> {
+        let causes: Vec<_> = std::iter::successors(Some(error), |error| (*error).source()).collect();
+        if let Some(refused) = causes.iter().find_map(|cause| cause.downcast_ref::<Refused>()) {
+            return Ok(NoAnswer::Refused(*refused));
+        }
+        let mut numbers = causes.iter().filter_map(|cause| cause.downcast_ref::<io::Error>()?.raw_os_error());
+        if numbers.any(|number| NO_DESCRIPTOR.contains(&number)) {
+            self.pool.close_idle();
+            let text = "it wasn't called, because this process has no free file descriptor; raise `ulimit -n`, or lower `Webhooks::max_connections`";
+            return Err(NotSent(text.to_owned()));
+        }
+        Ok(NoAnswer::Failed(format!("it can't be reached: {}", causes[causes.len() - 1])))
     }
 }
 

@@ -1,107 +1,82 @@
-//! The endpoints that the application supplies.
+//! One endpoint with its settings.
 
-use crate::{Secret, WebhookError};
-use outbox_core::{HandlerError, publish::Outgoing};
-use reqwest::Url;
-use std::{collections::BTreeMap, fmt, iter::once};
-use tokio::sync::Semaphore;
+use crate::{Secret, WebhookError, urls};
+use chrono::{DateTime, Utc};
+use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue};
+use outbox_core::spi::Rate;
+use std::{fmt, iter::once, time::Duration};
+use url::Url;
 
-/// How many calls of [`Endpoints`] run at once. A backlog would otherwise take all connections of the application's pool.
-const MAX_LOOKUPS: usize = 8;
+/// The longest timeout of one endpoint.
+pub(crate) const MAX_TIMEOUT: Duration = Duration::from_mins(5);
 
-/// Your endpoints, usually in your own tables. Their ids appear in rows and logs, and have 1 to 200 bytes.
+/// The most bytes that the headers of an endpoint have together. Many servers refuse more.
+const MAX_HEADER_BYTES: usize = 8 * 1024;
+
+/// The headers that each request has, and those that change how it is carried or read. So do all with one of the prefixes.
+const RESERVED: [&str; 10] = [
+    "accept",
+    "connection",
+    "expect",
+    "host",
+    "keep-alive",
+    "te",
+    "trailer",
+    "transfer-encoding",
+    "upgrade",
+    "user-agent",
+];
+const RESERVED_PREFIXES: [&str; 3] = ["content-", "proxy-", "webhook-"];
+
+/// Where requests go, how they are signed, and how they are sent.
 ///
-/// After an error, the relay calls the method again later. A `terminal` error makes a dead letter.
-pub trait Endpoints: Send + Sync + 'static {
-    /// The ids of the endpoints that get an event. Choose them by its name, headers or payload.
-    ///
-    /// # Errors
-    ///
-    /// Your own.
-    fn of_event(&self, event: &Outgoing) -> impl Future<Output = Result<Vec<String>, HandlerError>> + Send;
-
-    /// The endpoint as it is now; called before each request. Return `None` if it is deleted or disabled: **its requests are
-    /// then dropped.**
-    ///
-    /// # Errors
-    ///
-    /// Your own.
-    fn find(&self, id: &str) -> impl Future<Output = Result<Option<Endpoint>, HandlerError>> + Send;
-
-    /// The endpoint has answered `410 Gone`. Disable it, and tell its owner.
-    ///
-    /// # Errors
-    ///
-    /// Your own.
-    fn gone(&self, id: &str) -> impl Future<Output = Result<(), HandlerError>> + Send;
-}
-
-/// Fixed endpoints by their ids. Each gets all events, and none is ever disabled.
-impl Endpoints for BTreeMap<String, Endpoint> {
-    async fn of_event(&self, _: &Outgoing) -> Result<Vec<String>, HandlerError> {
-        Ok(self.keys().cloned().collect())
-    }
-
-    /// Another build may have the endpoint, so its requests aren't dropped.
-    async fn find(&self, id: &str) -> Result<Option<Endpoint>, HandlerError> {
-        self.get(id)
-            .cloned()
-            .map(Some)
-            .ok_or_else(|| HandlerError::unavailable("it isn't in the list of this build"))
-    }
-
-    async fn gone(&self, _: &str) -> Result<(), HandlerError> {
-        Ok(())
-    }
-}
-
-pub(crate) struct Lookups<E> {
-    pub(crate) endpoints: E,
-    slots: Semaphore,
-}
-
-impl<E> Lookups<E> {
-    pub(crate) fn new(endpoints: E) -> Self {
-        Self { endpoints, slots: Semaphore::new(MAX_LOOKUPS) }
-    }
-
-    /// Wait for it before each call of the endpoints.
-    pub(crate) async fn slot(&self) -> impl Sized + Send {
-        self.slots.acquire().await
-    }
-}
-
-/// Where requests go, and how they are signed.
+/// ```
+/// # let secret = outbox_webhooks::Secret::generate()?.expose();
+/// use outbox_webhooks::Endpoint;
+/// use std::time::Duration;
+///
+/// let endpoint = Endpoint::new("https://example.com/hooks", &secret)?
+///     .header("authorization", "Bearer 8f3a")?
+///     .timeout(Duration::from_secs(60))?
+///     .rate(10, Duration::from_secs(1))?;
+/// # Ok::<_, outbox_webhooks::WebhookError>(())
+/// ```
 #[derive(Clone)]
 pub struct Endpoint {
     pub(crate) url: Url,
     secret: Secret,
     earlier: Vec<Secret>,
+    pub(crate) headers: Vec<(HeaderName, HeaderValue)>,
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) rate: Option<Rate>,
+    pub(crate) watch: Option<Watch>,
+    pub(crate) is_disabled: bool,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Watch {
+    pub(crate) failing_since: Option<DateTime<Utc>>,
+    pub(crate) limit: Duration,
 }
 
 impl Endpoint {
-    /// Creates an endpoint from its URL and the text of its [`Secret`]. Call it also when a customer enters one.
+    /// Creates an endpoint from its URL and the text of its [`Secret`]. Make one also when a customer enters its settings, so that
+    /// they see the errors. [`Portal::check_url`](crate::Portal::check_url) checks more of the URL.
     ///
     /// # Errors
     ///
     /// If one of them is malformed.
     pub fn new(url: &str, secret: &str) -> Result<Self, WebhookError> {
-        let invalid = |problem: String| {
-            WebhookError(format!(
-                "the URL of a webhook is invalid: {problem}; write it like https://example.com/path"
-            ))
-        };
-        let url = Url::parse(url).map_err(|error| invalid(error.to_string()))?;
-        if !matches!(url.scheme(), "http" | "https") {
-            return Err(invalid("it has another scheme than https or http".to_owned()));
-        }
-        if has_unclear_login(&url) {
-            return Err(invalid(
-                "it isn't clear where its login ends; percent-encode the password, and an @ in the path"
-                    .to_owned(),
-            ));
-        }
-        Ok(Self { url, secret: secret.parse()?, earlier: Vec::new() })
+        Ok(Self {
+            url: urls::parse(url)?,
+            secret: secret.parse()?,
+            earlier: Vec::new(),
+            headers: Vec::new(),
+            timeout: None,
+            rate: None,
+            watch: None,
+            is_disabled: false,
+        })
     }
 
     /// Signs with one more secret. Pass the old one until the receiver has the new one.
@@ -112,6 +87,86 @@ impl Endpoint {
     pub fn also_sign_with(mut self, secret: &str) -> Result<Self, WebhookError> {
         self.earlier.push(secret.parse()?);
         Ok(self)
+    }
+
+    /// Adds a header to each request, for example the login of the endpoint. Its value appears in no row, log or error.
+    ///
+    /// # Errors
+    ///
+    /// If the request has that header already, if it would change how the request is carried, or if the value has anything but
+    /// printable ASCII, such as a line break. All headers together can have 8 KiB.
+    pub fn header(mut self, name: &str, value: &str) -> Result<Self, WebhookError> {
+        // A malformed name isn't shown, because it can be a whole line with its secret.
+        let name = HeaderName::try_from(name).map_err(|_| {
+            WebhookError("the name of a webhook's header is invalid; write it like X-Api-Key, without a colon or spaces".to_owned())
+        })?;
+        let invalid =
+            |problem: &str| WebhookError(format!("a webhook can't have the header {name}: {problem}"));
+        if RESERVED.contains(&name.as_str())
+            || RESERVED_PREFIXES.iter().any(|prefix| name.as_str().starts_with(prefix))
+        {
+            return Err(invalid("the sender of webhooks decides about it; remove it"));
+        }
+        if name == AUTHORIZATION && urls::login(&self.url).is_some() {
+            return Err(invalid("its URL has a login too; remove one of them"));
+        }
+        if self.headers.iter().any(|(earlier, _)| *earlier == name) {
+            return Err(invalid("it is given twice; remove one of them"));
+        }
+        let bytes: usize = self.headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+        if bytes + name.as_str().len() + value.len() > MAX_HEADER_BYTES {
+            return Err(invalid("its headers would have more than 8 KiB; shorten them"));
+        }
+        let is_printable = value.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic());
+        let mut value = (HeaderValue::from_str(value.trim()).ok().filter(|_| is_printable))
+            .ok_or_else(|| invalid("its value has a line break, or another character that isn't printable ASCII; remove that"))?;
+        value.set_sensitive(true);
+        self.headers.push((name, value));
+        Ok(self)
+    }
+
+    /// How long this endpoint can take to answer, instead of [`Webhooks::timeout`](crate::Webhooks::timeout).
+    ///
+    /// # Errors
+    ///
+    /// If it is zero, or more than 5 minutes.
+    pub fn timeout(self, limit: Duration) -> Result<Self, WebhookError> {
+        if limit.is_zero() || limit > MAX_TIMEOUT {
+            return Err(WebhookError(format!(
+                "the timeout of an endpoint must be more than zero and at most 5 min; it is {limit:?}"
+            )));
+        }
+        Ok(Self { timeout: Some(limit), ..self })
+    }
+
+    /// Sends this endpoint at most so many requests, from all relays together, at even intervals. After a pause, 4 % of them can
+    /// come at once, or those of 40 ms. Each request then costs two more statements.
+    ///
+    /// # Errors
+    ///
+    /// If `requests` is 0, or `per` isn't 1 ms to 24 h.
+    pub fn rate(self, requests: u32, per: Duration) -> Result<Self, WebhookError> {
+        if requests == 0 || !(Duration::from_millis(1)..=Duration::from_hours(24)).contains(&per) {
+            return Err(WebhookError(format!(
+                "the rate of an endpoint needs at least 1 request in 1 ms to 24 h; it is {requests} in {per:?}"
+            )));
+        }
+        Ok(Self { rate: Some(Rate::new(requests, per)), ..self })
+    }
+
+    /// Calls [`Endpoints::keeps_failing`](crate::Endpoints::keeps_failing) when no request has succeeded for `limit` since the first
+    /// failure. `failing_since` is what [`Endpoints::set_failing_since`](crate::Endpoints::set_failing_since) has stored.
+    #[must_use]
+    pub fn watch(self, failing_since: Option<DateTime<Utc>>, limit: Duration) -> Self {
+        Self { watch: Some(Watch { failing_since, limit }), ..self }
+    }
+
+    /// A disabled endpoint gets only test requests. The others wait, and are sent in their order within about a minute after it
+    /// is enabled. Those that reach [`give_up_after`](crate::Webhooks::give_up_after) become dead letters, which you can
+    /// [replay](crate::Requests::replay).
+    #[must_use]
+    pub fn disabled(self, is_disabled: bool) -> Self {
+        Self { is_disabled, ..self }
     }
 
     pub(crate) fn signatures(&self, id: &str, timestamp: &str, body: &str) -> String {
@@ -125,10 +180,4 @@ impl fmt::Debug for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Endpoint").field("host", &self.url.host_str()).finish_non_exhaustive()
     }
-}
-
-/// Whether a part of a password may have become the host. Requests would then go to the wrong server.
-pub(crate) fn has_unclear_login(url: &Url) -> bool {
-    let tail = [Some(url.path()), url.query(), url.fragment()];
-    !url.username().is_empty() && tail.into_iter().flatten().any(|part| part.contains('@'))
 }

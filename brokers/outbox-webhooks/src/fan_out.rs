@@ -1,6 +1,6 @@
 //! Stores a request for each endpoint of an event. From then on, each has its own order, retries and dead letter.
 
-use crate::{Endpoints, endpoint::Lookups, request};
+use crate::{Endpoints, lookups::Lookups, request};
 use futures_util::future::join_all;
 use outbox_core::{
     consume::{InboundStore, LocalPublisher},
@@ -24,16 +24,16 @@ impl<S: InboundStore, E> FanOut<S, E> {
 
 impl<S: InboundStore, E: Endpoints> Publisher for FanOut<S, E> {
     async fn publish(&self, event: Outgoing) -> Result<(), PublishError> {
-        let slot = self.lookups.slot().await;
-        let ids = self.lookups.endpoints.of_event(&event).await.map_err(|error| {
-            let text = format!("the endpoints of the event can't be found: {error}");
-            if error.class().is_final() {
-                PublishError::rejected(text)
-            } else {
-                PublishError::unavailable(text)
-            }
-        })?;
-        drop(slot);
+        let ids = self.lookups.call("of_event", self.lookups.endpoints.of_event(&event)).await.map_err(
+            |error| {
+                let text = format!("the endpoints of the event can't be found: {error}");
+                if error.class().is_final() {
+                    PublishError::rejected(text)
+                } else {
+                    PublishError::unavailable(text)
+                }
+            },
+        )?;
         let ids = Vec::from_iter(BTreeSet::from_iter(ids));
         if ids.iter().any(|id| id.is_empty() || id.len() > 200 || id.contains('\0')) {
             return Err(PublishError::rejected(

@@ -1,26 +1,40 @@
 #![doc = include_str!("../README.md")]
 
 mod addresses;
+mod attempt;
 mod client;
+mod connect;
+mod connection;
 mod endpoint;
+mod endpoints;
 mod fan_out;
+mod lookups;
+mod pool;
+mod portal;
 mod request;
+mod requests;
 mod secret;
 mod send;
+mod urls;
 
 pub use addresses::is_public;
-pub use endpoint::{Endpoint, Endpoints};
+pub use attempt::Attempt;
+pub use endpoint::Endpoint;
+pub use endpoints::Endpoints;
+pub use portal::Portal;
 pub use request::WebhookRequest;
+pub use requests::Requests;
 pub use secret::Secret;
 
 use client::Settings;
-use endpoint::Lookups;
 use fan_out::FanOut;
+use lookups::Lookups;
 use outbox_core::{
     MessageContext, RouterBuilder,
     consume::InboundStore,
     publish::{Outgoing, Publication, PublishError},
 };
+use pool::Pool;
 use send::Sender;
 use std::{fmt, net::IpAddr, sync::Arc, time::Duration};
 
@@ -30,14 +44,12 @@ pub const FAN_OUT: &str = "webhooks.fan-out";
 /// The id of the handler that sends the requests.
 pub const SEND: &str = "webhooks.send";
 
-/// What a call can take besides its request, for the queries of [`Endpoints`].
-const LOOKUP_TIME: Duration = Duration::from_secs(30);
-
 /// Sends events to the endpoints of your customers. An outbox has one of these.
 #[must_use]
 pub struct Webhooks<S, E> {
     publication: Publication<FanOut<S, E>>,
-    endpoints: Arc<Lookups<E>>,
+    store: S,
+    lookups: Arc<Lookups<E>>,
     settings: Settings,
     give_up_after: Duration,
 }
@@ -45,11 +57,13 @@ pub struct Webhooks<S, E> {
 impl<S: InboundStore, E: Endpoints> Webhooks<S, E> {
     /// Creates webhooks for no event yet. `store` is a clone of the relay's.
     pub fn new(store: S, endpoints: E) -> Self {
-        let endpoints = Arc::new(Lookups::new(endpoints));
-        let publication = Publication::new(FAN_OUT, FanOut::new(store, endpoints.clone())).to("webhooks");
+        let lookups = Arc::new(Lookups::new(endpoints));
+        let publication =
+            Publication::new(FAN_OUT, FanOut::new(store.clone(), lookups.clone())).to("webhooks");
         Self {
             publication,
-            endpoints,
+            store,
+            lookups,
             settings: Settings::default(),
             give_up_after: Duration::from_hours(72),
         }
@@ -69,15 +83,29 @@ impl<S: InboundStore, E: Endpoints> Webhooks<S, E> {
         Self { publication: self.publication.encode(encode), ..self }
     }
 
-    /// How long an endpoint can take to answer; default 15 s.
+    /// How long an endpoint can take to answer, unless it has [its own limit](Endpoint::timeout); default 15 s.
     pub fn timeout(mut self, limit: Duration) -> Self {
         self.settings.timeout = limit;
         self
     }
 
     /// A request that fails, or waits for an endpoint that is down, when it is older than this becomes a dead letter; default three days.
+    /// A replay starts that time anew.
     pub fn give_up_after(self, age: Duration) -> Self {
         Self { give_up_after: age, ..self }
+    }
+
+    /// How many connections can be open to all endpoints together, idle ones included; default 256. Each takes a file descriptor.
+    /// Further requests wait. One endpoint gets at most half of them.
+    pub fn max_connections(mut self, connections: usize) -> Self {
+        self.settings.pool = Pool::new(connections);
+        self
+    }
+
+    /// Refuses URLs that don't begin with `https://`: in [`Portal::check_url`], and for each request, which becomes a dead letter.
+    pub fn https_only(mut self) -> Self {
+        self.settings.https_only = true;
+        self
     }
 
     /// Allows these addresses besides the [public](is_public) ones, for example `|address| address.is_loopback()` in a test.
@@ -99,6 +127,15 @@ impl<S: InboundStore, E: Endpoints> Webhooks<S, E> {
         self
     }
 
+    /// Returns what your pages need to check URLs and to send test requests. It has the settings so far, so call it after them.
+    ///
+    /// # Errors
+    ///
+    /// As [`add_to`](Self::add_to).
+    pub fn portal(&self) -> Result<Portal<E>, WebhookError> {
+        Ok(Portal { client: Arc::new(self.settings.client()?), lookups: self.lookups.clone() })
+    }
+
     /// Adds the publication [`FAN_OUT`] and the handler [`SEND`] to a router.
     ///
     /// # Errors
@@ -106,9 +143,9 @@ impl<S: InboundStore, E: Endpoints> Webhooks<S, E> {
     /// If a setting is invalid, or the system has no certificate authorities.
     #[track_caller]
     pub fn add_to(self, router: RouterBuilder) -> Result<RouterBuilder, WebhookError> {
-        let Self { publication, endpoints, settings, give_up_after } = self;
-        let limit = settings.timeout.saturating_add(LOOKUP_TIME);
-        let sender = Arc::new(Sender { client: settings.client()?, endpoints });
+        let Self { publication, store, lookups, settings, give_up_after } = self;
+        let sender = Arc::new(Sender { store, client: settings.client()?, lookups });
+        let limit = send::time_limit(settings.timeout);
         let send = move |_: WebhookRequest, message: MessageContext| sender.clone().send(message);
         Ok(router
             .publish(publication)
@@ -126,7 +163,7 @@ impl<S, E> fmt::Debug for Webhooks<S, E> {
     }
 }
 
-/// A secret, a URL or a setting is invalid. The text contains neither secrets nor URLs.
+/// A secret, a URL or a setting is invalid, or a test can't be sent. The text contains neither secrets nor URLs.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct WebhookError(String);

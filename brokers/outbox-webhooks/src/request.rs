@@ -12,7 +12,7 @@ use std::time::Duration;
 /// The headers of the row: the ids of the endpoint and of the event, the event's name, and when the row was made.
 pub(crate) const ENDPOINT: &str = "webhook-endpoint";
 pub(crate) const ID: &str = "webhook-id";
-const EVENT: &str = "webhook-event";
+pub(crate) const EVENT: &str = "webhook-event";
 const SINCE: &str = "webhook-since";
 
 /// The event `outbox.webhook`: a request to one endpoint. Name it to give requests their own retry policy.
@@ -75,4 +75,10 @@ pub(crate) fn body(row: &MessageContext) -> String {
         json!(row.header(EVENT)),
         row.payload()
     )
+}
+
+/// The body of a test request.
+pub(crate) fn test_body(event: &str, data: &serde_json::Value) -> String {
+    let timestamp = Utc::now().to_rfc3339_opts(SecondsFormat::Micros, true);
+    format!("{{\"type\":{},\"timestamp\":\"{timestamp}\",\"data\":{data}}}", json!(event))
 }

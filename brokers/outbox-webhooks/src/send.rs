@@ -1,20 +1,34 @@
-//! Sends one request, and decides by its answer.
+//! Sends one stored request: finds its endpoint, waits for its rate, posts it, tells the application, and decides by the answer.
 
 use crate::{
-    Endpoints,
-    client::{Answer, Client, NoAnswer},
-    endpoint::Lookups,
+    Attempt, Endpoint, Endpoints, SEND,
+    client::{Answer, CONNECTION_WAIT, Client, Message, NoAnswer, NotSent},
+    endpoint::{MAX_TIMEOUT, Watch},
+    lookups::{LOOKUP_TIME, Lookups},
     request,
 };
-use outbox_core::{ErrorClass, HandlerError, MessageContext};
+use outbox_core::{
+    ErrorClass, HandlerError, MessageContext, MessageId, OutboxStore,
+    spi::{PermitRequest, Rate, STORE_TIMEOUT, with_time_limit},
+};
 use std::{sync::Arc, time::Duration};
+use tokio::time::{Instant, sleep};
 
-pub(crate) struct Sender<E> {
-    pub(crate) client: Client,
-    pub(crate) endpoints: Arc<Lookups<E>>,
+/// How long a request waits in memory for the rate of its endpoint. For longer times, it waits in the table.
+const RATE_WAIT: Duration = Duration::from_secs(10);
+
+/// The time limit of a call, which none reaches, because each of its steps has its own.
+pub(crate) fn time_limit(timeout: Duration) -> Duration {
+    timeout.max(MAX_TIMEOUT) + RATE_WAIT + STORE_TIMEOUT + CONNECTION_WAIT + 5 * LOOKUP_TIME
 }
 
-impl<E: Endpoints> Sender<E> {
+pub(crate) struct Sender<S, E> {
+    pub(crate) store: S,
+    pub(crate) client: Client,
+    pub(crate) lookups: Arc<Lookups<E>>,
+}
+
+impl<S: OutboxStore, E: Endpoints> Sender<S, E> {
     pub(crate) async fn send(self: Arc<Self>, row: MessageContext) -> Result<(), HandlerError> {
         let (Some(endpoint), Some(id)) = (row.header(request::ENDPOINT), row.header(request::ID)) else {
             return Err(HandlerError::terminal("the row lacks the headers of a webhook"));
@@ -29,43 +43,88 @@ impl<E: Endpoints> Sender<E> {
         Err(error.delay().into_iter().fold(named, HandlerError::retry_after))
     }
 
-    async fn try_once(&self, row: &MessageContext, endpoint: &str, id: &str) -> Result<(), HandlerError> {
-        let slot = self.endpoints.slot().await;
-        let Some(found) = self.endpoints.endpoints.find(endpoint).await? else {
+    async fn try_once(&self, row: &MessageContext, to: &str, id: &str) -> Result<(), HandlerError> {
+        let Some(endpoint) = self.lookups.find(to).await? else {
             tracing::info!(
-                endpoint,
+                endpoint = to,
                 webhook_id = id,
-                "the endpoint is deleted or disabled, so its request is dropped"
+                "the endpoint is deleted, so its request is dropped"
             );
             return Ok(());
         };
-        drop(slot);
-        let Answer { status, retry_after } = match self.client.post(&found, id, request::body(row)).await {
-            Ok(answer) => answer,
-            Err(NoAnswer::Refused(text)) => return Err(HandlerError::terminal(text)),
-            Err(NoAnswer::Failed(text)) => return Err(HandlerError::unavailable(text)),
-        };
-        let text = format!("it answered {status}");
-        let error = match status.as_u16() {
+        if endpoint.is_disabled {
+            return Err(HandlerError::unavailable("it is disabled, so its requests wait"));
+        }
+        if let Some(rate) = endpoint.rate {
+            self.take_permit(to, rate).await?;
+        }
+        let message = Message { to, id, body: &request::body(row) };
+        let sent = self.client.post(&endpoint, message).await;
+        let sent = sent.map_err(|NotSent(text)| HandlerError::unavailable(text))?;
+        let attempt = Attempt::of(message, row.header(request::EVENT).unwrap_or_default(), &sent);
+        self.lookups.attempted(&attempt).await;
+        self.watch(&endpoint, &attempt).await;
+        match sent.result {
+            Ok(answer) => self.decide(row, to, &answer).await,
+            Err(NoAnswer::Refused(refused)) => Err(HandlerError::terminal(refused)),
+            Err(NoAnswer::Failed(text)) => Err(HandlerError::unavailable(text)),
+        }
+    }
+
+    /// All relays take the permits of an endpoint from the store.
+    async fn take_permit(&self, endpoint: &str, rate: Rate) -> Result<(), HandlerError> {
+        // An id can be too long for the store's names.
+        let name = format!("{SEND}/{}", MessageId::from_name(endpoint));
+        let (request, started) =
+            (PermitRequest { handler: &name, rate, wanted: 1, now: None }, Instant::now());
+        loop {
+            let permits = with_time_limit(STORE_TIMEOUT, self.store.take_permits(&request)).await;
+            let permits = permits.map_err(HandlerError::unavailable)?;
+            if permits.taken > 0 {
+                return Ok(());
+            }
+            if started.elapsed() + permits.next > RATE_WAIT {
+                return Err(HandlerError::unavailable("it wasn't called, because its rate is used up")
+                    .retry_after(permits.next));
+            }
+            sleep(permits.next).await;
+        }
+    }
+
+    /// Tells the application when a watched endpoint begins to fail, works again, or has failed for its time.
+    async fn watch(&self, endpoint: &Endpoint, attempt: &Attempt) {
+        let Some(Watch { failing_since, limit }) = endpoint.watch else { return };
+        let (id, endpoints) = (&*attempt.endpoint, &self.lookups.endpoints);
+        let since = attempt.error.as_ref().map(|_| failing_since.unwrap_or(attempt.at));
+        if since != failing_since {
+            self.lookups.tell("set_failing_since", id, endpoints.set_failing_since(id, since)).await;
+        }
+        if since.is_some_and(|since| (attempt.at - since).to_std().unwrap_or_default() >= limit) {
+            self.lookups.tell("keeps_failing", id, endpoints.keeps_failing(attempt)).await;
+        }
+    }
+
+    async fn decide(
+        &self,
+        row: &MessageContext,
+        endpoint: &str,
+        answer: &Answer,
+    ) -> Result<(), HandlerError> {
+        let (text, retry_after) = (answer.problem(), answer.retry_after.into_iter());
+        let error = match answer.status.as_u16() {
             200..300 => return Ok(()),
             410 => {
-                let _slot = self.endpoints.slot().await;
-                self.endpoints.endpoints.gone(endpoint).await?;
+                self.lookups.call("gone", self.lookups.endpoints.gone(endpoint)).await?;
                 HandlerError::terminal(text)
             }
             // A gateway also answers 502 or 504 for one request that its server can't handle, so these need that request's backoff.
             429 | 503 => {
-                return Err(retry_after
-                    .into_iter()
-                    .fold(HandlerError::unavailable(text), HandlerError::retry_after));
-            }
-            300..400 => {
-                HandlerError::transient(format!("{text}, and redirects aren't followed; correct its URL"))
+                return Err(retry_after.fold(HandlerError::unavailable(text), HandlerError::retry_after));
             }
             _ => HandlerError::transient(text),
         };
         // With short waits, an endpoint could use up all attempts of a request in minutes.
         let backoff = Duration::from_secs(1 << row.attempt().min(12)).min(Duration::from_hours(1));
-        Err(retry_after.into_iter().fold(error, |error, delay| error.retry_after(delay.max(backoff))))
+        Err(retry_after.fold(error, |error, delay| error.retry_after(delay.max(backoff))))
     }
 }

@@ -36,7 +36,7 @@ async fn the_status_decides_whether_a_request_is_done_waits_or_uses_an_attempt()
     let rows = try_once(&store, local(&store, table.clone())).await;
     assert_eq!(cases.map(|(code, _)| (code, (rows[code].status, rows[code].attempts))), cases);
     assert!(server.of("200").is_empty(), "no redirect is followed");
-    assert!(!table.0.lock().unwrap().contains_key("410"));
+    assert!(!table.lock().rows.contains_key("410"));
     assert_eq!(
         rows["404"].last_error.as_ref().unwrap().1,
         "endpoint \"404\": it answered 404 Not Found [tenant \"404\" of webhooks.send]"

@@ -2,7 +2,13 @@
 
 mod addresses;
 mod answers;
+mod connections;
+#[path = "../../../brokers/outbox-webhooks/examples/send_webhooks/main.rs"]
+mod example;
 mod lookups;
+mod repairs;
+mod settings;
+mod table;
 
 use axum::{
     extract::Path,
@@ -10,8 +16,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use outbox_core::{
-    Envelope, HandlerError, OutboxRow, Relay, RelayConfig, Router, Status, consume::InboundStore,
-    publish::Outgoing, testing::MemoryStore,
+    Envelope, OutboxRow, Relay, RelayConfig, Router, Status, consume::InboundStore, testing::MemoryStore,
 };
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
@@ -24,50 +29,17 @@ use outbox_tests::{
     subject::append,
     wait::until,
 };
-use outbox_webhooks::{Endpoint, Endpoints, Secret, Webhooks};
+use outbox_webhooks::{Endpoint, Secret, Webhooks};
 use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex},
     time::Duration,
 };
+use table::Table;
 
 const SECRET: &str = "whsec_b25lIHNlY3JldCBvZiB0aGUgdGVzdHMgMQ==";
 const TOKEN: &str = "token-in-the-url";
-
-/// The table of an application: the URL and the secrets of each id.
-#[derive(Clone, Default)]
-struct Table(Arc<Mutex<BTreeMap<String, Row>>>);
-
-type Row = (String, Vec<String>);
-
-impl Table {
-    fn with(self, id: &str, url: &str, secrets: &[&str]) -> Self {
-        let secrets = secrets.iter().map(|secret| (*secret).to_owned()).collect();
-        self.0.lock().unwrap().insert(id.to_owned(), (url.to_owned(), secrets));
-        self
-    }
-}
-
-impl Endpoints for Table {
-    async fn of_event(&self, _: &Outgoing) -> Result<Vec<String>, HandlerError> {
-        Ok(self.0.lock().unwrap().keys().cloned().collect())
-    }
-
-    async fn find(&self, id: &str) -> Result<Option<Endpoint>, HandlerError> {
-        let Some((url, secrets)) = self.0.lock().unwrap().get(id).cloned() else { return Ok(None) };
-        Ok(Some(
-            secrets[1..]
-                .iter()
-                .try_fold(Endpoint::new(&url, &secrets[0])?, |endpoint, old| endpoint.also_sign_with(old))?,
-        ))
-    }
-
-    async fn gone(&self, id: &str) -> Result<(), HandlerError> {
-        self.0.lock().unwrap().remove(id);
-        Ok(())
-    }
-}
 
 #[derive(Clone)]
 struct Request {
@@ -205,6 +177,11 @@ async fn each_endpoint_gets_each_event_once_and_in_order_while_another_one_fails
     assert_eq!((first.json(), first.headers.get("private")), (expected, None));
 }
 
+#[test]
+fn the_example_repairs_an_endpoint() {
+    example::main().unwrap();
+}
+
 #[tokio::test]
 async fn a_repeated_fan_out_stores_no_second_request() {
     let (server, event) = (Server::start(|_, _| status(200)).await, numbered(1));
@@ -224,7 +201,8 @@ async fn many_endpoints_that_hang_keep_no_event_from_another_one() {
         Envelope::new(&OrderNumbered { number }).unwrap().with_aggregate("order", &number.to_string())
     };
     let store = stored(&(0..20).map(event).collect::<Vec<_>>());
-    let webhooks = local(&store, server.table(&names.iter().map(String::as_str).collect::<Vec<_>>()));
+    let webhooks = local(&store, server.table(&names.iter().map(String::as_str).collect::<Vec<_>>()))
+        .max_connections(320);
     let running =
         tokio::spawn(relay(&store, webhooks.timeout(Duration::from_hours(1))).run(std::future::pending()));
     until("one has all", || async { server.of("works").len() == 20 && server.of("hangs-19").len() >= 8 })
@@ -269,6 +247,7 @@ fn malformed_secrets_and_settings_are_errors_that_do_not_show_them() {
         (webhooks().trust("x"), "no valid certificates"),
         (webhooks().proxy("user:QUJD@"), "proxy"),
         (webhooks().timeout(Duration::ZERO), "timeout"),
+        (webhooks().max_connections(0), "at least 1"),
     ] {
         let error = webhooks.add_to(Router::builder()).unwrap_err().to_string();
         assert!(error.contains(expected) && !error.contains("QUJD"), "{error}");

@@ -55,8 +55,8 @@ fn no_library_enables_a_feature_that_is_the_choice_of_the_application() {
         "mock",
     ];
     for (package, dependency) in dependencies().into_iter().filter(|(package, _)| package != "outbox-cli") {
-        // Webhooks need HTTPS, from a client whose connections they control.
-        if package == "outbox-webhooks" && ["reqwest", "rustls"].contains(&text(&dependency["name"])) {
+        // Webhooks need HTTPS. The features of rustls change no client that chooses its own provider.
+        if package == "outbox-webhooks" && dependency["name"] == "rustls" {
             continue;
         }
         for feature in dependency["features"].as_array().unwrap().iter().map(text) {

@@ -102,7 +102,8 @@ fn the_application_clock_is_read_in_few_places() {
     assert_eq!(
         found,
         [
-            // The time of a signature, and the age of a request.
+            // The times of an attempt and of a signature, and the age of a request.
+            "brokers/outbox-webhooks/src/attempt.rs",
             "brokers/outbox-webhooks/src/client.rs",
             "brokers/outbox-webhooks/src/request.rs",
             // An operator's "two hours ago".

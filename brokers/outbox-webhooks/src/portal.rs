@@ -1,0 +1,70 @@
+//! What the pages of an application need when customers set up their endpoints.
+
+use crate::{
+    Attempt, Endpoints, WebhookError,
+    client::{Client, Message, NotSent},
+    lookups::Lookups,
+    request, urls,
+};
+use outbox_core::MessageId;
+use std::{fmt, sync::Arc};
+
+/// Checks URLs and sends test requests, from [`Webhooks::portal`](crate::Webhooks::portal). It needs no relay, and is cheap to clone.
+pub struct Portal<E> {
+    pub(crate) client: Arc<Client>,
+    pub(crate) lookups: Arc<Lookups<E>>,
+}
+
+impl<E: Endpoints> Portal<E> {
+    /// Checks a URL that a customer has entered: its form, that it has `https` if [that is demanded](crate::Webhooks::https_only),
+    /// and that its host has an allowed address. It doesn't connect. With a proxy, it doesn't look up names.
+    ///
+    /// Each request checks the URL again, because a name can point elsewhere later.
+    ///
+    /// # Errors
+    ///
+    /// What is wrong, in words for the customer.
+    pub async fn check_url(&self, url: &str) -> Result<(), WebhookError> {
+        let checked = self.client.check(&urls::parse(url)?).await;
+        checked.map_err(|problem| {
+            WebhookError(format!("the URL of a webhook can't be used: {}", problem.for_customers()))
+        })
+    }
+
+    /// Sends a signed request with this `type` and `data` now, also to a disabled or paused endpoint, and whatever its rate. The
+    /// request isn't stored or repeated, and its answer changes nothing. [`Endpoints::attempted`] gets it too.
+    ///
+    /// # Errors
+    ///
+    /// If the endpoint isn't found, or this process has no connection to spare. A failure of the endpoint is in the [`Attempt`].
+    pub async fn send_test(
+        &self,
+        endpoint: &str,
+        event: &str,
+        data: &serde_json::Value,
+    ) -> Result<Attempt, WebhookError> {
+        let failed = |problem: &dyn fmt::Display| {
+            WebhookError(format!("cannot send a test to endpoint {endpoint:?}: {problem}"))
+        };
+        let found = self.lookups.find(endpoint).await.map_err(|error| failed(&error))?;
+        let found = found.ok_or_else(|| failed(&"`Endpoints::find` has no endpoint with this id"))?;
+        let (id, body) = (MessageId::new().to_string(), request::test_body(event, data));
+        let message = Message { to: endpoint, id: &id, body: &body };
+        let sent = self.client.post(&found, message).await.map_err(|NotSent(text)| failed(&text))?;
+        let attempt = Attempt { is_test: true, ..Attempt::of(message, event, &sent) };
+        self.lookups.attempted(&attempt).await;
+        Ok(attempt)
+    }
+}
+
+impl<E> Clone for Portal<E> {
+    fn clone(&self) -> Self {
+        Self { client: self.client.clone(), lookups: self.lookups.clone() }
+    }
+}
+
+impl<E> fmt::Debug for Portal<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Portal").finish_non_exhaustive()
+    }
+}

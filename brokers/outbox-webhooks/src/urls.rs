@@ -1,0 +1,71 @@
+//! Reads the URLs of endpoints and proxies. No error contains one, because many have a token.
+
+use crate::WebhookError;
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use hyper::{Uri, header::HeaderValue, http::uri::InvalidUri};
+use percent_encoding::percent_decode_str;
+use std::net::IpAddr;
+use url::{Host, Position, Url};
+
+pub(crate) fn parse(text: &str) -> Result<Url, WebhookError> {
+    let url = Url::parse(text).map_err(invalid)?;
+    if !matches!(url.scheme(), "http" | "https") {
+        return Err(invalid("it has another scheme than https or http"));
+    }
+    // A part of the password may have become the host. Requests would then go to the wrong server.
+    let tail = [Some(url.path()), url.query(), url.fragment()];
+    if !url.username().is_empty() && tail.into_iter().flatten().any(|part| part.contains('@')) {
+        return Err(invalid(
+            "it isn't clear where its login ends; percent-encode the password, and an @ in the path",
+        ));
+    }
+    whole(&url).map_err(invalid)?;
+    Ok(url)
+}
+
+pub(crate) fn invalid(problem: impl std::fmt::Display) -> WebhookError {
+    WebhookError(format!(
+        "the URL of a webhook is invalid: {problem}; write it like https://example.com/path"
+    ))
+}
+
+/// The host, with the port unless it is the usual one.
+pub(crate) fn authority(url: &Url) -> &str {
+    &url[Position::BeforeHost..Position::AfterPort]
+}
+
+/// The scheme, the host and the port.
+pub(crate) fn server(url: &Url) -> Result<Uri, InvalidUri> {
+    format!("{}://{}", url.scheme(), authority(url)).parse()
+}
+
+/// The path and the query.
+pub(crate) fn path(url: &Url) -> Result<Uri, InvalidUri> {
+    url[Position::BeforePath..Position::AfterQuery].parse()
+}
+
+/// Everything except the login and the fragment, as a proxy needs it.
+pub(crate) fn whole(url: &Url) -> Result<Uri, InvalidUri> {
+    format!("{}://{}", url.scheme(), &url[Position::BeforeHost..Position::AfterQuery]).parse()
+}
+
+/// The host if it is an address. The parser has turned other spellings, such as `0x7f.1`, into the usual one.
+pub(crate) fn address(url: &Url) -> Option<IpAddr> {
+    match url.host()? {
+        Host::Ipv4(address) => Some(address.into()),
+        Host::Ipv6(address) => Some(address.into()),
+        Host::Domain(_) => None,
+    }
+}
+
+/// The login as the value of a header.
+pub(crate) fn login(url: &Url) -> Option<HeaderValue> {
+    if url.username().is_empty() && url.password().is_none() {
+        return None;
+    }
+    let text = format!("{}:{}", url.username(), url.password().unwrap_or_default());
+    let encoded = BASE64_STANDARD.encode(percent_decode_str(&text).collect::<Vec<_>>());
+    let mut value = HeaderValue::try_from(format!("Basic {encoded}")).ok()?;
+    value.set_sensitive(true);
+    Some(value)
+}

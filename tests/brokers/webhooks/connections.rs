@@ -1,0 +1,201 @@
+//! Connections are limited, used again, and made through proxies.
+
+use super::{SECRET, Server, Table, local, relay, status, stored, try_once};
+use outbox_core::{Envelope, Status};
+use outbox_tests::{events::OrderNumbered, receiving::numbered, running::Running, wait::until};
+use std::{
+    fs::File,
+    io::{ErrorKind, Read, Write},
+    net::{TcpListener, TcpStream},
+    process::Command,
+    sync::{Arc, Mutex, Weak},
+    time::Duration,
+};
+
+#[derive(Default)]
+struct Counts {
+    accepted: usize,
+    open: usize,
+    most_open: usize,
+    answered: usize,
+}
+
+/// Servers on several ports that count their connections. They run until this is dropped.
+struct Servers {
+    urls: Vec<String>,
+    counts: Arc<Mutex<Counts>>,
+}
+
+impl Servers {
+    /// They answer once `hold` connections have been open at once. Each is closed without an answer at its request `fatal`.
+    fn start(ports: usize, hold: usize, fatal: usize) -> Self {
+        let listeners: Vec<_> = (0..ports).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
+        let urls =
+            listeners.iter().map(|listener| format!("http://{}", listener.local_addr().unwrap())).collect();
+        let counts = Arc::default();
+        let shared = Arc::downgrade(&counts);
+        std::thread::spawn(move || serve(&listeners, &shared, hold, fatal));
+        Self { urls, counts }
+    }
+
+    fn table(&self, endpoints: usize) -> Table {
+        let urls = self.urls.iter().cycle().take(endpoints).enumerate();
+        urls.fold(Table::default(), |table, (id, url)| table.with(&id.to_string(), url, &[SECRET]))
+    }
+
+    fn count(&self, of: fn(&Counts) -> usize) -> usize {
+        of(&self.counts.lock().unwrap())
+    }
+}
+
+/// It accepts first, and then looks which connections are still open. So all that it counts were open at one instant.
+fn serve(listeners: &[TcpListener], counts: &Weak<Mutex<Counts>>, hold: usize, fatal: usize) {
+    let mut open: Vec<(TcpStream, Vec<u8>, usize)> = Vec::new();
+    while let Some(counts) = counts.upgrade() {
+        let mut counts = counts.lock().unwrap();
+        for listener in listeners {
+            listener.set_nonblocking(true).unwrap();
+            while let Ok((stream, _)) = listener.accept() {
+                stream.set_nonblocking(true).unwrap();
+                open.push((stream, Vec::new(), 0));
+                counts.accepted += 1;
+            }
+        }
+        open.retain_mut(|(stream, read, _)| {
+            stream.read_to_end(read).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+        });
+        (counts.open, counts.most_open) = (open.len(), counts.most_open.max(open.len()));
+        open.retain_mut(|(stream, read, requests)| {
+            if counts.most_open >= hold && read.ends_with(b"}}") {
+                read.clear();
+                *requests += 1;
+                if *requests == fatal {
+                    return false;
+                }
+                stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok").unwrap();
+                counts.answered += 1;
+            }
+            true
+        });
+        drop(counts);
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
+#[tokio::test]
+async fn all_endpoints_together_have_few_connections_idle_ones_included() {
+    let (servers, store) = (Servers::start(40, 16, usize::MAX), stored(&[numbered(1)]));
+    let running = Running::start(relay(&store, local(&store, servers.table(300)).max_connections(16)));
+    until("all are sent", || async {
+        store.rows().iter().filter(|row| row.status == Status::Dispatched).count() == 301
+    })
+    .await;
+    assert_eq!(
+        (servers.count(|counts| counts.most_open), servers.count(|counts| counts.answered)),
+        (16, 300)
+    );
+    assert!(store.history().is_empty() && store.rows().iter().all(|row| row.attempts == 1));
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(31)).await;
+    tokio::time::resume();
+    until("the idle ones are closed", || async { servers.count(|counts| counts.open) == 0 }).await;
+    running.stop().await;
+}
+
+#[tokio::test]
+async fn a_connection_is_used_again_and_replaced_when_its_server_has_closed_it() {
+    let (servers, store) = (Servers::start(1, 0, 4), stored(&(0..9).map(numbered).collect::<Vec<_>>()));
+    let running = Running::start(relay(&store, local(&store, servers.table(1))));
+    until("all are sent", || async { servers.count(|counts| counts.answered) == 9 }).await;
+    running.stop().await;
+    assert!(store.rows().iter().all(|row| row.attempts == 1 && row.last_error.is_none()));
+    assert!((3..9).contains(&servers.count(|counts| counts.accepted)));
+}
+
+#[tokio::test]
+async fn endpoints_that_hang_leave_connections_for_another_one() {
+    let server = Server::start(|endpoint, _| status(200).filter(|_| endpoint == "works")).await;
+    let event = |number: u32| {
+        Envelope::new(&OrderNumbered { number }).unwrap().with_aggregate("order", &number.to_string())
+    };
+    let store = stored(&(0..8).map(event).collect::<Vec<_>>());
+    let webhooks = local(&store, server.table(&["a", "b", "works"])).max_connections(8);
+    let running =
+        tokio::spawn(relay(&store, webhooks.timeout(Duration::from_hours(1))).run(std::future::pending()));
+    let hanging = || server.of("a").len() + server.of("b").len();
+    until("two hang", || async { hanging() >= 6 && server.of("works").len() == 8 }).await;
+    store.append_envelopes(&[event(8)]).unwrap();
+    until("the other one has the next event", || async { server.of("works").len() == 9 }).await;
+    assert_eq!(hanging(), 6);
+    running.abort();
+}
+
+/// It runs in a process of its own, which can have few files.
+#[tokio::test]
+async fn a_process_without_descriptors_does_not_blame_the_endpoint() {
+    if std::env::var_os("FEW_FILES").is_some() {
+        use_up_all_descriptors().await;
+    } else {
+        let test = "webhooks::connections::a_process_without_descriptors_does_not_blame_the_endpoint";
+        let mut limited = Command::new("sh");
+        limited
+            .args(["-c", r#"ulimit -n 64 && exec "$0" --exact "$1""#])
+            .arg(std::env::current_exe().unwrap())
+            .arg(test);
+        let output = String::from_utf8(limited.env("FEW_FILES", "1").output().unwrap().stdout).unwrap();
+        assert!(output.contains("1 passed"), "{output}");
+    }
+}
+
+async fn use_up_all_descriptors() {
+    let (server, store) = (Server::start(|_, _| status(200)).await, stored(&[numbered(1)]));
+    let table = server.table(&["address"]).with(
+        "name",
+        &server.url("name").replace("127.0.0.1", "localhost"),
+        &[SECRET],
+    );
+    let relay = relay(&store, local(&store, table.clone()));
+    let files: Vec<_> = std::iter::from_fn(|| File::open("/dev/null").ok()).collect();
+    relay.pass().await.unwrap();
+    relay.pass().await.unwrap();
+    drop(files);
+    for row in &store.rows()[1..] {
+        let error = &row.last_error.as_ref().unwrap().1;
+        assert!(error.contains("this process has no free file descriptor") && row.attempts == 0, "{error}");
+    }
+    assert_eq!((store.rows().len(), table.attempts()), (3, vec![]));
+}
+
+#[tokio::test]
+async fn logins_in_urls_become_headers_and_https_goes_through_a_tunnel() {
+    let (proxy, store) = (Server::start(|_, _| status(200)).await, stored(&[numbered(1)]));
+    let table = Table::default().with("a", "http://ann:p%40ss@customer.invalid:81/a?b#c", &[SECRET]);
+    let address = format!("http://ben:secret@127.0.0.1:{}", proxy.port);
+    try_once(&store, local(&store, table).proxy(&address)).await;
+    let headers = &proxy.of("a")[0].headers;
+    let headers =
+        ["host", "authorization", "proxy-authorization"].map(|name| headers[name].to_str().unwrap());
+    assert_eq!(headers, ["customer.invalid:81", "Basic YW5uOnBAc3M=", "Basic YmVuOnNlY3JldA=="]);
+
+    let (proxy, store) = (TcpListener::bind("127.0.0.1:0").unwrap(), stored(&[numbered(1)]));
+    let address = format!("http://ben:secret@{}", proxy.local_addr().unwrap());
+    let seen = std::thread::spawn(move || {
+        let (mut stream, mut head) = (proxy.accept().unwrap().0, Vec::new());
+        while !head.ends_with(b"\r\n\r\n") {
+            head.push(0);
+            stream.read_exact(std::slice::from_mut(head.last_mut().unwrap())).unwrap();
+        }
+        stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").unwrap();
+        let mut first = [0];
+        stream.read_exact(&mut first).unwrap();
+        (String::from_utf8(head).unwrap(), first)
+    });
+    let table = Table::default().with("a", "https://customer.invalid/token", &[SECRET]);
+    try_once(&store, local(&store, table).proxy(&address)).await;
+    let (head, first) = seen.join().unwrap();
+    assert!(
+        head.starts_with("CONNECT customer.invalid:443 ") && head.contains("Basic YmVuOnNlY3JldA=="),
+        "{head}"
+    );
+    assert_eq!(first, [22], "a handshake of TLS follows");
+}
