@@ -15,6 +15,7 @@ mod request;
 mod requests;
 mod secret;
 mod send;
+mod turns;
 mod urls;
 
 pub use addresses::is_public;
@@ -37,6 +38,7 @@ use outbox_core::{
 use pool::Pool;
 use send::Sender;
 use std::{fmt, net::IpAddr, sync::Arc, time::Duration};
+use turns::Turns;
 
 /// The id of the publication that stores a request for each endpoint of an event.
 pub const FAN_OUT: &str = "webhooks.fan-out";
@@ -144,7 +146,7 @@ impl<S: InboundStore, E: Endpoints> Webhooks<S, E> {
     #[track_caller]
     pub fn add_to(self, router: RouterBuilder) -> Result<RouterBuilder, WebhookError> {
         let Self { publication, store, lookups, settings, give_up_after } = self;
-        let sender = Arc::new(Sender { store, client: settings.client()?, lookups });
+        let sender = Arc::new(Sender { store, client: settings.client()?, lookups, rated: Turns::default() });
         let limit = send::time_limit(settings.timeout);
         let send = move |_: WebhookRequest, message: MessageContext| sender.clone().send(message);
         Ok(router

@@ -2,14 +2,14 @@
 //!
 //! Each request holds a [`Place`] while it has a connection. Idle connections fill the places that are free.
 
-use crate::connection::Connection;
+use crate::{connection::Connection, turns::Turns};
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::VecDeque,
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::Duration,
 };
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
+    sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore},
     task::JoinHandle,
     time::{Instant, sleep_until},
 };
@@ -21,6 +21,8 @@ const IDLE_TIME: Duration = Duration::from_secs(30);
 pub(crate) struct Pool {
     pub(crate) limit: usize,
     places: Arc<Semaphore>,
+    /// The right to each endpoint's first request.
+    first: Turns,
     /// Half of the places. An endpoint needs one of these for each request besides its first, so endpoints that hang leave
     /// room for the first request of the others.
     further: Arc<Semaphore>,
@@ -29,8 +31,6 @@ pub(crate) struct Pool {
 
 #[derive(Default)]
 struct State {
-    /// The right to the first request of each endpoint that has requests.
-    firsts: HashMap<String, Weak<Semaphore>>,
     /// The oldest is first.
     idle: VecDeque<(Origin, Connection, Instant)>,
     /// The task that closes old connections. It runs while there are idle ones.
@@ -40,8 +40,9 @@ struct State {
 /// The right to have one connection.
 pub(crate) struct Place {
     pool: Arc<Pool>,
-    _first: Arc<Semaphore>,
-    _permits: [Option<OwnedSemaphorePermit>; 2],
+    _first: Option<OwnedMutexGuard<()>>,
+    _further: Option<OwnedSemaphorePermit>,
+    _place: Option<OwnedSemaphorePermit>,
 }
 
 impl Pool {
@@ -50,6 +51,7 @@ impl Pool {
         Arc::new(Self {
             limit,
             places: semaphore(limit),
+            first: Turns::default(),
             further: semaphore(limit / 2),
             state: Mutex::default(),
         })
@@ -61,27 +63,13 @@ impl Pool {
 
     /// Waits for a place. Requests get them in the order in which they ask.
     pub(crate) async fn place(self: &Arc<Self>, endpoint: &str) -> Place {
-        let first = self.first_of(endpoint);
-        let share = tokio::select! {
+        let (first, further) = tokio::select! {
             biased;
-            permit = first.clone().acquire_owned() => permit.ok(),
-            permit = self.further.clone().acquire_owned() => permit.ok(),
+            turn = self.first.take(endpoint) => (Some(turn), None),
+            permit = self.further.clone().acquire_owned() => (None, permit.ok()),
         };
         let place = self.places.clone().acquire_owned().await.ok();
-        Place { pool: self.clone(), _first: first, _permits: [share, place] }
-    }
-
-    fn first_of(&self, endpoint: &str) -> Arc<Semaphore> {
-        let firsts = &mut self.lock().firsts;
-        if let Some(first) = firsts.get(endpoint).and_then(Weak::upgrade) {
-            return first;
-        }
-        if firsts.len() == firsts.capacity() {
-            firsts.retain(|_, first| first.strong_count() > 0);
-        }
-        let first = Arc::new(Semaphore::new(1));
-        firsts.insert(endpoint.to_owned(), Arc::downgrade(&first));
-        first
+        Place { pool: self.clone(), _first: first, _further: further, _place: place }
     }
 
     /// Gives the application back all descriptors that no request needs.

@@ -6,6 +6,7 @@ use crate::{
     endpoint::{MAX_TIMEOUT, Watch},
     lookups::{LOOKUP_TIME, Lookups},
     request,
+    turns::Turns,
 };
 use outbox_core::{
     ErrorClass, HandlerError, MessageContext, MessageId, OutboxStore,
@@ -17,7 +18,7 @@ use tokio::time::{Instant, sleep};
 /// How long a request waits in memory for the rate of its endpoint. For longer times, it waits in the table.
 const RATE_WAIT: Duration = Duration::from_secs(10);
 
-/// The time limit of a call, which none reaches, because each of its steps has its own.
+/// The time limit of a call. It leaves room for the limits of all its steps.
 pub(crate) fn time_limit(timeout: Duration) -> Duration {
     timeout.max(MAX_TIMEOUT) + RATE_WAIT + STORE_TIMEOUT + CONNECTION_WAIT + 5 * LOOKUP_TIME
 }
@@ -26,6 +27,8 @@ pub(crate) struct Sender<S, E> {
     pub(crate) store: S,
     pub(crate) client: Client,
     pub(crate) lookups: Arc<Lookups<E>>,
+    /// One request of an endpoint at a time asks for a permit, so that none is overtaken until its time is over.
+    pub(crate) rated: Turns,
 }
 
 impl<S: OutboxStore, E: Endpoints> Sender<S, E> {
@@ -77,6 +80,7 @@ impl<S: OutboxStore, E: Endpoints> Sender<S, E> {
         let name = format!("{SEND}/{}", MessageId::from_name(endpoint));
         let (request, started) =
             (PermitRequest { handler: &name, rate, wanted: 1, now: None }, Instant::now());
+        let _turn = self.rated.take(endpoint).await;
         loop {
             let permits = with_time_limit(STORE_TIMEOUT, self.store.take_permits(&request)).await;
             let permits = permits.map_err(HandlerError::unavailable)?;

@@ -331,10 +331,7 @@ pub(super) fn has_header(header: &HeaderFilter) -> (&'static str, Params) {
     }
     let (name, value) = (header.name(), header.value());
     let object = serde_json::json!({ name: value }).to_string();
-    (
-        "{has_header headers}",
-        Params::default().with("name", name).with("value", value).with("object", object),
-    )
+    ("{has_header headers}", Params::default().with("name", name).with("value", value).with("object", object))
 }
 
 /// The message that began a conversation may have no correlation id.
