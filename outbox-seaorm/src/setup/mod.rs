@@ -12,7 +12,7 @@ pub(crate) use tables::{lacks_rows, lanes, storage, unique_index};
 
 use crate::sql::{
     names::TableNames,
-    template::{Params, statement},
+    template::{Param, Params, statement},
 };
 use sea_orm::{ConnectionTrait, DbBackend, DbErr, QueryResult};
 use std::fmt;
@@ -61,14 +61,40 @@ impl<C: ConnectionTrait> Site<'_, C> {
         self.tables.for_backend(self.db.get_database_backend()).qualified(table)
     }
 
+    fn params_of(&self, table: &str) -> Params {
+        let params = Params::default().with("table", self.quoted(table)).with("bare", self.tables.raw(table));
+        params.with("schema", self.tables.schema_name())
+    }
+
+    async fn run(&self, sql: &str, params: &Params) -> Result<Vec<QueryResult>, DbErr> {
+        let backend = self.db.get_database_backend();
+        self.db.query_all_raw(statement(backend, &self.tables.for_backend(backend), sql, params)).await
+    }
+
     /// Runs a query, in which `:table`, `:bare` and `:schema` name this table.
     async fn query(&self, sql: &str, table: &str) -> Result<Vec<QueryResult>, DbErr> {
-        let backend = self.db.get_database_backend();
-        let params = Params::default()
-            .with("table", self.quoted(table))
-            .with("bare", self.tables.raw(table))
-            .with("schema", self.tables.schema_name());
-        self.db.query_all_raw(statement(backend, &self.tables.for_backend(backend), sql, &params)).await
+        self.run(sql, &self.params_of(table)).await
+    }
+
+    /// The same for several tables, in one statement. Returns the rows with their tables, in the order of those.
+    async fn query_each(
+        &self,
+        sql: &'static str,
+        tables: &[&'static str],
+    ) -> Result<Vec<(&'static str, QueryResult)>, DbErr> {
+        let one = |(table, place): (&&str, i64)| {
+            Params::default()
+                .with("place", place)
+                .with("query", Param::Each(sql, vec![self.params_of(table)]))
+        };
+        let each = "SELECT q.*, {bigint :place} AS place FROM (:query) AS q";
+        let all = Param::Union(each, tables.iter().zip(0..).map(one).collect());
+        let mut found = Vec::new();
+        for row in self.run(":all", &Params::default().with("all", all)).await? {
+            found.push((usize::try_from(row.try_get::<i64>("", "place")?).unwrap_or_default(), row));
+        }
+        found.sort_by_key(|(place, _)| *place);
+        Ok(found.into_iter().map(|(place, row)| (tables[place], row)).collect())
     }
 
     /// Whether a query about the outbox table returns a row.

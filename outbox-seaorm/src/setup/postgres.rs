@@ -3,39 +3,38 @@
 use super::{Effect, Problem, Problems, Site};
 use crate::sql::{Fault, fault, setup as sql};
 use outbox_core::spi::{code, shell};
-use sea_orm::{ConnectionTrait, DbErr};
+use sea_orm::{ConnectionTrait, DbBackend, DbErr, Statement};
 
 /// Reports the logins from which policies can hide rows: this one, and with `of_all` others that could run a relay.
 pub(crate) async fn row_security(site: &Site<'_, impl ConnectionTrait>, of_all: bool) -> Problems {
     let mut problems = Vec::new();
-    for name in ["outbox", "outbox_deliveries", "outbox_lanes", "outbox_control"]
-        .into_iter()
-        .filter(|_| site.is_postgres())
-    {
-        for row in site.query(sql::ROW_SECURITY, name).await? {
-            let (login, is_own): (String, bool) = (row.try_get("", "login")?, row.try_get("", "is_own")?);
-            if !is_own && !of_all {
-                continue;
-            }
-            let table = site.quoted(name);
-            let has_policy: bool = row.try_get("", "has_policy")?;
-            let effect = match (is_own, has_policy) {
-                (true, false) => Effect::Stops,
-                (true, true) if name == "outbox" && site.finds(sql::ALL_HIDDEN).await? => Effect::Hides,
-                _ => Effect::Risks,
-            };
-            let hides = if has_policy && effect == Effect::Risks { "can hide" } else { "hides" };
-            problems.push(Problem {
-                code: "row-security",
-                effect,
-                what: format!("row-level security {hides} rows of {table} from the login {login}"),
-                why: "a relay with this login doesn't deliver their events",
-                fix: format!(
-                    "run {}, and drop restrictive policies",
-                    code(&format!("CREATE POLICY relay ON {table} TO {login} USING (true)"))
-                ),
-            });
+    if !site.is_postgres() {
+        return Ok(problems);
+    }
+    let tables = ["outbox", "outbox_deliveries", "outbox_lanes", "outbox_control"];
+    for (name, row) in site.query_each(sql::ROW_SECURITY, &tables).await? {
+        let (login, is_own): (String, bool) = (row.try_get("", "login")?, row.try_get("", "is_own")?);
+        if !is_own && !of_all {
+            continue;
         }
+        let table = site.quoted(name);
+        let has_policy: bool = row.try_get("", "has_policy")?;
+        let effect = match (is_own, has_policy) {
+            (true, false) => Effect::Stops,
+            (true, true) if name == "outbox" && site.finds(sql::ALL_HIDDEN).await? => Effect::Hides,
+            _ => Effect::Risks,
+        };
+        let hides = if has_policy && effect == Effect::Risks { "can hide" } else { "hides" };
+        problems.push(Problem {
+            code: "row-security",
+            effect,
+            what: format!("row-level security {hides} rows of {table} from the login {login}"),
+            why: "a relay with this login doesn't deliver their events",
+            fix: format!(
+                "run {}, and drop restrictive policies",
+                code(&format!("CREATE POLICY relay ON {table} TO {login} USING (true)"))
+            ),
+        });
     }
     Ok(problems)
 }
@@ -44,43 +43,60 @@ pub(crate) async fn row_security(site: &Site<'_, impl ConnectionTrait>, of_all: 
 pub(crate) async fn behind_sequences(
     site: &Site<'_, impl ConnectionTrait>,
 ) -> Result<Vec<&'static str>, DbErr> {
-    let mut behind = Vec::new();
-    for table in ["outbox", "outbox_attempts", "outbox_deliveries", "outbox_delivery_attempts"]
-        .into_iter()
-        .filter(|_| site.is_postgres())
-    {
-        if is_behind(site, table).await? == Some(true) {
-            behind.push(table);
-        }
-    }
-    Ok(behind)
+    let tables = ["outbox", "outbox_attempts", "outbox_deliveries", "outbox_delivery_attempts"];
+    let sequences = read_sequences(site, &tables).await?.into_iter();
+    Ok(sequences.filter(|sequence| sequence.is_behind == Some(true)).map(|sequence| sequence.table).collect())
 }
 
-/// `None` if the login can't read the sequence.
-async fn is_behind(site: &Site<'_, impl ConnectionTrait>, table: &str) -> Result<Option<bool>, DbErr> {
-    let Some(row) = site.query(sql::SEQUENCE, table).await?.pop() else { return Ok(None) };
-    if !row.try_get::<bool>("", "is_readable")? {
-        return Ok(None);
+/// The sequence that gives a table its ids.
+struct Sequence {
+    table: &'static str,
+    name: String,
+    cache: i64,
+    /// `None` if the login can't read it.
+    is_behind: Option<bool>,
+}
+
+async fn read_sequences(
+    site: &Site<'_, impl ConnectionTrait>,
+    tables: &[&'static str],
+) -> Result<Vec<Sequence>, DbErr> {
+    let (mut sequences, mut questions) = (Vec::new(), Vec::new());
+    if !site.is_postgres() {
+        return Ok(sequences);
     }
-    let sql = sql::is_behind(&row.try_get::<String>("", "name")?, &site.quoted(table));
-    Ok(Some(site.db.execute_unprepared(&sql).await?.rows_affected() > 0))
+    for (table, row) in site.query_each(sql::SEQUENCE, tables).await? {
+        let name: String = row.try_get("", "name")?;
+        let is_readable = row.try_get("", "is_readable")?;
+        questions.push(if is_readable {
+            sql::is_behind(&name, &site.quoted(table))
+        } else {
+            "CAST(NULL AS boolean)".to_owned()
+        });
+        sequences.push(Sequence { table, name, cache: row.try_get("", "cache")?, is_behind: None });
+    }
+    let all = Statement::from_string(DbBackend::Postgres, format!("SELECT {}", questions.join(", ")));
+    if let Some(answers) = site.db.query_one_raw(all).await? {
+        for (place, sequence) in sequences.iter_mut().enumerate() {
+            sequence.is_behind = answers.try_get_by_index(place)?;
+        }
+    }
+    Ok(sequences)
 }
 
 pub(crate) async fn sequences(site: &Site<'_, impl ConnectionTrait>) -> Problems {
     let mut problems = Vec::new();
-    for table in ["outbox", "outbox_deliveries"].into_iter().filter(|_| site.is_postgres()) {
-        problems.append(&mut sequence(site, table).await?);
+    for sequence in read_sequences(site, &["outbox", "outbox_deliveries"]).await? {
+        problems.append(&mut problems_of(site, sequence).await?);
     }
     Ok(problems)
 }
 
-async fn sequence(site: &Site<'_, impl ConnectionTrait>, table: &str) -> Problems {
-    let mut problems = Vec::new();
-    let Some(row) = site.query(sql::SEQUENCE, table).await?.pop() else { return Ok(problems) };
-    let (name, cache): (String, i64) = (row.try_get("", "name")?, row.try_get("", "cache")?);
+async fn problems_of(site: &Site<'_, impl ConnectionTrait>, sequence: Sequence) -> Problems {
+    let (Sequence { table, name, cache, is_behind }, mut problems) = (sequence, Vec::new());
     let why = "new events can be delivered before older ones of their key";
     let mut fix = "run `outbox migrate up` as the owner of the tables".to_owned();
-    let is_behind = if let Some(is_behind) = is_behind(site, table).await? {
+    let is_behind = if let Some(is_behind) = is_behind {
         is_behind
     } else {
         fix = format!(

@@ -62,17 +62,15 @@ pub(crate) async fn storage(site: &Site<'_, impl ConnectionTrait>) -> Problems {
         _ => return Ok(Vec::new()),
     };
     let mut problems = Vec::new();
-    for name in
-        ["outbox", "outbox_deliveries", "outbox_inbox", "outbox_keys", "outbox_lanes", "outbox_control"]
-    {
-        for row in site.query(sql, name).await? {
-            let (table, kind) = (site.quoted(name), row.try_get_by_index::<String>(0)?);
-            let (what, fix) = (
-                format!("table {table} is {kind}"),
-                format!("run {}", code(&format!("ALTER TABLE {table} {change}"))),
-            );
-            problems.push(Problem { code: "table-unsafe", effect, what, why, fix });
-        }
+    let tables =
+        ["outbox", "outbox_deliveries", "outbox_inbox", "outbox_keys", "outbox_lanes", "outbox_control"];
+    for (name, row) in site.query_each(sql, &tables).await? {
+        let (table, kind) = (site.quoted(name), row.try_get_by_index::<String>(0)?);
+        let (what, fix) = (
+            format!("table {table} is {kind}"),
+            format!("run {}", code(&format!("ALTER TABLE {table} {change}"))),
+        );
+        problems.push(Problem { code: "table-unsafe", effect, what, why, fix });
     }
     Ok(problems)
 }

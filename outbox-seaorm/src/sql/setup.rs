@@ -50,10 +50,10 @@ pub(crate) const SEQUENCE: &str =
     "SELECT name, seqcache AS cache, has_sequence_privilege(name, 'SELECT') AS is_readable
       FROM pg_get_serial_sequence(:table, 'id') AS name JOIN pg_sequence ON seqrelid = to_regclass(name)";
 
-/// Returns a row if the sequence would return an id that isn't above those of the table.
+/// The condition that the sequence would return an id that isn't above those of the table.
 pub(crate) fn is_behind(sequence: &str, table: &str) -> String {
     format!(
-        "SELECT 1 FROM {sequence} WHERE last_value + CAST(is_called AS integer) <= (SELECT max(id) FROM {table})"
+        "EXISTS (SELECT 1 FROM {sequence} WHERE last_value + CAST(is_called AS integer) <= (SELECT max(id) FROM {table}))"
     )
 }
 

@@ -12,17 +12,40 @@ use sea_orm::{ConnectionTrait, DbErr, Statement};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 pub(super) async fn check(store: &SeaOrmStore) -> Result<(), StoreError> {
+    if let Err(error) = probe_all(store).await {
+        if fault(&error) != Fault::Unavailable {
+            name_the_table(store).await?;
+        }
+        // A migration can have ended meanwhile.
+        if fault(&error) != Fault::Schema {
+            return Err(store_error("check the outbox's tables", error));
+        }
+    }
+    let isolation = isolation(store).await.map_err(|error| store_error("read the isolation level", error))?;
+    if let Some(isolation) = isolation {
+        let is_read_committed = isolation.to_ascii_uppercase().replace('-', " ") == "READ COMMITTED";
+        store.is_read_committed.store(is_read_committed, Ordering::Relaxed);
+    }
+    Ok(())
+}
+
+/// Asks for all columns of all tables in one statement.
+async fn probe_all(store: &SeaOrmStore) -> Result<(), DbErr> {
+    let one = |(n, (table, columns))| {
+        format!("(SELECT {columns} FROM {} WHERE 1 = 0) AS t{n}", store.names.qualified(table))
+    };
+    let tables: Vec<_> = required_columns().into_iter().enumerate().map(one).collect();
+    probe(store, "1", &tables.join(", ")).await
+}
+
+/// Returns the error of the first table that can't be read.
+async fn name_the_table(store: &SeaOrmStore) -> Result<(), StoreError> {
     for (table, columns) in required_columns() {
         let table = store.names.qualified(table);
         probe(store, "1", &table).await.map_err(|error| table_error(error, &table, "is missing"))?;
         probe(store, &columns, &table)
             .await
             .map_err(|error| table_error(error, &table, "is older than this version"))?;
-    }
-    let isolation = isolation(store).await.map_err(|error| store_error("read the isolation level", error))?;
-    if let Some(isolation) = isolation {
-        let is_read_committed = isolation.to_ascii_uppercase().replace('-', " ") == "READ COMMITTED";
-        store.is_read_committed.store(is_read_committed, Ordering::Relaxed);
     }
     Ok(())
 }

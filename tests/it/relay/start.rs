@@ -1,8 +1,10 @@
+use outbox_core::OutboxStore;
 use outbox_seaorm::{StartError, State, TableNames, append, prelude::*, start_for, start_with};
 use outbox_tests::{
     database::{Backend, TestDatabase},
     events::NoteTaken,
     for_each_database,
+    subject::{Sql, Subject},
     wait::until,
 };
 use sea_orm::{ConnectionTrait, DbErr, TransactionTrait};
@@ -10,7 +12,18 @@ use sea_orm_migration::{
     MigrationName, MigrationTrait, MigratorTrait, SchemaManager, async_trait::async_trait,
 };
 
-for_each_database!(one_call_starts_everything_and_the_previous_build_still_migrates);
+for_each_database! {
+    one_call_starts_everything_and_the_previous_build_still_migrates,
+    the_checks_of_a_start_ask_about_all_tables_at_once,
+}
+
+async fn the_checks_of_a_start_ask_about_all_tables_at_once(database: &TestDatabase) {
+    let (subject, statements) = Sql::heard(database).await;
+    subject.store().check().await.unwrap();
+    subject.store().check_setup().await.unwrap();
+    let sent = statements.take();
+    assert!(sent.len() <= 15, "{sent:#?}");
+}
 
 /// The `Migrator` of a build that doesn't know the outbox.
 struct Previous;
