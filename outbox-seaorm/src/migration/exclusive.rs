@@ -1,14 +1,19 @@
 //! Runs migrations in one process at a time.
 
-use crate::connection::{Closing, begin_on};
+use crate::{
+    connection::{Closing, begin_on},
+    sql::{Fault, fault},
+};
 use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr, Statement};
+use std::time::{Duration, Instant};
+use tokio::{runtime::Handle, time::sleep};
 
 /// The key of PostgreSQL's advisory lock: "outbox" and "1" in ASCII.
 pub(super) const ADVISORY_LOCK: i64 = 0x006f_7574_626f_7831;
 /// MySQL's named locks are server-wide, so the name contains the database.
 const NAMED_LOCK: &str = "CONCAT('outbox-migration:', LEFT(DATABASE(), 40))";
-/// How long MySQL waits for another migrating process, in seconds.
-const NAMED_LOCK_WAIT: u32 = 120;
+/// How long MySQL and SQLite wait for another migrating process, in seconds.
+const LOCK_WAIT: u64 = 120;
 
 /// Runs migrations on one connection, while other processes that call this wait.
 ///
@@ -45,13 +50,31 @@ pub async fn exclusively(
 }
 
 pub(super) async fn begin_locked(db: &DatabaseConnection) -> Result<Closing<DatabaseTransaction>, DbErr> {
-    let tx = begin_on(db).await?;
+    let tx = while_busy(db, || begin_on(db)).await?;
     if db.get_database_backend() == DbBackend::Postgres {
         // A stricter level would hide what the previous holder of the lock has done.
         tx.execute_unprepared("SET TRANSACTION ISOLATION LEVEL READ COMMITTED").await?;
     }
     lock(&tx).await?;
     Ok(tx)
+}
+
+/// Tries again while another process has a SQLite file. SQLite's own wait of 5 s can be shorter than that one's migration.
+pub(super) async fn while_busy<T, F>(db: &DatabaseConnection, work: impl Fn() -> F) -> Result<T, DbErr>
+where
+    F: Future<Output = Result<T, DbErr>>,
+{
+    // Timers need Tokio.
+    let (waits, started) =
+        (db.get_database_backend() == DbBackend::Sqlite && Handle::try_current().is_ok(), Instant::now());
+    loop {
+        match work().await {
+            Err(error)
+                if waits && fault(&error) == Fault::Conflict && started.elapsed().as_secs() < LOCK_WAIT => {}
+            result => return result,
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
 }
 
 /// Commits if the migrations have succeeded.
@@ -76,14 +99,14 @@ pub(super) async fn lock(tx: &DatabaseTransaction) -> Result<(), DbErr> {
             tx.execute_unprepared(&format!("SELECT pg_advisory_xact_lock({ADVISORY_LOCK})")).await.map(drop)
         }
         DbBackend::MySql => {
-            let sql = format!("SELECT GET_LOCK({NAMED_LOCK}, {NAMED_LOCK_WAIT}) AS got");
+            let sql = format!("SELECT GET_LOCK({NAMED_LOCK}, {LOCK_WAIT}) AS got");
             let row = tx.query_one_raw(Statement::from_string(DbBackend::MySql, sql)).await?;
             let got = row.map(|row| row.try_get::<Option<i64>>("", "got")).transpose()?.flatten();
             if got == Some(1) {
                 return Ok(());
             }
             Err(DbErr::Migration(format!(
-                "another process has been migrating this database for more than {NAMED_LOCK_WAIT} s, so nothing was changed; try again when it has finished"
+                "another process has been migrating this database for more than {LOCK_WAIT} s, so nothing was changed; try again when it has finished"
             )))
         }
         // BEGIN IMMEDIATE is the lock.

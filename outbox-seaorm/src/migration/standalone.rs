@@ -1,7 +1,7 @@
 //! Applies the migrations without a `Migrator`.
 
 use super::{
-    exclusive::{begin_locked, end_locked},
+    exclusive::{begin_locked, end_locked, while_busy},
     format::{has_columns, refuse_unknown, required_columns},
     repair::repair,
     run::{holds, run},
@@ -16,6 +16,11 @@ use crate::{
 use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr};
 
 pub(super) async fn migrate(db: &DatabaseConnection, target: Target) -> Result<(), DbErr> {
+    // Without a write-ahead log, reads and commits wait for other processes too.
+    while_busy(db, || try_to_migrate(db, target)).await
+}
+
+async fn try_to_migrate(db: &DatabaseConnection, target: Target) -> Result<(), DbErr> {
     let states = migration_states(db, target.tables).await.unwrap_or_default();
     let was_recorded = |index: usize| states.get(index).is_some_and(|state| state.recorded_in.is_some());
     let is_applied = (0..STEPS.len()).all(was_recorded)

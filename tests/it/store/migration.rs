@@ -3,7 +3,7 @@ use outbox_seaorm::{
     Outbox, SeaOrmStore, TableNames, migrate, migrate_for, migration::exclusively, migrations,
 };
 use outbox_tests::{
-    database::{Backend, TestDatabase, count},
+    database::{Backend, TestDatabase, connect, count},
     events::{OrderPlaced, placed},
     for_each_database, for_each_empty_database,
     process::Process,
@@ -70,6 +70,29 @@ async fn migrations_can_be_reverted_and_run_again(database: &TestDatabase) {
         Migrator::down(&database.db, None).await.unwrap();
         assert!(count(&database.db, "outbox").await.is_err());
     }
+}
+
+#[tokio::test]
+async fn a_migration_waits_longer_for_a_locked_file_than_sqlite_does() {
+    let database = TestDatabase::empty(Backend::Sqlite, "migration::locked_file").await;
+    let impatient = async || {
+        let db = connect(&database.url, 1).await;
+        db.execute_unprepared("PRAGMA busy_timeout = 0").await.unwrap();
+        db
+    };
+    let (other, standalone, wrapped) = (impatient().await, impatient().await, impatient().await);
+    other.execute_unprepared("BEGIN EXCLUSIVE").await.unwrap();
+    let mut standalone = Box::pin(migrate(&standalone));
+    let mut wrapped =
+        Box::pin(exclusively(&wrapped, async |tx| tx.execute_unprepared("SELECT 1").await.map(drop)));
+    let moment = std::time::Duration::from_millis(300);
+    assert!(tokio::time::timeout(moment, &mut standalone).await.is_err());
+    assert!(tokio::time::timeout(moment, &mut wrapped).await.is_err());
+    other.execute_unprepared("COMMIT").await.unwrap();
+    let (standalone, wrapped) = tokio::join!(standalone, wrapped);
+    assert_eq!((standalone, wrapped), (Ok(()), Ok(())));
+    check_all(&database).await;
+    database.drop().await;
 }
 
 async fn ten_processes(database: &TestDatabase) {
