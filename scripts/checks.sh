@@ -14,6 +14,7 @@
 #   scripts/checks.sh oldest                  a project with the oldest allowed dependencies can use the crates
 #   scripts/checks.sh newest                  the published crates compile with the newest allowed dependencies
 #   scripts/checks.sh outside                 the README's program runs from packages, a path and a git URL, on each database
+#   scripts/checks.sh providers               TLS works in an application that links both ring and aws-lc
 #   scripts/checks.sh packages [ARGUMENT…]    each published crate builds from its package; arguments go to `cargo package`
 #   scripts/checks.sh docsrs                  the API documentation as docs.rs builds it, with the nightly toolchain
 #   scripts/checks.sh spelling                of all texts
@@ -22,7 +23,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/programs.sh
 
-checks=(seeds handlers saves generated semver features licences advisories msrv oldest newest outside packages docsrs spelling links)
+checks=(seeds handlers saves generated semver features licences advisories msrv oldest newest outside providers packages docsrs spelling links)
 
 # For builds with other features or versions than the tests. Nothing in them runs, or runs for long, so C libraries aren't
 # optimised. That flag would make cargo build the dependencies of the tests again, if both had the same directory.
@@ -42,7 +43,7 @@ enter_copy() {
 select_published() {
   local manifest
   published=(--workspace)
-  for manifest in $(git ls-files '*Cargo.toml' ':!benches/peers' | xargs grep -l '^publish = false'); do
+  for manifest in $(git ls-files '*Cargo.toml' ':!benches/peers' ':!tests/providers' | xargs grep -l '^publish = false'); do
     published+=(--exclude "$(sed -n 's/^name = "\(.*\)"/\1/p' "$manifest" | head -n 1)")
   done
 }
@@ -163,6 +164,12 @@ newest() {
 outside() {
   build_apart
   scripts/install.sh
+}
+
+providers() {
+  build_apart
+  enter_copy providers
+  scripts/providers.sh
 }
 
 spelling() {

@@ -63,6 +63,7 @@ jobs:
           - check: oldest
           - check: newest
           - check: outside # the machine has PostgreSQL, and Docker for MariaDB
+          - check: providers # with Docker for NATS and RabbitMQ
           - check: packages
           - check: docsrs
           - { check: spelling, tool: typos }
