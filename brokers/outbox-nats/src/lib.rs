@@ -6,6 +6,7 @@ mod message;
 mod stored;
 mod streams;
 mod subscription;
+mod tls;
 mod wildcards;
 
 pub use async_nats::ConnectOptions;
@@ -34,6 +35,7 @@ pub struct Nats {
     /// What messages show of them.
     names: Arc<str>,
     options: ConnectOptions,
+    origin: tls::Origin,
     declares: bool,
     lossy: BTreeSet<String>,
     connection: Arc<RwLock<Option<Arc<Connection>>>>,
@@ -51,13 +53,15 @@ impl Nats {
     ///
     /// If an address is invalid.
     pub fn new(servers: &str) -> Result<Self, PublishError> {
-        Self::with_options(servers, ConnectOptions::new())
+        Ok(Self { origin: tls::Origin::Ours, ..Self::with_options(servers, ConnectOptions::new())? })
     }
 
     /// As [`new`](Self::new), with options such as credentials and certificates. Their `event_callback`, `ping_interval` and
     /// `max_reconnects` are replaced.
     ///
     /// The options are those of async-nats. Any release of this crate can update async-nats, and so change them.
+    ///
+    /// If the application links `aws-lc-rs` and has installed no default provider of rustls, the first connection installs that one.
     ///
     /// # Errors
     ///
@@ -73,7 +77,16 @@ impl Nats {
         let (names, servers) = (connection::names(servers, &parsed).into(), parsed);
         let options = connection::with_login(options, &servers);
         let (connection, connecting) = (Arc::default(), Arc::default());
-        Ok(Self { servers, names, options, declares: false, lossy: BTreeSet::new(), connection, connecting })
+        Ok(Self {
+            servers,
+            names,
+            options,
+            origin: tls::Origin::Application,
+            declares: false,
+            lossy: BTreeSet::new(),
+            connection,
+            connecting,
+        })
     }
 
     /// Creates missing streams when a relay or a consumer starts: for the subject `orders.placed` a stream `orders` with the
@@ -118,7 +131,9 @@ impl Nats {
         if let Some((_, failure)) = last_failure.as_ref().filter(|(at, _)| *at >= asked) {
             return Err(PublishError::unavailable(failure.clone()));
         }
-        match Connection::open(&self.servers, &self.names, self.options.clone()).await {
+        let options = tls::with_provider(self.options.clone(), self.origin, &self.servers).await;
+        match Connection::open(&self.servers, &self.names, options.map_err(PublishError::unavailable)?).await
+        {
             Ok(connection) => {
                 let connection = Arc::new(connection);
                 *self.connection.write().unwrap_or_else(PoisonError::into_inner) = Some(connection.clone());

@@ -1,17 +1,19 @@
 //! The connection of a publisher, and its channels.
 
-use crate::{returns::Returns, servers::Servers};
+use crate::{returns::Returns, servers::Servers, tls};
 use lapin::{
     Channel, ConnectionProperties, ErrorKind,
     options::ConfirmSelectOptions,
     protocol::{AMQPErrorKind, AMQPSoftError},
     runtime::default_runtime,
+    tcp::{AMQPUriTcpExt, OwnedTLSConfig},
+    uri::AMQPUri,
 };
 use outbox_core::publish::PublishError;
-use std::{collections::HashMap, fmt, sync::Arc};
+use std::{collections::HashMap, fmt, io, sync::Arc, time::Duration};
 use tokio::{
     sync::{Mutex, MutexGuard},
-    time::Instant,
+    time::{Instant, timeout},
 };
 
 /// A channel with publisher confirms.
@@ -85,7 +87,7 @@ impl Connection {
                 if let Some((_, failure)) = state.failure.as_ref().filter(|(at, _)| *at >= asked) {
                     return Err(PublishError::unavailable(failure.clone()));
                 }
-                match self.connect().await {
+                match self.servers.connect(connect).await {
                     Ok(connection) => *state = State { connection: Some(connection), ..State::default() },
                     Err(failure) => {
                         state.failure = Some((Instant::now(), failure.clone()));
@@ -96,14 +98,18 @@ impl Connection {
             }
         }
     }
+}
 
-    async fn connect(&self) -> Result<lapin::Connection, String> {
-        let connect = |uri, tls| async {
-            let properties = ConnectionProperties::default().with_connection_name("outbox".into());
-            lapin::Connection::connect_uri_with_config(uri, properties, tls, default_runtime()?).await
-        };
-        self.servers.connect(connect).await
-    }
+async fn connect(uri: AMQPUri, settings: OwnedTLSConfig) -> lapin::Result<lapin::Connection> {
+    let open = async move |uri: AMQPUri, runtime| {
+        let limit = uri.query.connection_timeout().unwrap_or(Duration::MAX);
+        let socket = tls::open(uri, settings.clone(), |uri, settings| async move {
+            uri.connect_with_config_async(settings.as_ref(), &runtime).await
+        });
+        Ok(timeout(limit, socket).await.map_err(io::Error::from)??)
+    };
+    let properties = ConnectionProperties::default().with_connection_name("outbox".into());
+    lapin::Connection::connector(uri, default_runtime()?, open, properties).await
 }
 
 async fn new_channel(state: &State) -> Result<Channel, PublishError> {

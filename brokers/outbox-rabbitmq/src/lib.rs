@@ -8,6 +8,7 @@ mod queues;
 mod returns;
 mod servers;
 mod subscription;
+mod tls;
 
 pub use subscription::Subscription;
 

@@ -6,6 +6,7 @@
 use crate::{
     properties::{self, number, sized},
     servers::Servers,
+    tls,
 };
 use amq_protocol::{
     auth::Credentials,
@@ -72,10 +73,12 @@ impl Link {
         servers.connect(Self::open).await.map_err(LinkError::Lost)
     }
 
-    async fn open(uri: AMQPUri, tls: OwnedTLSConfig) -> Result<Self, LinkError> {
+    async fn open(uri: AMQPUri, settings: OwnedTLSConfig) -> Result<Self, LinkError> {
         let runtime = lapin::runtime::default_runtime().map_err(lost)?;
-        let (reader, writer) =
-            uri.connect_with_config_async(tls.as_ref(), &runtime).await.map_err(lost)?.split();
+        let socket = tls::open(uri.clone(), settings, |uri, settings| async move {
+            uri.connect_with_config_async(settings.as_ref(), &runtime).await
+        });
+        let (reader, writer) = socket.await.map_err(lost)?.split();
         let ((outgoing, frames), (arrived, incoming)) =
             (mpsc::unbounded_channel(), mpsc::unbounded_channel());
         // Without heartbeats, a crashed machine would keep the lock of its queue.

@@ -59,6 +59,10 @@ fn no_library_enables_a_feature_that_is_the_choice_of_the_application() {
         if package == "outbox-webhooks" && dependency["name"] == "rustls" {
             continue;
         }
+        // The feature `tls` of this crate asks for it.
+        if package == "outbox-rabbitmq" && dependency["name"] == "rustls" && dependency["optional"] == true {
+            continue;
+        }
         for feature in dependency["features"].as_array().unwrap().iter().map(text) {
             assert!(
                 !choices.iter().any(|choice| feature.contains(choice)),
