@@ -63,7 +63,7 @@ fn batch_answer(request: &Value, mut fails: impl FnMut(&Value) -> Option<&'stati
     json!({ "Successful": successful, "Failed": failed })
 }
 
-async fn drain(publication: Publication<impl Publisher>, events: &[Envelope]) -> MemoryStore {
+pub(crate) async fn drain(publication: Publication<impl Publisher>, events: &[Envelope]) -> MemoryStore {
     let store = MemoryStore::default();
     store.append_envelopes(events).unwrap();
     let (pause, mut config) = (std::time::Duration::from_millis(5), fast());
@@ -77,7 +77,7 @@ async fn drain(publication: Publication<impl Publisher>, events: &[Envelope]) ->
     store
 }
 
-fn message(destination: &str, text: &str) -> Outgoing {
+pub(crate) fn message(destination: &str, text: &str) -> Outgoing {
     let mut message = Outgoing::new(destination, OrderNumbered::NAME, json!(text).to_string());
     message.attributes.insert("id", message.message_id.to_string());
     message
@@ -186,7 +186,7 @@ async fn results_of_a_bus_are_matched_by_their_places() {
     );
 }
 
-async fn start_error(publisher: impl Publisher, destination: &str) -> String {
+pub(crate) async fn start_error(publisher: impl Publisher, destination: &str) -> String {
     let router = Router::builder().publish(publication(publisher, destination)).build().unwrap();
     Relay::new(MemoryStore::default(), router)
         .run(async {})

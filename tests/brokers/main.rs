@@ -1,6 +1,7 @@
 //! Publishing to real message brokers and webhooks, and receiving from the brokers.
 
 mod aws;
+mod aws_checks;
 mod brokers;
 mod conformance;
 mod debezium;

@@ -36,6 +36,8 @@ pub(crate) trait Service: Send + Sync + 'static {
     const NAME: &str;
     /// The size of a message, and of a request, unless a check has found another one.
     const MAX_BYTES: usize;
+    /// The remedy if a login may not publish.
+    const RIGHT: &str;
 
     fn bytes(entry: &Entry) -> usize {
         entry.bytes()
@@ -102,8 +104,8 @@ type Waiting = (Entry, oneshot::Sender<Outcome>);
 
 pub(crate) struct Batches<S> {
     pub(crate) service: S,
-    /// The sizes that destinations accept.
-    pub(crate) limits: Remembered<usize>,
+    /// The sizes that destinations accept. `None` if a check couldn't read it; then AWS decides.
+    pub(crate) limits: Remembered<Option<usize>>,
     /// The destinations that were reported for losing the order.
     reported: Remembered<()>,
     /// A destination is here while a task collects its messages.
@@ -121,14 +123,14 @@ impl<S: Service> Batches<S> {
     }
 
     fn limit(&self, destination: &str) -> usize {
-        self.limits.get(destination).unwrap_or(S::MAX_BYTES)
+        self.limits.get(destination).flatten().unwrap_or(S::MAX_BYTES)
     }
 
     pub(crate) async fn publish(self: &Arc<Self>, message: Outgoing) -> Result<(), PublishError> {
         let (entry, destination) = (Entry::of(&message)?, message.destination);
         drop(message.payload);
         let (bytes, payload, limit) = (S::bytes(&entry), entry.payload_bytes, self.limit(&destination));
-        if bytes > limit {
+        if bytes > limit && self.limits.get(&destination) != Some(None) {
             return Err(PublishError::rejected(format!(
                 "the message has {bytes} bytes, {payload} of them its payload, and {} accepts {limit} for {destination:?}; \
                  raise its `MaximumMessageSize` if it has one, or store the large part elsewhere",
@@ -149,13 +151,14 @@ impl<S: Service> Batches<S> {
         lock(&self.waiting).entry(destination.clone()).or_insert_with(collect).push_back((entry, done));
         let late = || Err(Fault::temporary("it didn't confirm the message in time"));
         let outcome = timeout(TIMEOUT, outcome).await.ok().and_then(Result::ok).unwrap_or_else(late);
-        outcome.map_err(|Fault { kind, text }| {
-            let size = if kind == Kind::Invalid {
+        outcome.map_err(|mut fault| {
+            let size = if fault.kind == Kind::Invalid {
                 format!(" (the message has {bytes} bytes)")
             } else {
                 String::new()
             };
-            Fault { kind, text: format!("{} {destination:?}: {text}{size}", S::NAME) }.into()
+            fault.text = format!("{} {destination:?}: {}{size}", S::NAME, fault.text);
+            fault.needing(S::RIGHT).into()
         })
     }
 

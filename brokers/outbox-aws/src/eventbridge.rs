@@ -1,13 +1,14 @@
 //! Publishes to event buses of EventBridge.
 
 use crate::{
-    batches::{Batches, Outcome, Service},
+    batches::{Batches, Outcome, Remembered, Service},
+    checks::{Checks, Finding, Inspect},
     entry::Entry,
     fault::{Fault, Kind, problem},
 };
 use aws_sdk_eventbridge::{
     Client,
-    types::{PutEventsRequestEntry, PutEventsResultEntry},
+    types::{PutEventsRequestEntry, PutEventsResultEntry, Rule, RuleState},
 };
 use outbox_core::publish::{DestinationProblem, Outgoing, PublishError, Publisher};
 use serde::Deserialize;
@@ -17,6 +18,9 @@ use std::{fmt, sync::Arc};
 #[derive(Clone)]
 pub struct EventBridge {
     batches: Arc<Batches<Buses>>,
+    checks: Arc<Checks>,
+    /// The buses whose targets this login may not list. It doesn't ask again, because each refusal can raise an alarm.
+    unlisted: Arc<Remembered<()>>,
     accepts_loss: bool,
 }
 
@@ -25,29 +29,98 @@ struct Buses(Client);
 impl EventBridge {
     /// Uses your client, with its region, credentials and retries.
     pub fn new(client: Client) -> Self {
-        Self { batches: Batches::new(Buses(client)), accepts_loss: false }
+        Self {
+            batches: Batches::new(Buses(client)),
+            checks: Arc::default(),
+            unlisted: Arc::default(),
+            accepts_loss: false,
+        }
     }
 
-    /// Publishes to a bus that has no rule, or that this login may not look at. Without this, its events wait, because
+    /// Publishes to a bus that has no enabled rule with a target, or that this login may not look at. Without this, its events wait, because
     /// EventBridge confirms events that go nowhere.
     #[must_use]
     pub fn accept_loss(self) -> Self {
-        Self { accepts_loss: true, ..self }
+        Self { accepts_loss: true, checks: Arc::default(), ..self }
     }
 
-    async fn problem(&self, bus: &str) -> Result<Option<DestinationProblem>, Fault> {
-        let client = &self.batches.service.0;
-        client.describe_event_bus().name(valid(bus)?).send().await?;
-        if self.accepts_loss
-            || !client.list_rules().event_bus_name(bus).limit(1).send().await?.rules().is_empty()
-        {
+    /// Looks for a rule that can pass events on. This also fails for a missing bus.
+    async fn inspect_rules(&self, bus: &str) -> Result<Finding, Fault> {
+        let (mut page, mut reason) = (None, None);
+        loop {
+            let request = self.batches.service.0.list_rules().event_bus_name(bus).set_next_token(page);
+            let answer = request.send().await?;
+            for rule in answer.rules() {
+                let Some(flaw) = self.flaw(bus, rule).await? else { return Ok(None) };
+                reason.get_or_insert_with(|| {
+                    format!(" that works ({:?} {flaw})", rule.name().unwrap_or_default())
+                });
+            }
+            page = answer.next_token.filter(|token| !token.is_empty());
+            if page.is_none() {
+                let text =
+                    format!("it has no rule{}, so it would drop the events", reason.unwrap_or_default());
+                return Ok(Some(problem(
+                    bus,
+                    &text,
+                    "give it an enabled rule with a target, or call `.accept_loss()`",
+                )));
+            }
+        }
+    }
+
+    /// Why a rule passes no event on.
+    async fn flaw(&self, bus: &str, rule: &Rule) -> Result<Option<&'static str>, Fault> {
+        if rule.state() == Some(&RuleState::Disabled) {
+            return Ok(Some("is disabled"));
+        }
+        if rule.schedule_expression().is_some() && rule.event_pattern().is_none() {
+            return Ok(Some("has only a schedule"));
+        }
+        if self.unlisted.get(bus).is_some() {
             return Ok(None);
         }
-        Ok(Some(problem(
-            bus,
-            "it has no rule, so it would drop the events",
-            "create one, or call `.accept_loss()`",
-        )))
+        let request = self.batches.service.0.list_targets_by_rule().event_bus_name(bus);
+        match request.set_rule(rule.name.clone()).send().await.map_err(Fault::from) {
+            Ok(answer) => Ok(answer.targets().is_empty().then_some("has no target")),
+            Err(fault) if fault.kind == Kind::Missing => Ok(Some("was deleted")),
+            Err(fault) if matches!(fault.kind, Kind::Throttled | Kind::Temporary) => Err(fault),
+            Err(fault) => {
+                self.unlisted.set(bus, ());
+                let error = fault.needing("allow `events:ListTargetsByRule`");
+                tracing::warn!(destination = bus, %error, "events are published without a check that a rule has a target");
+                Ok(None)
+            }
+        }
+    }
+}
+
+impl Inspect for EventBridge {
+    const CREATE: &str = "aws events create-event-bus";
+
+    fn needs_check(&self) -> bool {
+        !self.accepts_loss
+    }
+
+    async fn inspect(&self, bus: &str) -> Result<Finding, Fault> {
+        let described = self.batches.service.0.describe_event_bus().name(valid(bus)?).send().await;
+        match described.map_err(Fault::from) {
+            Ok(_) if self.accepts_loss => return Ok(None),
+            Err(fault) if self.accepts_loss || !fault.leaves_other_calls() => {
+                return Err(fault.needing("allow `events:DescribeEventBus`"));
+            }
+            _ => {}
+        }
+        match self.inspect_rules(bus).await {
+            Err(fault) if matches!(fault.kind, Kind::Denied | Kind::Key) => Ok(Some(problem(
+                bus,
+                &format!(
+                    "it can't be checked, and events for a missing bus are lost without an error ({fault})"
+                ),
+                "allow `events:DescribeEventBus` and `events:ListRules`, or call `.accept_loss()`",
+            ))),
+            result => result,
+        }
     }
 }
 
@@ -81,6 +154,7 @@ fn outcome(result: &PutEventsResultEntry) -> Outcome {
 impl Service for Buses {
     const NAME: &str = "EventBridge";
     const MAX_BYTES: usize = 1_000_000;
+    const RIGHT: &str = "allow `events:PutEvents`";
 
     /// With the longest source, which saves reading it.
     fn bytes(entry: &Entry) -> usize {
@@ -114,21 +188,7 @@ impl Publisher for EventBridge {
     }
 
     async fn check(&self, buses: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
-        let mut problems = Vec::new();
-        for bus in buses {
-            problems.extend(match self.problem(bus).await {
-                Ok(found) => found,
-                Err(Fault { kind: Kind::Denied, text }) if !self.accepts_loss => Some(problem(
-                    bus,
-                    &format!(
-                        "it can't be checked, and events for a missing bus are lost without an error ({text})"
-                    ),
-                    "allow `events:DescribeEventBus` and `events:ListRules`, or call `.accept_loss()`",
-                )),
-                Err(fault) => Some(fault.problem(bus, "aws events create-event-bus")?),
-            });
-        }
-        Ok(problems)
+        self.checks.all(self, buses).await
     }
 
     fn is_valid_destination(&self, bus: &str) -> bool {

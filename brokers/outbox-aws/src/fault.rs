@@ -3,8 +3,9 @@
 use aws_smithy_runtime_api::client::result::SdkError;
 use aws_smithy_types::error::metadata::ProvideErrorMetadata;
 use outbox_core::publish::{DestinationProblem, PublishError};
-use std::error::Error;
+use std::{error::Error, fmt};
 
+/// The first two are those of SQS.
 const MISSING: [&str; 5] = [
     "AWS.SimpleQueueService.NonExistentQueue",
     "QueueDoesNotExist",
@@ -45,7 +46,10 @@ pub(crate) enum Kind {
     Missing,
     Denied,
     Invalid,
-    /// Throttling, an outage, expired credentials, or anything unknown.
+    /// The destination's key in KMS can't be used.
+    Key,
+    Throttled,
+    /// An outage, expired credentials, or anything unknown.
     Temporary,
 }
 
@@ -53,40 +57,84 @@ pub(crate) enum Kind {
 pub(crate) struct Fault {
     pub(crate) kind: Kind,
     pub(crate) text: String,
+    /// How to get the right that the call needs, if its lack can be the cause.
+    right: Option<&'static str>,
 }
 
 impl Fault {
-    pub(crate) fn invalid(text: impl std::fmt::Display) -> Self {
-        Self { kind: Kind::Invalid, text: text.to_string() }
+    pub(crate) fn invalid(text: impl fmt::Display) -> Self {
+        Self { kind: Kind::Invalid, text: text.to_string(), right: None }
     }
 
     pub(crate) fn temporary(text: impl Into<String>) -> Self {
-        Self { kind: Kind::Temporary, text: text.into() }
+        Self { kind: Kind::Temporary, text: text.into(), right: None }
     }
 
     /// The error of a request, or of one entry. AWS also blames the sender for throttling, and for keys that it can't use.
     pub(crate) fn of_code(code: &str, message: Option<&str>, is_senders_fault: bool) -> Self {
-        let is_temporary = code.contains("Throttl") || code.to_ascii_uppercase().starts_with("KMS");
         let kind = match code {
             _ if MISSING.contains(&code) => Kind::Missing,
             _ if DENIED.contains(&code) => Kind::Denied,
-            _ if INVALID.contains(&code) || (is_senders_fault && !is_temporary) => Kind::Invalid,
+            _ if code.contains("Throttl") || code == "TooManyRequestsException" => Kind::Throttled,
+            _ if code.to_ascii_uppercase().starts_with("KMS") => Kind::Key,
+            _ if INVALID.contains(&code) || is_senders_fault => Kind::Invalid,
             _ => Kind::Temporary,
         };
-        Self { kind, text: format!("{code}: {}", message.unwrap_or("no details")) }
+        Self { kind, text: format!("{code}: {}", message.unwrap_or("no details")), right: None }
+    }
+
+    /// Adds the remedy for a missing right, unless an earlier call has. SQS reports a queue that a login may not see as missing.
+    pub(crate) fn needing(self, right: &'static str) -> Self {
+        let is_hidden =
+            self.kind == Kind::Missing && MISSING[..2].iter().any(|code| self.text.starts_with(code));
+        Self { right: self.right.or((self.kind == Kind::Denied || is_hidden).then_some(right)), ..self }
+    }
+
+    /// Whether SQS has answered "The specified queue does not exist or you do not have access to it."
+    pub(crate) fn may_be_denied(&self) -> bool {
+        self.kind == Kind::Missing && self.text.contains("have access")
+    }
+
+    pub(crate) fn into_denied(self) -> Self {
+        Self { kind: Kind::Denied, ..self }
+    }
+
+    /// Whether another call about the same destination can still succeed.
+    pub(crate) fn leaves_other_calls(&self) -> bool {
+        matches!(self.kind, Kind::Denied | Kind::Key | Kind::Throttled)
     }
 
     /// The result of a check that has failed with it. `create` is the command that creates the destination.
     pub(crate) fn problem(self, destination: &str, create: &str) -> Result<DestinationProblem, PublishError> {
         match self.kind {
-            Kind::Missing => Ok(problem(
-                destination,
-                "it doesn't exist",
-                &format!("create it with `{create}`, or check the region and the account"),
-            )),
+            Kind::Missing => {
+                let create = format!("create it with `{create}`, or check the region and the account");
+                Ok(match self.right {
+                    Some(right) => problem(
+                        destination,
+                        "it doesn't exist, or this login may not see it",
+                        &format!("{create}; if it exists, {right}"),
+                    ),
+                    None => problem(destination, "it doesn't exist", &create),
+                })
+            }
             Kind::Invalid => Ok(problem(destination, &self.text, "correct its name")),
-            Kind::Denied => Err(PublishError::rejected(self.text)),
-            Kind::Temporary => Err(PublishError::unavailable(self.text)),
+            Kind::Denied | Kind::Key => Err(PublishError::rejected(self.to_string())),
+            Kind::Throttled | Kind::Temporary => Err(PublishError::unavailable(self.text)),
+        }
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.text.trim_end_matches('.'))?;
+        match (self.kind, self.right) {
+            (Kind::Key, _) => f.write_str(
+                "; check that its key in KMS is enabled, and allow `kms:Decrypt` and, to publish, `kms:GenerateDataKey`",
+            ),
+            (Kind::Missing, Some(right)) => write!(f, "; if it exists, {right}"),
+            (_, Some(right)) => write!(f, "; {right}"),
+            (_, None) => Ok(()),
         }
     }
 }
@@ -99,7 +147,7 @@ pub(crate) fn problem(destination: &str, problem: &str, remedy: &str) -> Destina
     }
 }
 
-impl<E: ProvideErrorMetadata + Error + 'static, R: std::fmt::Debug> From<SdkError<E, R>> for Fault {
+impl<E: ProvideErrorMetadata + Error + 'static, R: fmt::Debug> From<SdkError<E, R>> for Fault {
     fn from(error: SdkError<E, R>) -> Self {
         if let Some(code) = error.code() {
             return Self::of_code(code, error.message(), false);
@@ -111,12 +159,13 @@ impl<E: ProvideErrorMetadata + Error + 'static, R: std::fmt::Debug> From<SdkErro
 }
 
 impl From<Fault> for PublishError {
-    fn from(Fault { kind, text }: Fault) -> Self {
-        match kind {
+    fn from(fault: Fault) -> Self {
+        let text = fault.to_string();
+        match fault.kind {
             // A right can be granted, and other destinations can work meanwhile.
-            Kind::Missing | Kind::Denied => Self::no_destination(text),
+            Kind::Missing | Kind::Denied | Kind::Key => Self::no_destination(text),
             Kind::Invalid => Self::rejected(text),
-            Kind::Temporary => Self::unavailable(text),
+            Kind::Throttled | Kind::Temporary => Self::unavailable(text),
         }
     }
 }

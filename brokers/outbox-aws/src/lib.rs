@@ -7,6 +7,7 @@
 #![cfg_attr(not(all(feature = "sqs", feature = "sns", feature = "eventbridge")), allow(dead_code))]
 
 mod batches;
+mod checks;
 mod entry;
 #[cfg(feature = "eventbridge")]
 mod eventbridge;

@@ -2,8 +2,9 @@
 
 use crate::{
     batches::{Batches, Outcome, Service, by_id, is_fifo},
+    checks::{Checks, Finding, Inspect},
     entry::Entry,
-    fault::{Fault, problem},
+    fault::{Fault, Kind, problem},
 };
 use aws_sdk_sns::{
     Client,
@@ -17,6 +18,7 @@ use std::{fmt, sync::Arc};
 #[derive(Clone)]
 pub struct Sns {
     batches: Arc<Batches<Topics>>,
+    checks: Arc<Checks>,
     accepts_loss: bool,
 }
 
@@ -25,35 +27,75 @@ struct Topics(Client);
 impl Sns {
     /// Uses your client, with its region, credentials and retries.
     pub fn new(client: Client) -> Self {
-        Self { batches: Batches::new(Topics(client)), accepts_loss: false }
+        Self { batches: Batches::new(Topics(client)), checks: Arc::default(), accepts_loss: false }
     }
 
     /// Publishes to a topic without subscriptions, which drops its messages. Without this, they wait.
     #[must_use]
     pub fn accept_loss(self) -> Self {
-        Self { accepts_loss: true, ..self }
+        Self { accepts_loss: true, checks: Arc::default(), ..self }
     }
 
-    async fn problem(&self, topic: &str) -> Result<Option<DestinationProblem>, Fault> {
+    /// Looks for a confirmed subscription. The others have a word instead of an ARN.
+    async fn inspect_subscriptions(&self, topic: &str) -> Result<Finding, Fault> {
+        let mut page = None;
+        loop {
+            let request = self.batches.service.0.list_subscriptions_by_topic().topic_arn(topic);
+            let answer = request.set_next_token(page).send().await?;
+            let mut arns = answer.subscriptions().iter().filter_map(|each| each.subscription_arn());
+            if arns.any(|arn| arn.starts_with("arn:")) {
+                return Ok(None);
+            }
+            page = answer.next_token.filter(|token| !token.is_empty());
+            if page.is_none() {
+                return Ok(Some(unsubscribed(topic, "")));
+            }
+        }
+    }
+}
+
+fn unsubscribed(topic: &str, otherwise: &str) -> DestinationProblem {
+    let remedy = format!("create and confirm one, or call `.accept_loss()`{otherwise}");
+    problem(topic, "it has no subscription, so it would drop the messages", &remedy)
+}
+
+impl Inspect for Sns {
+    const CREATE: &str = "aws sns create-topic";
+
+    fn needs_check(&self) -> bool {
+        !self.accepts_loss
+    }
+
+    async fn inspect(&self, topic: &str) -> Result<Finding, Fault> {
         let request = self.batches.service.0.get_topic_attributes().topic_arn(arn(topic)?);
-        let attributes = request.send().await?.attributes.unwrap_or_default();
+        let attributes = match request.send().await.map_err(Fault::from) {
+            Ok(answer) => answer.attributes.unwrap_or_default(),
+            Err(fault) if fault.leaves_other_calls() => {
+                self.batches.limits.set(topic, self.batches.limits.get(topic).flatten());
+                let fault = fault.needing("allow `sns:GetTopicAttributes`");
+                // A FIFO topic can have an archive instead of subscriptions.
+                if self.accepts_loss || is_fifo(topic) {
+                    return Err(fault);
+                }
+                return self.inspect_subscriptions(topic).await.map_err(|other| match other.kind {
+                    Kind::Denied => fault,
+                    _ => other,
+                });
+            }
+            Err(fault) => return Err(fault),
+        };
         let number = |name: &str| attributes.get(name)?.parse::<usize>().ok();
-        self.batches.limits.set(topic, number("MaximumMessageSize").unwrap_or(Topics::MAX_BYTES));
-        if self.accepts_loss
-            || attributes.contains_key("ArchivePolicy")
-            || number("SubscriptionsConfirmed") != Some(0)
-        {
+        self.batches.limits.set(topic, number("MaximumMessageSize").or(Some(Topics::MAX_BYTES)));
+        // An archive is switched off with an empty policy.
+        let has_archive = attributes.get("ArchivePolicy").is_some_and(|policy| policy.contains(':'));
+        if self.accepts_loss || has_archive || number("SubscriptionsConfirmed") != Some(0) {
             return Ok(None);
         }
-        // The number can be behind the list.
-        let listed = self.batches.service.0.list_subscriptions_by_topic().topic_arn(topic).send().await?;
-        let is_confirmed = listed
-            .subscriptions()
-            .iter()
-            .any(|each| each.subscription_arn().is_some_and(|arn| arn.starts_with("arn:")));
-        let remedy = "create one, or call `.accept_loss()`";
-        Ok((!is_confirmed)
-            .then(|| problem(topic, "it has no subscription, so it would drop the messages", remedy)))
+        // The number can be behind the list. Without the list, the number decides.
+        Ok(self.inspect_subscriptions(topic).await.unwrap_or_else(|fault| {
+            let fault = fault.needing("allow `sns:ListSubscriptionsByTopic`");
+            Some(unsubscribed(topic, &format!("; a new one counts sooner if they can be listed ({fault})")))
+        }))
     }
 }
 
@@ -83,6 +125,7 @@ fn request_entry(place: usize, entry: &Entry, is_fifo: bool) -> Result<PublishBa
 impl Service for Topics {
     const NAME: &str = "SNS";
     const MAX_BYTES: usize = 256 * 1024;
+    const RIGHT: &str = "allow `sns:Publish`";
 
     async fn send(&self, topic: &str, entries: &[Entry]) -> Result<Vec<Outcome>, Fault> {
         let built =
@@ -111,15 +154,7 @@ impl Publisher for Sns {
     }
 
     async fn check(&self, topics: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
-        let mut problems = Vec::new();
-        for topic in topics {
-            problems.extend(
-                self.problem(topic)
-                    .await
-                    .or_else(|fault| fault.problem(topic, "aws sns create-topic").map(Some))?,
-            );
-        }
-        Ok(problems)
+        self.checks.all(self, topics).await
     }
 
     fn is_valid_destination(&self, topic: &str) -> bool {

@@ -7,6 +7,7 @@ pub use subscription::Subscription;
 
 use crate::{
     batches::{Batches, Outcome, Remembered, Service, by_id, is_fifo},
+    checks::{Checks, Finding, Inspect},
     entry::Entry,
     fault::Fault,
 };
@@ -26,12 +27,13 @@ pub struct Sqs(Arc<Batches<Queues>>);
 struct Queues {
     client: Client,
     urls: Remembered<String>,
+    checks: Checks,
 }
 
 impl Sqs {
     /// Uses your client, with its region, credentials and retries.
     pub fn new(client: Client) -> Self {
-        Self(Batches::new(Queues { client, urls: Remembered::default() }))
+        Self(Batches::new(Queues { client, urls: Remembered::default(), checks: Checks::default() }))
     }
 
     /// Subscribes a [`Consumer`](outbox_core::consume::Consumer) to a queue. All instances of the service receive.
@@ -43,8 +45,28 @@ impl Sqs {
     async fn number(&self, queue: &str, name: QueueAttributeName) -> Result<Option<usize>, Fault> {
         let request =
             self.0.service.client.get_queue_attributes().queue_url(self.0.service.url(queue).await?);
-        let answer = request.attribute_names(QueueAttributeName::All).send().await?;
+        let answer = request.attribute_names(QueueAttributeName::All).send().await;
+        let answer = answer.map_err(|error| Fault::from(error).needing("allow `sqs:GetQueueAttributes`"))?;
         Ok(answer.attributes().and_then(|attributes| attributes.get(&name)?.parse().ok()))
+    }
+}
+
+impl Inspect for Sqs {
+    const CREATE: &str = "aws sqs create-queue";
+
+    fn needs_check(&self) -> bool {
+        false
+    }
+
+    async fn inspect(&self, queue: &str) -> Result<Finding, Fault> {
+        self.0.service.url(queue).await?;
+        let limit = match self.number(queue, QueueAttributeName::MaximumMessageSize).await {
+            // Sending shows whether the queue exists.
+            Err(fault) if fault.may_be_denied() => return Err(fault.into_denied()),
+            limit => limit?,
+        };
+        self.0.limits.set(queue, limit.or(Some(Queues::MAX_BYTES)));
+        Ok(None)
     }
 }
 
@@ -93,7 +115,9 @@ impl Queues {
             .get_queue_url()
             .queue_name(name)
             .set_queue_owner_aws_account_id(account.map(str::to_owned));
-        let url = request.send().await?.queue_url.ok_or_else(|| Fault::temporary("the answer has no URL"))?;
+        let right = "allow `sqs:GetQueueUrl`, or give the queue's URL, which doesn't need that right";
+        let answer = request.send().await.map_err(|error| Fault::from(error).needing(right))?;
+        let url = answer.queue_url.ok_or_else(|| Fault::temporary("the answer has no URL"))?;
         self.urls.set(queue, url.clone());
         Ok(url)
     }
@@ -120,6 +144,7 @@ fn request_entry(
 impl Service for Queues {
     const NAME: &str = "SQS";
     const MAX_BYTES: usize = 1024 * 1024;
+    const RIGHT: &str = "allow `sqs:SendMessage`";
 
     async fn send(&self, queue: &str, entries: &[Entry]) -> Result<Vec<Outcome>, Fault> {
         let built =
@@ -145,14 +170,7 @@ impl Publisher for Sqs {
     }
 
     async fn check(&self, queues: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
-        let mut problems = Vec::new();
-        for queue in queues {
-            match self.number(queue, QueueAttributeName::MaximumMessageSize).await {
-                Ok(limit) => drop(self.0.limits.set(queue, limit.unwrap_or(Queues::MAX_BYTES))),
-                Err(fault) => problems.push(fault.problem(queue, "aws sqs create-queue")?),
-            }
-        }
-        Ok(problems)
+        self.0.service.checks.all(self, queues).await
     }
 
     fn is_valid_destination(&self, queue: &str) -> bool {

@@ -32,19 +32,21 @@ pub struct Subscription {
     /// They outlive a call of `receive`, so that cancelling it loses no answer.
     requests: JoinSet<Result<Vec<Message>, Fault>>,
     has_backlog: bool,
+    /// The last count of waiting messages.
+    behind: u64,
     /// Each with its receipt handle.
     arrived: VecDeque<(Received, String)>,
     to_delete: Vec<String>,
 }
 
 impl From<Fault> for SourceError {
-    fn from(Fault { kind, text }: Fault) -> Self {
-        match kind {
-            Kind::Missing => Self::rejected(format!(
-                "the queue doesn't exist; create it, or check the region and the account ({text})"
+    fn from(fault: Fault) -> Self {
+        match fault.kind {
+            Kind::Missing if !fault.may_be_denied() => Self::rejected(format!(
+                "the queue doesn't exist; create it, or check the region and the account ({fault})"
             )),
-            Kind::Denied | Kind::Invalid => Self::rejected(text),
-            Kind::Temporary => Self::unavailable(text),
+            Kind::Missing | Kind::Denied | Kind::Invalid => Self::rejected(fault.to_string()),
+            Kind::Key | Kind::Throttled | Kind::Temporary => Self::unavailable(fault.to_string()),
         }
     }
 }
@@ -65,6 +67,7 @@ impl Subscription {
             visibility: 30,
             requests: JoinSet::new(),
             has_backlog: false,
+            behind: 0,
             arrived: VecDeque::new(),
             to_delete: Vec::new(),
         }
@@ -130,7 +133,7 @@ impl Source for Subscription {
             }
             let mut next = self.requests.join_next().await;
             while let Some(answer) = next {
-                self.add(answer.map_err(lost)??);
+                self.add(answer.map_err(lost)?.map_err(|fault| fault.needing("allow `sqs:ReceiveMessage`"))?);
                 next = self.requests.try_join_next();
             }
         }
@@ -157,7 +160,8 @@ impl Source for Subscription {
             requests.spawn(in_time(request.send()));
         }
         while let Some(answer) = requests.join_next().await {
-            if let Some(failed) = answer.map_err(lost)??.failed().first() {
+            let answer = answer.map_err(lost)?.map_err(|fault| fault.needing("allow `sqs:DeleteMessage`"))?;
+            if let Some(failed) = answer.failed().first() {
                 tracing::warn!(
                     queue = self.queue,
                     code = failed.code(),
@@ -169,15 +173,19 @@ impl Source for Subscription {
     }
 
     async fn disconnect(&mut self) {
-        (self.requests, self.has_backlog) = (JoinSet::new(), false);
+        (self.requests, self.has_backlog, self.behind) = (JoinSet::new(), false, 0);
         self.arrived.clear();
         self.to_delete.clear();
     }
 
     async fn behind(&mut self) -> Result<u64, SourceError> {
-        let waiting =
-            in_time(self.sqs.number(&self.queue, QueueAttributeName::ApproximateNumberOfMessages)).await?;
-        Ok(waiting.unwrap_or(0) as u64)
+        match in_time(self.sqs.number(&self.queue, QueueAttributeName::ApproximateNumberOfMessages)).await {
+            Ok(waiting) => self.behind = waiting.unwrap_or(0) as u64,
+            // An error would end the connection, although receiving can work.
+            Err(fault) if fault.kind == Kind::Throttled => {}
+            Err(fault) => return Err(fault.into()),
+        }
+        Ok(self.behind)
     }
 }
 
