@@ -23,14 +23,14 @@ use serde_json::json;
 use std::time::Duration;
 use tokio::time::timeout;
 
-async fn topic(test: &str, partitions: i32, settings: &[(&str, &str)]) -> (KafkaBroker, String) {
+pub(crate) async fn topic(test: &str, partitions: i32, settings: &[(&str, &str)]) -> (KafkaBroker, String) {
     let (broker, topic) = (KafkaBroker::connect(&KafkaBroker::url()).await, unique_name(test));
     broker.delete(&topic).await;
     broker.create_with(&topic, partitions, settings).await;
     (broker, topic)
 }
 
-fn message(topic: &str, key: &str, payload: &str) -> Outgoing {
+pub(crate) fn message(topic: &str, key: &str, payload: &str) -> Outgoing {
     let mut message = Outgoing::new(topic, OrderNumbered::NAME, payload);
     message.key = Some(key.to_owned());
     message.attributes.insert("partitionkey", key.to_owned());

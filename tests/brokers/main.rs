@@ -6,6 +6,7 @@ mod brokers;
 mod conformance;
 mod debezium;
 mod kafka;
+mod kafka_client;
 mod kill;
 mod logins;
 mod nats;

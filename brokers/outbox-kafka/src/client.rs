@@ -1,6 +1,10 @@
-//! The client: its settings, and how messages are sent.
+//! The client: its producers, and how messages are sent.
 
-use crate::context::{Callbacks, Tokens};
+use crate::{
+    context::{Callbacks, Tokens},
+    partitions::Partitions,
+    settings::Settings,
+};
 use outbox_core::publish::{Outgoing, PublishError};
 use rdkafka::{
     ClientConfig,
@@ -21,47 +25,12 @@ use std::{
 /// Time limit of questions to the cluster. Shorter than that of a relay's check, so that its error has the reason.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(8);
 
-/// How long the client may try to send a message. The same is in `FIXED`.
+/// How long the client may try to send a message. The same is among its fixed settings.
 pub(crate) const MESSAGE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Settings that the promises of this crate depend on.
-const FIXED: [(&str, &str); 5] = [
-    // Retries inside the client create no duplicates.
-    ("enable.idempotence", "true"),
-    // A confirmed message is on all replicas that are in sync.
-    ("acks", "all"),
-    // A publisher must answer within 20 seconds, and send nothing after that. A message can be sent twice, see `SOLO`.
-    ("message.timeout.ms", "15000"),
-    // Topics are created only on request.
-    ("allow.auto.create.topics", "false"),
-    // The topic's limit decides. A client that rejects messages earlier would need the same change.
-    ("message.max.bytes", "100000000"),
-];
-
-/// Other names of these settings.
-const ALIASES: [&str; 2] = ["request.required.acks", "delivery.timeout.ms"];
-
 /// Settings of the producer whose batches have one message.
-const SOLO: [(&str, &str); 2] = [("batch.num.messages", "1"), ("message.timeout.ms", "4000")];
-
-/// Settings that the application can change.
-const DEFAULTS: [(&str, &str); 4] = [
-    // The same partition as clients in Java and Debezium choose.
-    ("partitioner", "murmur2_random"),
-    // Messages that are sent together still form batches, because the next batch fills while one is on its way.
-    ("linger.ms", "0"),
-    // Notice soon that the cluster is back.
-    ("reconnect.backoff.max.ms", "1000"),
-    // Report a missing topic soon.
-    ("topic.metadata.propagation.max.ms", "2000"),
-];
-
-/// The settings with addresses, which librdkafka logs.
-const BROKER_LISTS: [&str; 2] = ["bootstrap.servers", "metadata.broker.list"];
-
-/// After this time, a member of a consumer group that has crashed loses its partitions to the others. The application can
-/// change it; the client's own default is 45 seconds.
-const SESSION_TIMEOUT: (&str, &str) = ("session.timeout.ms", "10000");
+const SOLO: [(&str, &str); 3] =
+    [("batch.num.messages", "1"), ("linger.ms", "0"), ("message.timeout.ms", "4000")];
 
 pub(crate) type Producer = FutureProducer<Callbacks>;
 type Admin = AdminClient<DefaultClientContext>;
@@ -91,8 +60,9 @@ pub(crate) struct Client {
     solo: Slot,
     /// Kept, because topics are checked again and again.
     admin: Mutex<Option<Arc<Admin>>>,
+    partitions: Partitions,
     pub(crate) callbacks: Callbacks,
-    /// The settings of a consumer. Those that are only for producers have no effect.
+    /// The settings of a consumer.
     pub(crate) consumer: ClientConfig,
 }
 
@@ -102,65 +72,60 @@ impl Client {
         settings: &[(&str, &str)],
         tokens: Option<Tokens>,
     ) -> Result<Self, PublishError> {
-        let is_fixed = |name: &str| FIXED.iter().any(|(fixed, _)| *fixed == name) || ALIASES.contains(&name);
-        if let Some((name, _)) = settings.iter().find(|(name, _)| is_fixed(name)) {
-            let error =
-                format!("the setting {name:?} can't be changed, because messages could be lost; remove it");
-            return Err(PublishError::rejected(error));
-        }
-        let mut lists = settings
-            .iter()
-            .filter(|(name, _)| BROKER_LISTS.contains(name))
-            .map(|(_, list)| *list)
-            .chain([brokers]);
-        if lists.any(|list| {
-            list.contains(['@', '='])
-                || list.split(',').any(|broker| outbox_core::spi::without_login(broker.trim()).is_none())
-        }) {
-            return Err(PublishError::rejected(
-                "this isn't a list of brokers; write them as \"host:9092,host:9092\", and a login as the settings `sasl.username` and `sasl.password`",
-            ));
-        }
-        let has_scheme =
-            |broker: &str| broker.split_once("://").is_some_and(|(scheme, _)| !is_protocol(scheme));
-        if brokers.split(',').any(|broker| broker.trim().is_empty() || has_scheme(broker.trim())) {
-            let error = format!("{brokers:?} isn't a list of brokers; write them as \"host:9092,host:9092\"");
-            return Err(PublishError::rejected(error));
-        }
+        let Settings { producer, consumer, partitioner } = Settings::new(brokers, settings)?;
         let callbacks = Callbacks::new(tokens);
         let slot = |last: &[(&str, &str)]| {
-            let mut config = ClientConfig::new();
-            config.set("bootstrap.servers", brokers);
-            for (name, value) in DEFAULTS.iter().chain(settings).chain(&FIXED).chain(last) {
+            let mut config = producer.clone();
+            for (name, value) in last {
                 config.set(*name, *value);
             }
             Slot { config, callbacks: callbacks.clone(), producer: Mutex::default() }
         };
-        let mut consumer = ClientConfig::new();
-        for (name, value) in [("bootstrap.servers", brokers), SESSION_TIMEOUT].iter().chain(settings) {
-            consumer.set(*name, *value);
-        }
-        let client =
-            Self { batches: slot(&[]), solo: slot(&SOLO), admin: Mutex::default(), callbacks, consumer };
+        let (batches, solo, partitions) = (slot(&[]), slot(&SOLO), Partitions::new(partitioner));
+        let client = Self { batches, solo, admin: Mutex::default(), partitions, callbacks, consumer };
         // This reports invalid settings. It doesn't connect yet.
         drop(client.batches.get().map_err(publish_error)?);
         Ok(client)
     }
 
+    /// If the number of partitions isn't known, this producer chooses. The others then ask it, in `partition`.
     pub(crate) async fn send(&self, message: &Outgoing) -> Result<(), KafkaError> {
-        send(&self.batches.get()?, message).await
+        let result = send(&self.batches.get()?, message, self.partitions.of(message)).await;
+        // The topic was created again, with fewer partitions.
+        if is_unknown_partition(&result) {
+            self.partitions.set(&message.destination, 0);
+        }
+        result
     }
 
     pub(crate) async fn send_alone(&self, message: &Outgoing) -> Result<(), KafkaError> {
-        send(&self.solo.get()?, message).await
+        let (partition, producer) = (self.partition(message).await?, self.solo.get()?);
+        let result = send(&producer, message, partition).await;
+        if !is_unknown_partition(&result) {
+            return result;
+        }
+        fetch_metadata(&producer, &message.destination).await?;
+        send(&producer, message, partition).await
+    }
+
+    /// The partition of a message with a key. Asks the cluster unless a check has done so.
+    pub(crate) async fn partition(&self, message: &Outgoing) -> Result<Option<i32>, KafkaError> {
+        if message.key.is_some() && self.partitions.of(message).is_none() {
+            self.refresh(&message.destination).await?;
+        }
+        Ok(self.partitions.of(message))
+    }
+
+    /// From now on, keys are spread over the partitions in this answer.
+    async fn refresh(&self, topic: &str) -> Result<Metadata, KafkaError> {
+        let metadata = fetch_metadata(&self.batches.get()?, topic).await?;
+        self.partitions.set(topic, metadata.topics().first().map_or(0, |found| found.partitions().len()));
+        Ok(metadata)
     }
 
     /// The brokers of the cluster, and the state of a topic.
     pub(crate) async fn metadata(&self, topic: &str) -> Result<Metadata, PublishError> {
-        let (producer, topic) = (self.batches.get().map_err(publish_error)?, topic.to_owned());
-        let fetch = move || producer.client().fetch_metadata(Some(&topic), TIMEOUT);
-        let metadata = tokio::task::spawn_blocking(fetch).await.map_err(PublishError::unavailable)?;
-        metadata.map_err(|error| self.publish_error(error))
+        self.refresh(topic).await.map_err(|error| self.publish_error(error))
     }
 
     /// Adds the reason to errors that have none.
@@ -196,16 +161,18 @@ impl Client {
     }
 }
 
-/// The client accepts an address such as `SSL://host:9093`, and ignores one with another scheme.
-fn is_protocol(scheme: &str) -> bool {
-    ["plaintext", "ssl", "sasl_plaintext", "sasl_ssl"].iter().any(|known| scheme.eq_ignore_ascii_case(known))
+/// The producer learns the topic's partitions from it too.
+pub(crate) async fn fetch_metadata(producer: &Producer, topic: &str) -> Result<Metadata, KafkaError> {
+    let (producer, topic) = (producer.clone(), topic.to_owned());
+    let fetch = move || producer.client().fetch_metadata(Some(&topic), TIMEOUT);
+    tokio::task::spawn_blocking(fetch).await.unwrap_or(Err(KafkaError::Canceled))
 }
 
-async fn send(producer: &Producer, message: &Outgoing) -> Result<(), KafkaError> {
-    producer.send(record(message), Duration::ZERO).await.map(drop).map_err(|(error, _)| error)
+async fn send(producer: &Producer, message: &Outgoing, partition: Option<i32>) -> Result<(), KafkaError> {
+    producer.send(record(message, partition), Duration::ZERO).await.map(drop).map_err(|(error, _)| error)
 }
 
-pub(crate) fn record(message: &Outgoing) -> FutureRecord<'_, String, Vec<u8>> {
+pub(crate) fn record(message: &Outgoing, partition: Option<i32>) -> FutureRecord<'_, String, Vec<u8>> {
     let mut headers =
         OwnedHeaders::new().insert(Header { key: "content-type", value: Some(message.content_type) });
     for (name, value) in &message.attributes {
@@ -219,7 +186,7 @@ pub(crate) fn record(message: &Outgoing) -> FutureRecord<'_, String, Vec<u8>> {
         headers = headers.insert(Header { key, value: Some(value) });
     }
     let mut record = FutureRecord::to(&message.destination).payload(&message.payload).headers(headers);
-    record.key = message.key.as_ref();
+    (record.key, record.partition) = (message.key.as_ref(), partition);
     record
 }
 
@@ -228,6 +195,18 @@ pub(crate) fn is_too_large(result: &Result<(), KafkaError>) -> bool {
         result,
         Err(KafkaError::MessageProduction(Code::MessageSizeTooLarge | Code::MessageBatchTooLarge))
     )
+}
+
+/// Whether the producer doesn't know the partition of a message.
+pub(crate) fn is_unknown_partition<T>(result: &Result<T, KafkaError>) -> bool {
+    matches!(result, Err(KafkaError::MessageProduction(Code::UnknownPartition)))
+}
+
+/// A right can be granted, and other topics can work meanwhile.
+pub(crate) fn denied(topic: &str) -> PublishError {
+    PublishError::no_destination(format!(
+        "this login may not use topic {topic:?}; allow it `Write` on the topic"
+    ))
 }
 
 /// The size of a record without the few bytes that Kafka adds.

@@ -9,13 +9,14 @@
 //! * A broker accepts any number from a producer that it doesn't know. So the first message of a run is confirmed first.
 
 use crate::{
-    client::{MESSAGE_TIMEOUT, Producer, lock, record},
+    client::{Client, MESSAGE_TIMEOUT, Producer, fetch_metadata, is_unknown_partition, lock, record},
     context::Callbacks,
 };
 use outbox_core::publish::Outgoing;
 use rdkafka::{
     ClientConfig,
     config::FromClientConfigAndContext,
+    error::KafkaError,
     producer::{DeliveryFuture, Producer as _, PurgeConfig},
 };
 use std::{
@@ -53,8 +54,6 @@ impl State {
 
 impl InOrder {
     pub(crate) fn new(mut config: ClientConfig, callbacks: Callbacks) -> Self {
-        // Another name of the last setting.
-        config.remove("retries");
         for (name, value) in SETTINGS {
             config.set(name, value);
         }
@@ -66,14 +65,20 @@ impl InOrder {
     }
 
     /// Returns how many of the first messages are confirmed.
-    pub(crate) async fn send(&self, messages: &[Outgoing]) -> usize {
+    pub(crate) async fn send(&self, client: &Client, messages: &[Outgoing]) -> usize {
         let (Some((first, rest)), Some(producer)) = (messages.split_first(), self.producer()) else {
             return 0;
         };
         let mut run = Run { sender: self, producer, unconfirmed: messages.len() };
         let send = async {
-            run.send(std::slice::from_ref(first)).await?;
-            run.send(rest).await
+            let (partition, first) = (client.partition(first).await?, std::slice::from_ref(first));
+            let mut result = run.send(first, partition).await;
+            if is_unknown_partition(&result) {
+                fetch_metadata(&run.producer, &first[0].destination).await?;
+                result = run.send(first, partition).await;
+            }
+            result?;
+            run.send(rest, partition).await
         };
         let _ = timeout_at(Instant::now() + MESSAGE_TIMEOUT, send).await;
         messages.len() - run.unconfirmed
@@ -102,21 +107,32 @@ impl Run<'_> {
         state.producer.as_ref().is_some_and(|current| Arc::ptr_eq(current, &self.producer))
     }
 
-    async fn send(&mut self, messages: &[Outgoing]) -> Option<()> {
-        let deliveries = self.enqueue(messages);
-        let is_whole = deliveries.len() == messages.len();
+    async fn send(&mut self, messages: &[Outgoing], partition: Option<i32>) -> Result<(), KafkaError> {
+        let mut deliveries = Vec::new();
+        let enqueued = self.enqueue(messages, partition, &mut deliveries);
         for delivery in deliveries {
-            delivery.await.ok()?.ok()?;
+            delivery.await.map_err(|_| KafkaError::Canceled)?.map_err(|(error, _)| error)?;
             self.unconfirmed -= 1;
         }
-        is_whole.then_some(())
+        enqueued
     }
 
     /// Stops at the first message that the client refuses. Under the lock, because a purge in between would leave a gap.
-    fn enqueue(&self, messages: &[Outgoing]) -> Vec<DeliveryFuture> {
+    fn enqueue(
+        &self,
+        messages: &[Outgoing],
+        partition: Option<i32>,
+        deliveries: &mut Vec<DeliveryFuture>,
+    ) -> Result<(), KafkaError> {
         let state = lock(&self.sender.state);
-        let messages = if self.is_current(&state) { messages } else { &[] };
-        messages.iter().map_while(|message| self.producer.send_result(record(message)).ok()).collect()
+        if !self.is_current(&state) {
+            return Err(KafkaError::Canceled);
+        }
+        for message in messages {
+            deliveries
+                .push(self.producer.send_result(record(message, partition)).map_err(|(error, _)| error)?);
+        }
+        Ok(())
     }
 }
 

@@ -4,7 +4,9 @@ mod client;
 mod context;
 mod in_order;
 mod member;
+mod partitions;
 mod record;
+mod settings;
 mod subscription;
 mod topics;
 
@@ -14,6 +16,7 @@ pub use subscription::Subscription;
 use client::{Client, is_too_large};
 use in_order::InOrder;
 use outbox_core::publish::{DestinationProblem, Outgoing, PublishError, Publisher};
+use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use std::{collections::BTreeSet, error::Error, sync::Arc};
 
 /// Publishes events to the topics of an Apache Kafka cluster, and receives them. Clones share the connection.
@@ -47,7 +50,7 @@ impl Kafka {
     ///
     /// # Errors
     ///
-    /// If a setting is unknown or invalid, or could lose messages.
+    /// If a setting is unknown or invalid, or could lose messages or their order.
     pub fn with_settings(brokers: &str, settings: &[(&str, &str)]) -> Result<Self, PublishError> {
         Client::new(brokers, settings, None).map(Self::of)
     }
@@ -116,6 +119,9 @@ impl Publisher for Kafka {
             let limit = topics::max_message_bytes(&self.client, &message.destination).await?;
             return Err(PublishError::too_large(client::size(&message), limit));
         }
+        if result == Err(KafkaError::MessageProduction(RDKafkaErrorCode::TopicAuthorizationFailed)) {
+            return Err(client::denied(&message.destination));
+        }
         result.map_err(|error| match self.client.publish_error(error) {
             PublishError::NoDestination(_) => PublishError::no_destination(format!(
                 "topic {:?} doesn't exist; create it",
@@ -130,7 +136,7 @@ impl Publisher for Kafka {
     }
 
     async fn publish_in_order(&self, messages: Vec<Outgoing>) -> usize {
-        self.in_order.send(&messages).await
+        self.in_order.send(&self.client, &messages).await
     }
 
     async fn check(&self, destinations: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {

@@ -12,18 +12,6 @@ use rdkafka::{
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-/// Settings that the promises of this crate depend on.
-const FIXED: [(&str, &str); 5] = [
-    // Offsets are committed when the messages are stored.
-    ("enable.auto.commit", "false"),
-    ("enable.auto.offset.store", "false"),
-    // A new group, or one whose position was deleted, begins with the oldest message.
-    ("auto.offset.reset", "earliest"),
-    ("allow.auto.create.topics", "false"),
-    // The end of a partition isn't an error.
-    ("enable.partition.eof", "false"),
-];
-
 /// A topic and the number of a partition.
 pub(crate) type Partition = (String, i32);
 pub(crate) type Offsets = BTreeMap<Partition, u64>;
@@ -37,9 +25,6 @@ pub(crate) struct Member {
 impl Member {
     pub(crate) fn join(client: &Client, group: &str, topics: &[String]) -> KafkaResult<Self> {
         let mut config = client.consumer.clone();
-        for (name, value) in FIXED {
-            config.set(name, value);
-        }
         let inspector = config.remove("group.id").create_with_context(client.callbacks.clone())?;
         let consumer: StreamConsumer<_> =
             config.set("group.id", group).create_with_context(client.callbacks.clone())?;

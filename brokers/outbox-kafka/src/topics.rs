@@ -1,6 +1,6 @@
 //! Topics: which are missing, and which could lose messages.
 
-use crate::client::{Client, TIMEOUT, publish_error};
+use crate::client::{Client, TIMEOUT, denied, publish_error};
 use outbox_core::publish::{DestinationProblem, PublishError};
 use rdkafka::{
     admin::{AdminOptions, ConfigEntry, NewTopic, ResourceSpecifier, TopicReplication},
@@ -66,6 +66,7 @@ pub(crate) async fn problems(
                 Some(("the topic doesn't exist", "create it, or call `.declare()`"))
             }
             Some(Code::InvalidTopic) => Some(("it isn't a valid name of a topic", "correct the publication")),
+            Some(Code::TopicAuthorizationFailed) => return Err(denied(name)),
             Some(code) => {
                 return Err(PublishError::unavailable(format!("can't read topic {name:?}: {code}")));
             }
