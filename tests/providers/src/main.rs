@@ -7,24 +7,29 @@ use outbox_aws::Sqs;
 use outbox_core::{
     consume::{Positions, Source},
     publish::Publisher,
+    testing::MemoryStore,
 };
 use outbox_nats::{ConnectOptions, Nats};
 use outbox_rabbitmq::RabbitMq;
+use outbox_webhooks::{Endpoint, Secret, Webhooks};
 use rustls::crypto::{CryptoProvider, aws_lc_rs, ring};
 use std::{
+    collections::BTreeMap,
     env, fs,
     process::{Command, ExitCode},
 };
 use tokio::{io::AsyncReadExt, net::TcpListener};
 
 /// Each case, and the default provider that it leaves behind if the application has installed none.
-const CASES: [(&str, &str); 6] = [
+const CASES: [(&str, &str); 8] = [
     ("aws", "none"),
     ("nats", "none"),
     ("nats-plain", "none"),
     ("nats-options", "aws-lc"),
     ("rabbitmq", "none"),
     ("rabbitmq-consumer", "none"),
+    ("webhooks", "none"),
+    ("reqwest", "none"),
 ];
 
 async fn connect(case: &str) {
@@ -40,6 +45,8 @@ async fn connect(case: &str) {
         "rabbitmq-consumer" => {
             rabbitmq().subscribe("mail").declare("orders").connect(&Positions::new()).await.unwrap();
         }
+        "webhooks" => a_webhook_begins_a_handshake().await,
+        "reqwest" => drop(reqwest::Client::new()),
         _ => panic!("there is no case {case:?}"),
     }
 }
@@ -71,6 +78,18 @@ async fn the_sdk_begins_a_handshake() {
     tokio::select! {
         first = async { listener.accept().await.unwrap().0.read_u8().await } => assert_eq!(first.unwrap(), 22),
         result = sqs.check(&queues) => panic!("the SDK didn't connect: {result:?}"),
+    }
+}
+
+async fn a_webhook_begins_a_handshake() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("https://{}", listener.local_addr().unwrap());
+    let endpoint = Endpoint::new(&url, &Secret::generate().unwrap().expose()).unwrap();
+    let webhooks = Webhooks::new(MemoryStore::default(), BTreeMap::from([("a".to_owned(), endpoint)]));
+    let (portal, data) = (webhooks.allow(|address| address.is_loopback()).portal().unwrap(), 1.into());
+    tokio::select! {
+        first = async { listener.accept().await.unwrap().0.read_u8().await } => assert_eq!(first.unwrap(), 22),
+        result = portal.send_test("a", "a.test", &data) => panic!("the webhook didn't connect: {result:?}"),
     }
 }
 
