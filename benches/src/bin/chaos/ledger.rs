@@ -130,8 +130,10 @@ impl Ledger {
         problems.extend(self.inversions().into_iter().take(10));
         problems.extend(self.wrong_effects(effects).into_iter().take(10));
         let waits = self.waits();
-        let (median, longest) = (waits[waits.len() / 2], waits[waits.len() - 1]);
-        problems.extend((longest > LONGEST_WAIT).then(|| format!("an event waited {longest:?}")));
+        let ((median, ..), (longest, handler, saved)) = (waits[waits.len() / 2], waits[waits.len() - 1]);
+        let second = (saved - self.events.values().map(|event| event.saved).min().unwrap_or(saved)).as_secs();
+        let late = || format!("an event of second {second} waited {longest:?} for handler {handler}");
+        problems.extend((longest > LONGEST_WAIT).then(late));
         println!(
             "{} events committed and {} rolled back, {} versions, {} first calls and {} repeated ones; median wait {median:?}, longest {longest:?}",
             self.committed().count(),
@@ -167,8 +169,9 @@ impl Ledger {
             .collect()
     }
 
-    /// How long each event waited for each handler while all handlers worked, sorted.
-    fn waits(&self) -> Vec<Duration> {
+    /// How long each event waited for each handler while all handlers worked, sorted. Each time comes with the handler, and with
+    /// when the event was saved.
+    fn waits(&self) -> Vec<(Duration, u32, Instant)> {
         let wait = |((handler, number), seen): (&(u32, u64), &Seen)| {
             let saved = self.events.get(number)?.saved;
             let overlap = |(begin, end, _): &(Instant, Instant, _)| {
@@ -176,7 +179,7 @@ impl Ledger {
             };
             let own = self.failures.iter().filter(|(.., only)| only.is_none_or(|only| only == *handler));
             let failing: Duration = own.map(overlap).sum();
-            Some(seen.at.saturating_duration_since(saved).saturating_sub(failing))
+            Some((seen.at.saturating_duration_since(saved).saturating_sub(failing), *handler, saved))
         };
         let mut waits: Vec<_> = self.seen.iter().filter_map(wait).collect();
         waits.sort_unstable();
