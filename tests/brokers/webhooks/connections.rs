@@ -105,10 +105,11 @@ async fn all_endpoints_together_have_few_connections_idle_ones_included() {
 #[tokio::test]
 async fn a_connection_is_used_again_and_replaced_when_its_server_has_closed_it() {
     let (servers, store) = (Servers::start(1, 0, 4), stored(&(0..9).map(numbered).collect::<Vec<_>>()));
-    let running = Running::start(relay(&store, local(&store, servers.table(1))));
+    let table = servers.table(1);
+    let running = Running::start(relay(&store, local(&store, table.clone())));
     until("all are sent", || async { servers.count(|counts| counts.answered) == 9 }).await;
     running.stop().await;
-    assert!(store.rows().iter().all(|row| row.attempts == 1 && row.last_error.is_none()));
+    assert_eq!(table.attempts().iter().map(|attempt| attempt.status).collect::<Vec<_>>(), [Some(200); 9]);
     assert!((3..9).contains(&servers.count(|counts| counts.accepted)));
 }
 
