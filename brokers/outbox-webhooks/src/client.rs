@@ -3,7 +3,7 @@
 use crate::{
     Endpoint, WebhookError,
     addresses::{Allowed, Refused, Resolver, is_public},
-    connect::Connector,
+    connect::{Connector, ProxyDown},
     connection::Connection,
     pool::{Place, Pool},
     urls,
@@ -13,6 +13,7 @@ use hyper::{
     body::Incoming,
     header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, PROXY_AUTHORIZATION, RETRY_AFTER, USER_AGENT},
 };
+use outbox_core::HandlerError;
 use std::{
     error::Error,
     io,
@@ -128,6 +129,13 @@ pub(crate) struct Sent {
 /// Why this process couldn't make a request. It says nothing about the endpoint.
 pub(crate) struct NotSent(pub(crate) String);
 
+impl NotSent {
+    /// The request waits, and uses no attempt.
+    pub(crate) fn wait(self) -> HandlerError {
+        HandlerError::unavailable(self.0)
+    }
+}
+
 /// What is sent to the endpoint with the id `to`.
 #[derive(Clone, Copy)]
 pub(crate) struct Message<'a> {
@@ -160,20 +168,35 @@ impl Client {
         }
     }
 
-    pub(crate) async fn post(&self, endpoint: &Endpoint, message: Message<'_>) -> Result<Sent, NotSent> {
-        if let Err(refused) = self.admit(&endpoint.url) {
-            return Ok(Sent { result: Err(NoAnswer::Refused(refused)), took: Duration::ZERO });
-        }
-        let place = timeout(CONNECTION_WAIT, self.pool.place(message.to)).await.map_err(|_| {
+    /// Waits for the right to make a request to an endpoint.
+    pub(crate) async fn place(&self, endpoint: &str) -> Result<Place, NotSent> {
+        timeout(CONNECTION_WAIT, self.pool.place(endpoint)).await.map_err(|_| {
             NotSent(format!(
                 "it wasn't called, because all {} connections of webhooks are in use; raise `Webhooks::max_connections`",
                 self.pool.limit
             ))
-        })?;
+        })
+    }
+
+    pub(crate) async fn post(
+        &self,
+        place: Place,
+        endpoint: &Endpoint,
+        message: Message<'_>,
+    ) -> Result<Sent, NotSent> {
+        if let Err(refused) = self.admit(&endpoint.url) {
+            return Ok(Sent { result: Err(NoAnswer::Refused(refused)), took: Duration::ZERO });
+        }
         let (started, limit) = (Instant::now(), endpoint.timeout.unwrap_or(self.timeout));
         let answered = timeout(limit, self.exchange(&place, endpoint, message)).await;
         let took = started.elapsed();
         let result = match answered {
+            Ok(Ok((_, response)))
+                if response.status() == StatusCode::PROXY_AUTHENTICATION_REQUIRED
+                    && self.connector.proxy.is_some() =>
+            {
+                return Err(NotSent("it wasn't called, because the proxy has refused its login".to_owned()));
+            }
             Ok(Ok((connection, response))) => {
                 let retry_after =
                     response.headers().get(RETRY_AFTER).and_then(|value| delay(value.to_str().ok()?));
@@ -245,7 +268,13 @@ impl Client {
             let text = "it wasn't called, because this process has no free file descriptor; raise `ulimit -n`, or lower `Webhooks::max_connections`";
             return Err(NotSent(text.to_owned()));
         }
-        Ok(NoAnswer::Failed(format!("it can't be reached: {}", causes[causes.len() - 1])))
+        let cause = causes[causes.len() - 1];
+        if causes.iter().any(|cause| cause.is::<ProxyDown>()) {
+            return Err(NotSent(format!("it wasn't called, because the proxy can't be reached: {cause}")));
+        }
+        let is_malformed = error.downcast_ref().is_some_and(hyper::Error::is_parse);
+        let problem = if is_malformed { "its answer isn't valid HTTP" } else { "it can't be reached" };
+        Ok(NoAnswer::Failed(format!("{problem}: {cause}")))
     }
 }
 

@@ -6,6 +6,7 @@ use crate::{
     connection::Connection,
     urls,
 };
+use futures_util::{TryFutureExt, future::MapErr};
 use hyper::{
     Uri,
     header::HeaderValue,
@@ -19,7 +20,11 @@ use rustls::{
     pki_types::{CertificateDer, pem::PemObject},
 };
 use rustls_platform_verifier::Verifier;
-use std::{future::poll_fn, sync::Arc};
+use std::{
+    future::poll_fn,
+    sync::Arc,
+    task::{Context, Poll},
+};
 use tower::{BoxError, Service};
 use url::Url;
 
@@ -55,7 +60,7 @@ impl Connector {
         let Some(Proxy { address, login }) = &self.proxy else {
             return open(self.secured(Resolver(self.allowed.clone())), server).await;
         };
-        let to_proxy = self.secured(Resolver(Arc::new(|_| true)));
+        let to_proxy = ToProxy(self.secured(Resolver(Arc::new(|_| true))));
         if url.scheme() == "http" {
             return open(to_proxy, address.clone()).await;
         }
@@ -69,6 +74,28 @@ impl Connector {
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         HttpsConnector::from((tcp, self.tls.clone()))
+    }
+}
+
+/// The proxy can't be reached, which says nothing about an endpoint.
+#[derive(Debug, thiserror::Error)]
+#[error("the proxy can't be reached")]
+pub(crate) struct ProxyDown(#[source] BoxError);
+
+/// Marks the errors of connections to the proxy.
+struct ToProxy<C>(C);
+
+impl<C: Service<Uri, Error = BoxError>> Service<Uri> for ToProxy<C> {
+    type Response = C::Response;
+    type Error = BoxError;
+    type Future = MapErr<C::Future, fn(BoxError) -> BoxError>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        self.0.poll_ready(cx)
+    }
+
+    fn call(&mut self, proxy: Uri) -> Self::Future {
+        self.0.call(proxy).map_err(|error| ProxyDown(error).into())
     }
 }
 

@@ -1,18 +1,24 @@
 //! One connection of HTTP/1.1. It has no task of its own, so its socket is closed as soon as it is dropped.
 
+use crate::socket::Socket;
 use futures_util::{
     FutureExt,
-    future::{BoxFuture, Fuse},
+    future::{BoxFuture, Fuse, FusedFuture},
 };
 use hyper::{
     Request, Response,
     body::{Body, Incoming},
-    client::conn::http1::{SendRequest, handshake},
+    client::conn::http1::{Builder, SendRequest},
     rt::{Read, Write},
 };
 use std::{
     future::poll_fn,
     pin::{Pin, pin},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    task::Poll,
     time::Duration,
 };
 use tokio::time::timeout;
@@ -21,19 +27,31 @@ use tokio::time::timeout;
 const MAX_BODY_BYTES: usize = 64 * 1024;
 const MAX_BODY_TIME: Duration = Duration::from_millis(100);
 
+/// The most headers of an answer.
+const MAX_HEADERS: usize = 500;
+
 /// Reads and writes the socket while it is polled.
 type Driver = Fuse<BoxFuture<'static, ()>>;
 
 pub(crate) struct Connection {
     requests: SendRequest<String>,
     driver: Driver,
+    is_writing: Arc<AtomicBool>,
 }
 
 impl Connection {
     pub(crate) async fn over(socket: impl Read + Write + Unpin + Send + 'static) -> hyper::Result<Self> {
-        let (requests, driver) = handshake(socket).await?;
+        let is_writing = Arc::<AtomicBool>::default();
+        // Otherwise an odd header would make us repeat a request that was accepted.
+        let (requests, driver) = Builder::new()
+            .allow_obsolete_multiline_headers_in_responses(true)
+            .allow_spaces_after_header_name_in_responses(true)
+            .ignore_invalid_headers_in_responses(true)
+            .max_headers(MAX_HEADERS)
+            .handshake(Socket { inner: socket, is_writing: is_writing.clone() })
+            .await?;
         // The request gets its error too.
-        Ok(Self { requests, driver: driver.map(drop).boxed().fuse() })
+        Ok(Self { requests, driver: driver.map(drop).boxed().fuse(), is_writing })
     }
 
     /// Whether an idle connection can take a request, as far as its socket shows.
@@ -41,16 +59,25 @@ impl Connection {
         drive(&mut self.driver, self.requests.ready()).await.is_ok()
     }
 
-    /// Returns when the head of the answer has arrived.
+    /// Returns when the head of the answer has arrived. A server can accept a request before it has read all of it, and then gets
+    /// the rest first.
     pub(crate) async fn send(&mut self, request: Request<String>) -> hyper::Result<Response<Incoming>> {
-        let Self { requests, driver } = self;
+        let Self { requests, driver, is_writing } = self;
         drive(driver, requests.ready()).await?;
-        drive(driver, requests.send_request(request)).await
+        let response = drive(driver, requests.send_request(request)).await?;
+        let is_accepted = response.status().is_success();
+        poll_fn(|cx| {
+            let _ = driver.poll_unpin(cx);
+            let waits = is_accepted && is_writing.load(Relaxed) && !driver.is_terminated();
+            if waits { Poll::Pending } else { Poll::Ready(()) }
+        })
+        .await;
+        Ok(response)
     }
 
     /// Skips the body of the answer, and returns the connection if it can take another request.
     pub(crate) async fn finish(mut self, mut body: Incoming) -> Option<Self> {
-        let Self { requests, driver } = &mut self;
+        let Self { requests, driver, .. } = &mut self;
         let skip = async {
             let mut bytes = 0;
             while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
@@ -62,7 +89,7 @@ impl Connection {
             requests.ready().await.ok()
         };
         timeout(MAX_BODY_TIME, drive(driver, skip)).await.ok()??;
-        Some(self)
+        (!self.is_writing.load(Relaxed)).then_some(self)
     }
 }
 

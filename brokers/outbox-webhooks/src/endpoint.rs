@@ -140,7 +140,7 @@ impl Endpoint {
     }
 
     /// Sends this endpoint at most so many requests, from all relays together, at even intervals. After a pause, 4 % of them can
-    /// come at once, or those of 40 ms. Each request then costs two or three more statements.
+    /// come at once, or those of 40 ms. Each request then costs up to five more statements.
     ///
     /// # Errors
     ///

@@ -15,6 +15,7 @@ mod request;
 mod requests;
 mod secret;
 mod send;
+mod socket;
 mod turns;
 mod urls;
 

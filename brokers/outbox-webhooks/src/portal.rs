@@ -25,7 +25,15 @@ impl<E: Endpoints> Portal<E> {
     ///
     /// What is wrong, in words for the customer.
     pub async fn check_url(&self, url: &str) -> Result<(), WebhookError> {
-        let checked = self.client.check(&urls::parse(url)?).await;
+        // The parser would drop line breaks and tabs without a word.
+        if url.trim().contains(char::is_control) {
+            return Err(urls::invalid("it has a line break or another control character"));
+        }
+        let url = urls::parse(url)?;
+        if url.port() == Some(0) {
+            return Err(urls::invalid("its port is 0"));
+        }
+        let checked = self.client.check(&url).await;
         checked.map_err(|problem| {
             WebhookError(format!("the URL of a webhook can't be used: {}", problem.for_customers()))
         })
@@ -46,11 +54,12 @@ impl<E: Endpoints> Portal<E> {
         let failed = |problem: &dyn fmt::Display| {
             WebhookError(format!("cannot send a test to endpoint {endpoint:?}: {problem}"))
         };
+        let place = self.client.place(endpoint).await.map_err(|NotSent(text)| failed(&text))?;
         let found = self.lookups.find(endpoint).await.map_err(|error| failed(&error))?;
         let found = found.ok_or_else(|| failed(&"`Endpoints::find` has no endpoint with this id"))?;
         let (id, body) = (MessageId::new().to_string(), request::test_body(event, data));
         let message = Message { to: endpoint, id: &id, body: &body };
-        let sent = self.client.post(&found, message).await.map_err(|NotSent(text)| failed(&text))?;
+        let sent = self.client.post(place, &found, message).await.map_err(|NotSent(text)| failed(&text))?;
         let attempt = Attempt { is_test: true, ..Attempt::of(message, event, &sent) };
         self.lookups.attempted(&attempt).await;
         Ok(attempt)

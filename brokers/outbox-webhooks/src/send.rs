@@ -5,22 +5,26 @@ use crate::{
     client::{Answer, CONNECTION_WAIT, Client, Message, NoAnswer, NotSent},
     endpoint::{MAX_TIMEOUT, Watch},
     lookups::{LOOKUP_TIME, Lookups},
+    pool::Place,
     request,
     turns::Turns,
 };
 use outbox_core::{
     ErrorClass, HandlerError, MessageContext, MessageId, OutboxStore,
-    spi::{PermitRequest, Rate, STORE_TIMEOUT, with_time_limit},
+    spi::{Pause, PauseEntry, PermitRequest, Rate, STORE_TIMEOUT, with_time_limit},
 };
 use std::{sync::Arc, time::Duration};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// How long a request waits in memory for the rate of its endpoint. For longer times, it waits in the table.
 const RATE_WAIT: Duration = Duration::from_secs(10);
 
+/// A request that has waited so long looks again whether its endpoint was changed, disabled or paused.
+const STALE_AFTER: Duration = Duration::from_millis(500);
+
 /// The time limit of a call. It leaves room for the limits of all its steps.
 pub(crate) fn time_limit(timeout: Duration) -> Duration {
-    timeout.max(MAX_TIMEOUT) + RATE_WAIT + STORE_TIMEOUT + CONNECTION_WAIT + 5 * LOOKUP_TIME
+    timeout.max(MAX_TIMEOUT) + 2 * (STORE_TIMEOUT + CONNECTION_WAIT) + 6 * LOOKUP_TIME
 }
 
 pub(crate) struct Sender<S, E> {
@@ -47,23 +51,16 @@ impl<S: OutboxStore, E: Endpoints> Sender<S, E> {
     }
 
     async fn try_once(&self, row: &MessageContext, to: &str, id: &str) -> Result<(), HandlerError> {
-        let Some(endpoint) = self.lookups.find(to).await? else {
-            tracing::info!(
-                endpoint = to,
-                webhook_id = id,
-                "the endpoint is deleted, so its request is dropped"
-            );
-            return Ok(());
-        };
-        if endpoint.is_disabled {
-            return Err(HandlerError::unavailable("it is disabled, so its requests wait"));
-        }
-        if let Some(rate) = endpoint.rate {
-            self.take_permit(to, rate).await?;
+        let Some(mut endpoint) = self.find(to, id).await? else { return Ok(()) };
+        let found_at = Instant::now();
+        let place = self.line_up(to, endpoint.rate).await?;
+        if found_at.elapsed() >= STALE_AFTER {
+            self.check_pauses(row).await?;
+            let Some(current) = self.find(to, id).await? else { return Ok(()) };
+            endpoint = current;
         }
         let message = Message { to, id, body: &request::body(row) };
-        let sent = self.client.post(&endpoint, message).await;
-        let sent = sent.map_err(|NotSent(text)| HandlerError::unavailable(text))?;
+        let sent = self.client.post(place, &endpoint, message).await.map_err(NotSent::wait)?;
         let attempt = Attempt::of(message, row.header(request::EVENT).unwrap_or_default(), &sent);
         self.lookups.attempted(&attempt).await;
         self.watch(&endpoint, &attempt).await;
@@ -74,25 +71,59 @@ impl<S: OutboxStore, E: Endpoints> Sender<S, E> {
         }
     }
 
-    /// All relays take the permits of an endpoint from the store.
-    async fn take_permit(&self, endpoint: &str, rate: Rate) -> Result<(), HandlerError> {
+    /// Returns `None` if the request is dropped.
+    async fn find(&self, endpoint: &str, webhook_id: &str) -> Result<Option<Endpoint>, HandlerError> {
+        let found = self.lookups.find(endpoint).await?;
+        match &found {
+            None => {
+                tracing::info!(endpoint, webhook_id, "the endpoint is deleted, so its request is dropped")
+            }
+            Some(found) if found.is_disabled => {
+                return Err(HandlerError::unavailable("it is disabled, so its requests wait"));
+            }
+            Some(_) => {}
+        }
+        Ok(found)
+    }
+
+    /// Waits for a connection, and for a permit of the endpoint's rate, which all relays take from the store. The permit comes last,
+    /// so that requests which have waited for connections don't leave together.
+    async fn line_up(&self, endpoint: &str, rate: Option<Rate>) -> Result<Place, HandlerError> {
+        let Some(rate) = rate else { return self.client.place(endpoint).await.map_err(NotSent::wait) };
         // An id can be too long for the store's names.
         let name = format!("{SEND}/{}", MessageId::from_name(endpoint));
         let (request, started) =
             (PermitRequest { handler: &name, rate, wanted: 1, now: None }, Instant::now());
-        let _turn = self.rated.take(endpoint).await;
+        let used_up = || HandlerError::unavailable("it wasn't called, because its rate is used up");
+        let _turn = timeout(CONNECTION_WAIT, self.rated.take(endpoint)).await.map_err(|_| used_up())?;
         loop {
+            let place = self.client.place(endpoint).await.map_err(NotSent::wait)?;
             let permits = with_time_limit(STORE_TIMEOUT, self.store.take_permits(&request)).await;
             let permits = permits.map_err(HandlerError::unavailable)?;
             if permits.taken > 0 {
-                return Ok(());
+                return Ok(place);
             }
             if started.elapsed() + permits.next > RATE_WAIT {
-                return Err(HandlerError::unavailable("it wasn't called, because its rate is used up")
-                    .retry_after(permits.next));
+                return Err(used_up().retry_after(permits.next));
             }
+            drop(place);
             sleep(permits.next).await;
         }
+    }
+
+    /// The relay has looked at the pauses only before the call.
+    async fn check_pauses(&self, row: &MessageContext) -> Result<(), HandlerError> {
+        let control = with_time_limit(STORE_TIMEOUT, self.store.control(None)).await;
+        let holds = |entry: &PauseEntry| match &entry.pause {
+            Pause::Event(name) => name == row.event_type(),
+            Pause::Handler(id) => id == SEND,
+            Pause::Header(header) => header.matches(row.headers()),
+            other => *other == Pause::All,
+        };
+        if control.map_err(HandlerError::unavailable)?.pauses.iter().any(holds) {
+            return Err(HandlerError::unavailable("it wasn't called, because an operator has paused it"));
+        }
+        Ok(())
     }
 
     /// Tells the application when a watched endpoint begins to fail, works again, or has failed for its time.

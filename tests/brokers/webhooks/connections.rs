@@ -1,8 +1,17 @@
 //! Connections are limited, used again, and made through proxies.
 
 use super::{SECRET, Server, Table, local, relay, status, stored, try_once};
-use outbox_core::{Envelope, Status};
-use outbox_tests::{events::OrderNumbered, receiving::numbered, running::Running, wait::until};
+use outbox_core::{
+    Envelope, MessageId, OutboxRow, OutboxStore, Status,
+    spi::{PermitRequest, Rate},
+};
+use outbox_tests::{
+    events::OrderNumbered,
+    receiving::numbered,
+    running::Running,
+    wait::{TIMEOUT, until},
+};
+use outbox_webhooks::{Attempt, Requests, SEND};
 use std::{
     fs::File,
     io::{ErrorKind, Read, Write},
@@ -199,4 +208,82 @@ async fn logins_in_urls_become_headers_and_https_goes_through_a_tunnel() {
         "{head}"
     );
     assert_eq!(first, [22], "a handshake of TLS follows");
+}
+
+#[tokio::test]
+async fn a_request_that_has_waited_for_a_connection_obeys_what_has_changed_meanwhile() {
+    let server = Server::start(|endpoint, _| status(200).filter(|_| endpoint != "hangs")).await;
+    let (table, store) = (server.table(&["hangs"]), stored(&[numbered(1)]));
+    let webhooks = local(&store, table.clone()).max_connections(1).timeout(Duration::from_hours(1));
+    let portal = webhooks.portal().unwrap();
+    let holder = tokio::spawn(async move { portal.send_test("hangs", "a.test", &1.into()).await });
+    until("the connection is taken", || async { server.of("hangs").len() == 1 }).await;
+    table.lock().rows.clear();
+    let ids = ["deleted", "disabled", "moved", "paused", "rated"];
+    let table = ids.iter().fold(table, |table, id| table.with(id, &server.url(id), &[SECRET]));
+    table.set("rated", |endpoint| endpoint.rate(1, Duration::from_hours(1)));
+    let running = Running::start(relay(&store, webhooks));
+    until("all have found their endpoints", || async { table.lock().lookups > ids.len() }).await;
+
+    table.lock().rows.remove("deleted");
+    table.lock().rows.get_mut("disabled").unwrap().is_disabled = true;
+    let table = table.with("moved", &server.url("new"), &[SECRET]);
+    Requests::to(&store, "paused").pause("ann", None).await.unwrap();
+    let name = format!("{SEND}/{}", MessageId::from_name("rated"));
+    let request =
+        PermitRequest { handler: &name, rate: Rate::new(1, Duration::from_hours(1)), wanted: 1, now: None };
+    assert_eq!(store.take_permits(&request).await.unwrap().taken, 1, "a request that waits has no permit");
+    // Only a long wait makes them look again.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    holder.abort();
+    let has_result = |row: &OutboxRow| row.finished_at.is_some() || row.last_error.is_some();
+    until("all have a result", || async { store.rows().iter().all(has_result) }).await;
+    running.stop().await;
+    assert_eq!((ids.map(|id| server.of(id).len()), server.of("new").len()), ([0; 5], 1));
+    assert_eq!(table.attempts().len(), 1);
+}
+
+/// Sends this data to a server that answers once the head has arrived, and then reads the body. Returns the bytes that it got.
+async fn answered_early(answer: String, data: &str) -> (Attempt, u64) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let table = Table::default().with("a", &format!("http://{}", listener.local_addr().unwrap()), &[SECRET]);
+    let server = tokio::task::spawn_blocking(move || {
+        let mut stream = listener.accept().unwrap().0;
+        stream.read_exact(&mut [0]).unwrap();
+        stream.write_all(answer.as_bytes()).unwrap();
+        std::thread::sleep(Duration::from_millis(300));
+        std::io::copy(&mut stream, &mut std::io::sink()).unwrap_or_default()
+    });
+    let portal = local(&stored(&[]), table).timeout(TIMEOUT).portal().unwrap();
+    let attempt = portal.send_test("a", "a.test", &data.into()).await.unwrap();
+    drop(portal);
+    (attempt, server.await.unwrap())
+}
+
+#[tokio::test]
+async fn an_early_or_odd_answer_is_a_success_once_the_whole_request_is_sent() {
+    let answer = |headers: &str| format!("HTTP/1.1 200 OK\r\n{headers}content-length: 0\r\n\r\n");
+    let (attempt, bytes) = answered_early(answer(""), &"x".repeat(8_000_000)).await;
+    assert!(attempt.status == Some(200) && bytes > 8_000_000, "{attempt:?}, {bytes}");
+    for headers in ["x: a\r\n b\r\n", "x : a\r\n", "no colon\r\n", &"x: a\r\n".repeat(200)] {
+        assert_eq!(answered_early(answer(headers), "").await.0.error, None, "{headers}");
+    }
+    let error = answered_early("hello\r\n\r\n".to_owned(), "").await.0.error.unwrap();
+    assert!(error.starts_with("its answer isn't valid HTTP"), "{error}");
+}
+
+#[tokio::test]
+async fn a_proxy_that_is_down_or_refuses_our_login_is_no_failure_of_an_endpoint() {
+    let (refusing, closed) =
+        (Server::start(|_, _| status(407)).await, tokio::net::TcpSocket::new_v4().unwrap());
+    closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let closed_port = closed.local_addr().unwrap().port();
+    for (port, scheme) in [(refusing.port, "http"), (closed_port, "http"), (closed_port, "https")] {
+        let table = Table::default().with("a", &format!("{scheme}://customer.invalid/a"), &[SECRET]);
+        let store = stored(&[numbered(1)]);
+        let rows =
+            try_once(&store, local(&store, table.clone()).proxy(&format!("http://127.0.0.1:{port}"))).await;
+        assert!(rows["a"].last_error.as_ref().unwrap().1.contains("because the proxy"), "{rows:?}");
+        assert_eq!(table.attempts(), []);
+    }
 }

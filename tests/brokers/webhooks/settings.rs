@@ -145,6 +145,8 @@ async fn a_url_is_checked_when_it_is_entered_and_again_before_each_request() {
         ("https://[::1]/QUJD", "isn't public"),
         ("http://localhost/QUJD", "begin its URL with https://"),
         ("localhost/QUJD", "is invalid"),
+        ("https://local\nhost/QUJD", "a line break"),
+        ("https://localhost:0/QUJD", "port is 0"),
         ("ftp://localhost/QUJD", "another scheme"),
     ] {
         let error = strict.check_url(url).await.unwrap_err().to_string();

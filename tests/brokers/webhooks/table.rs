@@ -19,6 +19,8 @@ pub(super) struct Stored {
     pub(super) watch: Option<Duration>,
     /// How often a `failing_since` was stored.
     pub(super) changes: usize,
+    /// How often an endpoint was looked for.
+    pub(super) lookups: usize,
     /// Whether storing an attempt ends with an error.
     pub(super) refuses_attempts: bool,
     attempts: Vec<Attempt>,
@@ -62,7 +64,8 @@ impl Endpoints for Table {
     }
 
     async fn find(&self, id: &str) -> Result<Option<Endpoint>, HandlerError> {
-        let stored = self.lock();
+        let mut stored = self.lock();
+        stored.lookups += 1;
         let Some(Row { url, secrets, settings, failing_since, is_disabled }) = stored.rows.get(id) else {
             return Ok(None);
         };
