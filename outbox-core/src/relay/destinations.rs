@@ -58,6 +58,11 @@ pub(super) async fn check(router: &Router) -> Result<(), DestinationErrors> {
         let check = async { timeout(CHECK_TIMEOUT, publication.check()).await.unwrap_or_else(late) };
         match catch_async_panic(check).await.unwrap_or_else(panicked) {
             Ok(found) => problems.extend(found.into_iter().map(|problem| (id.to_owned(), problem))),
+            Err(error @ PublishError::Rejected(_)) => tracing::warn!(
+                publication = id,
+                %error,
+                "the destinations can't be checked; the relay starts, and publishes without a check"
+            ),
             // The handlers and the other publications don't need this broker.
             Err(error) => tracing::warn!(
                 publication = id,
