@@ -7,7 +7,7 @@ use futures_util::{
 };
 use hyper::{
     Request, Response,
-    body::{Body, Incoming},
+    body::{Body, Bytes, Incoming},
     client::conn::http1::{Builder, SendRequest},
     rt::{Read, Write},
 };
@@ -81,7 +81,7 @@ impl Connection {
         let skip = async {
             let mut bytes = 0;
             while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
-                bytes += frame.ok()?.data_ref().map_or(0, |data| data.len());
+                bytes += frame.ok()?.data_ref().map_or(0, Bytes::len);
                 if bytes > MAX_BODY_BYTES {
                     return None;
                 }

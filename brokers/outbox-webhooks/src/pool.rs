@@ -42,7 +42,7 @@ pub(crate) struct Place {
     pool: Arc<Pool>,
     _first: Option<OwnedMutexGuard<()>>,
     _further: Option<OwnedSemaphorePermit>,
-    _place: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Pool {
@@ -69,7 +69,7 @@ impl Pool {
             permit = self.further.clone().acquire_owned() => (None, permit.ok()),
         };
         let place = self.places.clone().acquire_owned().await.ok();
-        Place { pool: self.clone(), _first: first, _further: further, _place: place }
+        Place { pool: self.clone(), _first: first, _further: further, _permit: place }
     }
 
     /// Gives the application back all descriptors that no request needs.

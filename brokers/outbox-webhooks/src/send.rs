@@ -76,7 +76,7 @@ impl<S: OutboxStore, E: Endpoints> Sender<S, E> {
         let found = self.lookups.find(endpoint).await?;
         match &found {
             None => {
-                tracing::info!(endpoint, webhook_id, "the endpoint is deleted, so its request is dropped")
+                tracing::info!(endpoint, webhook_id, "the endpoint is deleted, so its request is dropped");
             }
             Some(found) if found.is_disabled => {
                 return Err(HandlerError::unavailable("it is disabled, so its requests wait"));

@@ -149,7 +149,7 @@ async fn the_application_is_told_only_when_nothing_has_succeeded_for_the_set_tim
         try_once(&store, local(&store, table.clone())).await;
     };
     let backdate = |hours| {
-        table.lock().rows.get_mut("ill").unwrap().failing_since = Some(Utc::now() - TimeDelta::hours(hours))
+        table.lock().rows.get_mut("ill").unwrap().failing_since = Some(Utc::now() - TimeDelta::hours(hours));
     };
     request(500).await;
     let since = failing_since(&table, "ill");

@@ -64,8 +64,8 @@ async fn a_header_is_paused_and_resumed(database: &TestDatabase) {
     let subject = Sql::new(database);
     subject.append(&[placed(1).with_header("tenant", "acme")]).await;
     let run = async |command, header| outbox(database, &[command, "--header", header]).await;
-    let paused = run("pause", " tenant = acme").await.success().out;
-    assert!(paused.contains("header tenant=acme is paused") && !paused.contains("warning"), "{paused}");
+    let answer = run("pause", " tenant = acme").await.success().out;
+    assert!(answer.contains("header tenant=acme is paused") && !answer.contains("warning"), "{answer}");
     assert!(run("pause", "tenant=*").await.success().out.contains("no recent row has this header"));
     assert!(outbox(database, &["doctor"]).await.out.contains("resume --header "));
     run("resume", "tenant=*").await.success();
