@@ -3,7 +3,7 @@
 use super::{Effect, Problem, Problems, Site};
 use crate::sql::{Fault, fault, setup as sql};
 use outbox_core::spi::{code, shell};
-use sea_orm::{ConnectionTrait, DbBackend, DbErr, Statement};
+use sea_orm::{ConnectionTrait, DbErr};
 
 /// Reports the logins from which policies can hide rows: this one, and with `of_all` others that could run a relay.
 pub(crate) async fn row_security(site: &Site<'_, impl ConnectionTrait>, of_all: bool) -> Problems {
@@ -61,27 +61,35 @@ async fn read_sequences(
     site: &Site<'_, impl ConnectionTrait>,
     tables: &[&'static str],
 ) -> Result<Vec<Sequence>, DbErr> {
-    let (mut sequences, mut questions) = (Vec::new(), Vec::new());
+    let mut sequences = Vec::new();
     if !site.is_postgres() {
         return Ok(sequences);
     }
     for (table, row) in site.query_each(sql::SEQUENCE, tables).await? {
-        let name: String = row.try_get("", "name")?;
-        let is_readable = row.try_get("", "is_readable")?;
-        questions.push(if is_readable {
-            sql::is_behind(&name, &site.quoted(table))
-        } else {
-            "CAST(NULL AS boolean)".to_owned()
+        let is_behind = row.try_get::<bool>("", "is_readable")?.then_some(false);
+        sequences.push(Sequence {
+            table,
+            name: row.try_get("", "name")?,
+            cache: row.try_get("", "cache")?,
+            is_behind,
         });
-        sequences.push(Sequence { table, name, cache: row.try_get("", "cache")?, is_behind: None });
     }
-    let all = Statement::from_string(DbBackend::Postgres, format!("SELECT {}", questions.join(", ")));
-    if let Some(answers) = site.db.query_one_raw(all).await? {
-        for (place, sequence) in sequences.iter_mut().enumerate() {
-            sequence.is_behind = answers.try_get_by_index(place)?;
+    let mut readable: Vec<_> = sequences.iter_mut().filter(|sequence| sequence.is_behind.is_some()).collect();
+    let conditions: Vec<_> = readable
+        .iter()
+        .map(|sequence| sql::is_behind(&sequence.name, &site.quoted(sequence.table)))
+        .collect();
+    if !conditions.is_empty() && holds(site, &conditions.join(" OR ")).await? {
+        for (sequence, condition) in readable.iter_mut().zip(&conditions) {
+            sequence.is_behind = Some(holds(site, condition).await?);
         }
     }
     Ok(sequences)
+}
+
+/// The statement isn't prepared, because a plan that is kept from an empty table would read all its rows.
+async fn holds(site: &Site<'_, impl ConnectionTrait>, condition: &str) -> Result<bool, DbErr> {
+    Ok(site.db.execute_unprepared(&format!("SELECT 1 WHERE {condition}")).await?.rows_affected() > 0)
 }
 
 pub(crate) async fn sequences(site: &Site<'_, impl ConnectionTrait>) -> Problems {
