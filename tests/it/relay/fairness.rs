@@ -218,7 +218,9 @@ async fn rows_of_a_tenant_that_is_down_are_claimed_about_as_often_as_it_is_calle
 #[tokio::test(start_paused = true)]
 async fn old_rows_of_a_tenant_that_is_down_are_given_up_without_a_call() {
     let (store, calls) = (MemoryStore::default(), Arc::<AtomicUsize>::default());
-    store.append_envelopes(&events(0..400, true)).unwrap();
+    store.append_envelopes(&events(0..200, true)).unwrap();
+    sleep(SECOND * 7_200).await;
+    store.append_envelopes(&events(200..400, true)).unwrap();
     let age = |message: &MessageContext| {
         let step: Step = serde_json::from_str(message.payload()).unwrap();
         SECOND * if step.number < 200 { 7_200 } else { 0 }
