@@ -11,7 +11,8 @@ use tokio::time::timeout;
 /// How long messages wait for a check if there is an earlier result. Shorter than the time limit of the relay.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// After so many throttled checks without any result, messages are published unchecked. A short burst ends before that.
+/// How many first checks of a destination can be throttled before its messages are published unchecked. A short burst of
+/// throttling ends sooner.
 const MAX_THROTTLED: u8 = 3;
 
 pub(crate) type Finding = Option<DestinationProblem>;
@@ -29,7 +30,7 @@ pub(crate) trait Inspect: Sync {
 
 #[derive(Clone)]
 enum Last {
-    /// There is no result yet, and so many checks were throttled.
+    /// No check has had a result yet. The number counts the throttled ones.
     Throttled(u8),
     Found {
         finding: Finding,

@@ -218,7 +218,7 @@ impl Client {
         endpoint: &Endpoint,
         message: Message<'_>,
     ) -> Result<(Connection, Response<Incoming>), BoxError> {
-        // A server can close an idle connection at any moment, so that is no failure of the endpoint.
+        // A server can close an idle connection at any moment. The request then gets a new one, and the endpoint isn't blamed.
         while let Some(mut connection) = place.reuse(&endpoint.url.origin()) {
             if connection.is_open().await {
                 match connection.send(self.request(endpoint, message)?).await {

@@ -23,7 +23,7 @@ use std::{
 };
 use tokio::time::timeout;
 
-/// A short body is read, so that its connection can be used again. After so many bytes or so much time, it is closed.
+/// A short body is read, so that its connection can be used again. If the body exceeds these limits, the connection is closed.
 const MAX_BODY_BYTES: usize = 64 * 1024;
 const MAX_BODY_TIME: Duration = Duration::from_millis(100);
 

@@ -139,8 +139,8 @@ impl Endpoint {
         Ok(Self { timeout: Some(limit), ..self })
     }
 
-    /// Sends this endpoint at most so many requests, from all relays together, at even intervals. After a pause, 4 % of them can
-    /// come at once, or those of 40 ms. Each request then costs up to five more statements.
+    /// Limits this endpoint to `requests` in each `per`, from all relays together, at even intervals. After an idle time, 4 % of
+    /// `requests` can come at once, or those of 40 ms. Each request then costs up to five more statements.
     ///
     /// # Errors
     ///

@@ -79,7 +79,8 @@ impl Pool {
 }
 
 impl Place {
-    /// Returns the newest idle connection to a server. If there is none, closes old ones until a new one has room.
+    /// Returns the newest idle connection to a server. Without one, it closes the oldest idle connections until there is
+    /// room for a new one.
     pub(crate) fn reuse(&self, server: &Origin) -> Option<Connection> {
         let idle = &mut self.pool.lock().idle;
         if let Some(found) = idle.iter().rposition(|(origin, ..)| origin == server) {

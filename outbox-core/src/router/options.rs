@@ -124,7 +124,7 @@ impl RouterBuilder {
     }
 
     /// Makes an event a dead letter if it fails, or waits for the handler's circuit, when its `age` has reached the limit.
-    /// A replay or a catch-up starts that time anew.
+    /// From then on, the age of its row in the store counts instead. So a replay or a catch-up starts that time anew.
     #[doc(hidden)]
     #[track_caller]
     pub fn fail_at_most(self, id: &str, limit: Duration, age: fn(&MessageContext) -> Duration) -> Self {

@@ -269,7 +269,7 @@ pub trait OutboxStore: Send + Sync + 'static {
     }
 
     /// How long ago a row or a delivery was stored. A delivery from a catch-up has the times of its old event, so its age counts
-    /// from its first failure. `now` replaces the clock in tests. `None` if there is no such row, and by default.
+    /// from its first failure. `now` replaces the clock in tests. Returns `None` if the row doesn't exist. Default: always `None`.
     ///
     /// # Errors
     ///

@@ -50,7 +50,7 @@ pub(crate) const SEQUENCE: &str =
     "SELECT name, seqcache AS cache, has_sequence_privilege(name, 'SELECT') AS is_readable
       FROM pg_get_serial_sequence(:table, 'id') AS name JOIN pg_sequence ON seqrelid = to_regclass(name)";
 
-/// The condition that the sequence would return an id that isn't above those of the table.
+/// A condition that holds if the next id of the sequence isn't above all ids of the table.
 pub(crate) fn is_behind(sequence: &str, table: &str) -> String {
     format!(
         "EXISTS (SELECT 1 FROM {sequence} WHERE last_value + CAST(is_called AS integer) <= (SELECT max(id) FROM {table}))"
