@@ -103,6 +103,16 @@ pub async fn fill(db: &DatabaseConnection, backlog: Backlog, rows: usize) {
 
 /// Like [`fill`], with notes of a given length.
 pub async fn fill_with(db: &DatabaseConnection, backlog: Backlog, rows: usize, note: usize) {
+    replace(db, backlog, rows, note).await;
+    analyze(db).await;
+}
+
+/// Like [`fill`], without new statistics and a checkpoint. The compared libraries get neither.
+pub async fn fill_plainly(db: &DatabaseConnection, backlog: Backlog, rows: usize) {
+    replace(db, backlog, rows, NOTE).await;
+}
+
+async fn replace(db: &DatabaseConnection, backlog: Backlog, rows: usize, note: usize) {
     let empty: &[&str] = match db.get_database_backend() {
         DbBackend::Postgres => &["TRUNCATE outbox, outbox_attempts, outbox_keys"],
         DbBackend::MySql => &["TRUNCATE outbox", "TRUNCATE outbox_attempts", "TRUNCATE outbox_keys"],
@@ -124,7 +134,6 @@ pub async fn fill_with(db: &DatabaseConnection, backlog: Backlog, rows: usize, n
         );
         db.execute_unprepared(&blocked).await.expect("a dead row");
     }
-    analyze(db).await;
 }
 
 /// Adds rows with notes of a given length.

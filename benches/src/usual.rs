@@ -3,7 +3,7 @@
 //! `peers/release` builds this file with a release too. So it uses only the API of `1ce79b0`, except with the feature
 //! `deliveries`.
 
-use crate::peers::{BACKLOG, KILOBYTE, POOL, Usual, answer_rate, ready};
+use crate::peers::{BACKLOG, Calls, Command, KILOBYTE, POOL, Sink, Usual, effects, ready};
 use outbox_seaorm::{
     Envelope, HandlerError, HandlerPool, Outbox, OutboxEvent, Relay, Router, RouterBuilder, SeaOrmStore, Tx,
     migrate,
@@ -11,13 +11,12 @@ use outbox_seaorm::{
 use schemars::JsonSchema;
 use sea_orm::{
     ConnectOptions, ConnectionTrait, Database, DatabaseConnection, DbBackend, EntityTrait, PaginatorTrait,
-    Schema, Set, TransactionTrait,
+    Schema, Statement, TransactionTrait,
 };
 use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
-use tokio::sync::Semaphore;
 
-mod effects {
+mod effect {
     #![allow(unreachable_pub)]
     use sea_orm::entity::prelude::*;
 
@@ -50,15 +49,19 @@ pub async fn run(url: &str, usual: Usual, is_shared: bool) {
     let db = Database::connect(options.clone()).await.expect("a database");
     let handlers = if is_shared { db.clone() } else { Database::connect(options).await.expect("a database") };
     store_backlog(&db, usual).await;
-    let written = Arc::new(Semaphore::new(0));
-    let router = if usual.is_batched { batched(written.clone()) } else { single(written.clone()) };
+    let command = Command::Usual(usual);
+    let writer = Writer { sink: Arc::new(Sink::new(command)), calls: usual.calls };
+    let sink = writer.sink.clone();
+    let router = if usual.calls == Calls::Single { single(writer) } else { batched(writer) };
     let router = router.state(HandlerPool::new(handlers)).build().expect("a router");
     let started = ready();
     tokio::spawn(Relay::new(SeaOrmStore::new(db.clone()), router).run(std::future::pending()));
-    drop(written.acquire_many(usual.events.try_into().expect("a number of events")).await);
-    answer_rate(usual.events, started);
+    while !sink.is_done(usual.events) {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    sink.report(command, started, 0);
     // The last calls have yet to commit.
-    while effects::Entity::find().count(&db).await.expect("a number") != usual.events {
+    while effect::Entity::find().count(&db).await.expect("a number") != usual.events {
         assert!(started.elapsed() < Duration::from_mins(5), "each event must have one row");
     }
 }
@@ -69,7 +72,7 @@ async fn store_backlog(db: &DatabaseConnection, usual: Usual) {
         db.execute_unprepared("PRAGMA journal_mode = WAL").await.expect("a write-ahead log");
     }
     migrate(db).await.expect("the tables");
-    db.execute(&Schema::new(backend).create_table_from_entity(effects::Entity)).await.expect("a table");
+    db.execute(&Schema::new(backend).create_table_from_entity(effect::Entity)).await.expect("a table");
     let envelope = |number: u64| {
         let event = OrderChanged { order_id: number.cast_signed(), note: "x".repeat(KILOBYTE) };
         Envelope::new(&event).expect("an event").with_ordering_key(&(number % usual.keys).to_string())
@@ -82,35 +85,51 @@ async fn store_backlog(db: &DatabaseConnection, usual: Usual) {
     }
 }
 
-async fn write(tx: &Tx, orders: Vec<i64>, written: &Semaphore) -> Result<(), HandlerError> {
-    let rows = orders.iter().map(|id| effects::ActiveModel { order_id: Set(*id), ..Default::default() });
-    effects::Entity::insert_many(rows).exec_without_returning(tx.begin().await?).await?;
-    written.add_permits(orders.len());
-    Ok(())
+/// Sends the same statements as the handlers of the other libraries.
+#[derive(Clone)]
+struct Writer {
+    sink: Arc<Sink>,
+    calls: Calls,
 }
 
-fn single(written: Arc<Semaphore>) -> RouterBuilder {
-    Router::builder().on("bench.write", move |event: OrderChanged, tx: Tx| {
-        let written = written.clone();
-        async move { write(&tx, vec![event.order_id], &written).await }
-    })
+impl Writer {
+    async fn write(self, tx: Tx, orders: Vec<i64>) -> Result<(), HandlerError> {
+        let tx = tx.begin().await?;
+        let backend = tx.get_database_backend();
+        for part in orders.chunks(self.calls.of_an_insert()) {
+            let sql = match backend {
+                DbBackend::Postgres => effects(part.len()),
+                _ => format!(
+                    "INSERT INTO bench_effects (order_id) VALUES (?){}",
+                    ", (?)".repeat(part.len() - 1)
+                ),
+            };
+            tx.execute_raw(Statement::from_sql_and_values(backend, sql, part.iter().map(|id| (*id).into())))
+                .await?;
+            for order in part {
+                self.sink.handled(order.cast_unsigned());
+            }
+        }
+        Ok(())
+    }
+}
+
+fn single(writer: Writer) -> RouterBuilder {
+    let write = move |event: OrderChanged, tx: Tx| writer.clone().write(tx, vec![event.order_id]);
+    Router::builder().on("bench.write", write)
 }
 
 #[cfg(feature = "deliveries")]
-fn batched(written: Arc<Semaphore>) -> RouterBuilder {
-    let size = crate::peers::BATCH as usize;
-    Router::builder().on_batch(
-        "bench.write",
-        size,
-        move |batch: outbox_seaorm::Batch<OrderChanged>, tx: Tx| {
-            let written = written.clone();
-            async move { write(&tx, batch.events().map(|event| event.order_id).collect(), &written).await }
-        },
-    )
+fn batched(writer: Writer) -> RouterBuilder {
+    let size = writer.calls.of_a_commit() as usize;
+    let write = move |batch: outbox_seaorm::Batch<OrderChanged>, tx: Tx| {
+        writer.clone().write(tx, batch.events().map(|event| event.order_id).collect())
+    };
+    Router::builder().on_batch("bench.write", size, write)
 }
 
 #[cfg(not(feature = "deliveries"))]
-fn batched(_: Arc<Semaphore>) -> RouterBuilder {
+fn batched(_: Writer) -> RouterBuilder {
     crate::peers::cannot("it has no batches");
     std::process::exit(0)
 }

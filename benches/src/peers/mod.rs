@@ -6,15 +6,16 @@
 //! | arguments | task | results |
 //! | --- | --- | --- |
 //! | `enqueue N EVENTS` | save N rows, each with so many events | `rate` of the rows |
-//! | `drain N WORKERS` | handle a backlog of N events | `rate` |
-//! | `order N WORKERS` | the same with a hundred ordering keys | `rate inversions` |
-//! | `usual N KEYS CALLS` | handle a backlog of ordered events of 1 kB, and write a row for each. CALLS is `single` or `batch` | `rate` |
+//! | `drain N WORKERS` | handle a backlog of N events | `rate start steady` |
+//! | `order N WORKERS` | the same with a hundred ordering keys | `rate start steady inversions` |
+//! | `usual N KEYS CALLS` | handle a backlog of ordered events of 1 kB, and write a row for each. CALLS is `single`, `loop` or `batch` | `rate start steady` |
 //! | `latency RATE SECONDS TROUBLE` | save at a constant rate while handling | `p50 p99 dead` |
 //! | `fill N` | store a backlog and exit | |
 //! | `work N` | handle the backlog and print the number of each event, until killed | |
 //!
 //! A program prints `ready`, waits for a line, and then does the measured work. It prints `answer NAME X NAME Y`, or
-//! `cannot` and the reason.
+//! `cannot` and the reason. `rate` includes the start. `start` is the milliseconds until the first event is handled, and `steady`
+//! the rate from then on.
 
 #![allow(clippy::print_stdout, clippy::cast_precision_loss)]
 
@@ -52,6 +53,12 @@ pub const EFFECTS: &str = "CREATE TABLE bench_effects (id bigserial PRIMARY KEY,
 /// Writes one of its rows.
 pub const EFFECT: &str = "INSERT INTO bench_effects (order_id) VALUES ($1)";
 
+/// The same for a number of rows.
+pub fn effects(rows: usize) -> String {
+    let more: Vec<_> = (2..=rows).map(|n| format!(", (${n})")).collect();
+    format!("{EFFECT}{}", more.concat())
+}
+
 /// Task of a program.
 #[derive(Clone, Copy, Debug)]
 pub enum Command {
@@ -78,8 +85,31 @@ pub struct Usual {
     pub events: u64,
     /// Number of aggregates; event n belongs to n modulo this.
     pub keys: u64,
-    /// Whether the handler gets many events, and writes their rows with one statement.
-    pub is_batched: bool,
+    /// How the handler writes.
+    pub calls: Calls,
+}
+
+/// How many events share a statement and a commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Calls {
+    /// An INSERT and a commit for each event.
+    Single,
+    /// An INSERT for each event, and a commit for each batch.
+    Loop,
+    /// An INSERT and a commit for each batch.
+    Batch,
+}
+
+impl Calls {
+    /// The most events of a commit.
+    pub fn of_a_commit(self) -> u32 {
+        if self == Self::Single { 1 } else { BATCH }
+    }
+
+    /// The most events of an INSERT.
+    pub fn of_an_insert(self) -> usize {
+        if self == Self::Batch { BATCH as usize } else { 1 }
+    }
 }
 
 /// A constant load.
@@ -137,7 +167,13 @@ pub fn command(arguments: &[String]) -> Command {
         "drain" => Command::Drain(number(1), workers()),
         "order" => Command::Order(number(1), workers()),
         "usual" => {
-            Command::Usual(Usual { events: number(1), keys: number(2), is_batched: arguments[3] == "batch" })
+            let calls = match arguments[3].as_str() {
+                "single" => Calls::Single,
+                "loop" => Calls::Loop,
+                "batch" => Calls::Batch,
+                other => panic!("unknown calls {other}"),
+            };
+            Command::Usual(Usual { events: number(1), keys: number(2), calls })
         }
         "fill" => Command::Fill(number(1)),
         "work" => Command::Work(number(1)),

@@ -2,7 +2,10 @@
 
 use super::{Command, KEYS, Load, Trouble, answer, is_troubled, print_line};
 use std::{
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    sync::{
+        OnceLock,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::{Duration, Instant, SystemTime},
 };
 
@@ -69,16 +72,29 @@ impl Sink {
 
     /// Prints the results.
     pub fn report(&self, command: Command, started: Instant, dead: u64) {
-        let rate = command.events() as f64 / started.elapsed().as_secs_f64();
+        let (events, took) = (command.events() as f64, started.elapsed().as_secs_f64());
+        let steady = self.first().map_or(took, |first| Times::now().saturating_sub(first) as f64 / 1e6);
+        let rates = [("rate", events / took), ("start", (took - steady) * 1e3), ("steady", events / steady)];
         match (self, command) {
             (Self::Times(times, load), Command::Latency(_)) => {
                 let [p50, p99] = times.percentiles(load.trouble != Trouble::None);
                 answer(&[("p50", p50), ("p99", p99), ("dead", dead as f64)]);
             }
             (Self::Order(order), _) => {
-                answer(&[("rate", rate), ("inversions", order.inversions() as f64)]);
+                answer(&[&rates[..], &[("inversions", order.inversions() as f64)]].concat());
             }
-            _ => answer(&[("rate", rate)]),
+            _ => answer(&rates),
+        }
+    }
+
+    /// When the first event was handled.
+    fn first(&self) -> Option<u64> {
+        match self {
+            Self::Times(times, _) => {
+                times.handled.iter().map(|time| time.load(Relaxed)).filter(|time| *time > 0).min()
+            }
+            Self::Order(order) => order.first.get().copied(),
+            Self::Lines => None,
         }
     }
 }
@@ -143,6 +159,7 @@ impl Times {
 /// Checks the order of events with the same key.
 #[derive(Debug)]
 pub struct Order {
+    first: OnceLock<u64>,
     last: Vec<AtomicU64>,
     handled: AtomicU64,
     inversions: AtomicU64,
@@ -151,13 +168,14 @@ pub struct Order {
 impl Default for Order {
     fn default() -> Self {
         let last = (0..KEYS).map(|_| AtomicU64::new(0)).collect();
-        Self { last, handled: AtomicU64::new(0), inversions: AtomicU64::new(0) }
+        Self { first: OnceLock::new(), last, handled: AtomicU64::new(0), inversions: AtomicU64::new(0) }
     }
 }
 
 impl Order {
     /// Records an event.
     pub fn handled(&self, event: u64) {
+        self.first.get_or_init(Times::now);
         let key = usize::try_from(event % KEYS).expect("a key");
         if self.last[key].fetch_max(event, Relaxed) > event {
             self.inversions.fetch_add(1, Relaxed);

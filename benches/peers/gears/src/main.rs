@@ -4,8 +4,8 @@
 mod peers;
 
 use peers::{
-    ATTEMPTS, BACKLOG, BACKOFF, BATCH, Command, EFFECT, EFFECTS, LEASE, POOL, PRODUCERS, Sink, Trouble, answer_rate,
-    command, padding, ready,
+    ATTEMPTS, BACKLOG, BACKOFF, BATCH, Calls, Command, EFFECTS, LEASE, POOL, PRODUCERS, Sink, Trouble, answer_rate,
+    command, effects, padding, ready,
 };
 use sea_orm::{ConnectionTrait, Database, DatabaseExecutor, DbBackend, Statement};
 use std::{sync::Arc, time::Duration};
@@ -28,16 +28,15 @@ fn number_of(message: &OutboxMessage) -> u64 {
 /// Writes a row for each event, in the transaction that moves the cursor past all events of a batch.
 struct Write {
     sink: Arc<Sink>,
-    is_batched: bool,
+    calls: Calls,
 }
 
 #[async_trait::async_trait]
 impl TransactionalHandler for Write {
     async fn handle(&self, tx: &DatabaseExecutor<'_>, messages: &[OutboxMessage]) -> HandlerResult {
-        for part in messages.chunks(if self.is_batched { messages.len().max(1) } else { 1 }) {
-            let more: String = (2..=part.len()).map(|n| format!(", (${n})")).collect();
+        for part in messages.chunks(self.calls.of_an_insert()) {
             let values = part.iter().map(|message| number_of(message).cast_signed().into());
-            let insert = Statement::from_sql_and_values(DbBackend::Postgres, format!("{EFFECT}{more}"), values);
+            let insert = Statement::from_sql_and_values(DbBackend::Postgres, effects(part.len()), values);
             tx.execute_raw(insert).await.expect("rows");
             part.iter().for_each(|message| _ = self.sink.handled(number_of(message)));
         }
@@ -125,7 +124,7 @@ async fn start(db: &Db, sink: &Arc<Sink>, command: Command) -> anyhow::Result<Ou
     };
     let idle = if is_killed { Duration::from_millis(100) } else { processor.idle_interval };
     let processor = processor
-        .batch_size(BATCH)
+        .batch_size(if let Command::Usual(usual) = command { usual.calls.of_a_commit() } else { BATCH })
         .active_interval(Duration::from_millis(1))
         .idle_interval(idle)
         .retry_base(BACKOFF);
@@ -136,7 +135,7 @@ async fn start(db: &Db, sink: &Arc<Sink>, command: Command) -> anyhow::Result<Ou
         .sequencer_tuning(WorkerTuning::sequencer_low_latency().batch_size(2_000))
         .queue("orders", Partitions::of(partitions(command)));
     let builder = match command {
-        Command::Usual(usual) => queue.batch_transactional(Write { sink: sink.clone(), is_batched: usual.is_batched }),
+        Command::Usual(usual) => queue.batch_transactional(Write { sink: sink.clone(), calls: usual.calls }),
         _ => queue.leased(Note(sink.clone())).lease(lease).done(),
     };
     let handle = builder.start().await?;

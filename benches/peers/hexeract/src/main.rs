@@ -148,7 +148,9 @@ async fn main() -> anyhow::Result<()> {
             }
             sink.report(command, started, 0);
         }
-        Command::Usual(usual) if usual.is_batched || usual.keys == 1 => cannot("it has neither batches nor an order"),
+        Command::Usual(usual) if usual.calls != peers::Calls::Single || usual.keys == 1 => {
+            cannot("it has neither batches nor an order");
+        }
         Command::Usual(usual) => {
             sqlx::query(EFFECTS).execute(&pool).await?;
             backlog(&pool, usual.events).await?;

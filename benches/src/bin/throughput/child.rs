@@ -1,7 +1,7 @@
 //! Runs this library or the raw statements as a compared program.
 
 use outbox_benches::{
-    Backlog, connect, drain, fill,
+    Backlog, connect, drain, fill_plainly,
     own::{self, Saved},
     peers::{
         ATTEMPTS, BACKOFF, Command, LEASE, Load, POOL, PRODUCERS, Sink, Times, Trouble, answer, command,
@@ -39,7 +39,7 @@ pub(crate) async fn run(subject: &str, url: &str, arguments: &[String]) {
         Command::Enqueue(n, events) => enqueue(subject, &db, n, events).await,
         Command::Drain(_, workers) => {
             let statements = Statements::record(&db, 100).await;
-            fill(&db, Backlog::Unordered, rows).await;
+            fill_plainly(&db, Backlog::Unordered, rows).await;
             ready();
             let rate = match subject {
                 "raw" => statements.drain(db.get_postgres_connection_pool(), workers, rows).await,
@@ -49,7 +49,7 @@ pub(crate) async fn run(subject: &str, url: &str, arguments: &[String]) {
         }
         Command::Order(_, workers) => order(&db, command, workers).await,
         Command::Latency(load) => latency(subject, &db, url, load).await,
-        Command::Fill(_) => fill(&db, Backlog::Unordered, rows).await,
+        Command::Fill(_) => fill_plainly(&db, Backlog::Unordered, rows).await,
         Command::Work(_) => {
             ready();
             let config = RelayConfig {
@@ -77,7 +77,7 @@ async fn enqueue(subject: &str, db: &DatabaseConnection, n: u64, events: u64) {
 
 async fn order(db: &DatabaseConnection, command: Command, workers: usize) {
     let keys = usize::try_from(outbox_benches::peers::KEYS).expect("a few");
-    fill(db, Backlog::Keys(keys), usize::try_from(command.events()).expect("a number of rows")).await;
+    fill_plainly(db, Backlog::Keys(keys), usize::try_from(command.events()).expect("a number of rows")).await;
     let sink = Arc::new(Sink::new(command));
     let started = ready();
     for n in 0..workers {

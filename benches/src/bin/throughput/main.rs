@@ -21,7 +21,7 @@
 //! With `@` and milliseconds behind a scenario, as in `usual@1`, a proxy adds this time to each request, and counts them.
 //!
 //! The programs of the other libraries are built first, each with its own lockfile. Those that don't build are reported
-//! as missing.
+//! as missing. To build only some, name their folders in `benches/peers`: `PEERS=gears,release`.
 
 // This program prints its results.
 #![allow(clippy::print_stdout)]

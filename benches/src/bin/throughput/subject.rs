@@ -29,7 +29,12 @@ pub(crate) struct Size {
 const RATE: usize = 200;
 
 /// The last release of this library.
-const RELEASE: &str = "1ce79b0";
+const RELEASE: &str = "6fa3949";
+
+/// Whether the variable `PEERS` allows a folder of `benches/peers`.
+fn is_wanted(directory: &str) -> bool {
+    std::env::var("PEERS").map_or(true, |peers| peers.split(',').any(|peer| peer == directory))
+}
 
 impl Subject {
     fn own(name: &str, subject: &str, arguments: &[String], events: usize) -> Self {
@@ -58,13 +63,13 @@ impl Subject {
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));
         let target = root.parent().expect("a workspace").join("target/peers");
         let build = |(directory, name, unsettled): (&str, &str, Option<&'static str>)| {
-            let built = std::process::Command::new("cargo")
+            let mut cargo = std::process::Command::new("cargo");
+            cargo
                 .args(["build", "--release", "--locked", "--quiet"])
                 .current_dir(root.join("peers").join(directory))
-                .env("CARGO_TARGET_DIR", &target)
-                .status();
-            let program = target.join("release").join(format!("peer-{directory}"));
-            let program = built.is_ok_and(|status| status.success()).then_some(program);
+                .env("CARGO_TARGET_DIR", &target);
+            let is_built = is_wanted(directory) && cargo.status().is_ok_and(|status| status.success());
+            let program = is_built.then(|| target.join("release").join(format!("peer-{directory}")));
             let (start, arguments) = (Vec::new(), Vec::new());
             Self { name: name.to_owned(), program, start, arguments, events: 0, unsettled }
         };
@@ -80,11 +85,12 @@ impl Subject {
 
     /// Builds the last release.
     fn release() -> Self {
-        let built = std::process::Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("build.sh"))
+        let mut script = std::process::Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("build.sh"));
+        script
             .args([RELEASE, "usual", "benches/peers/release/main.rs"])
-            .stderr(std::process::Stdio::inherit())
-            .output();
-        let built = built.ok().filter(|output| output.status.success());
+            .stderr(std::process::Stdio::inherit());
+        let built = is_wanted("release").then(|| script.output().ok()).flatten();
+        let built = built.filter(|output| output.status.success());
         let program = built.map(|output| String::from_utf8_lossy(&output.stdout).trim().into());
         Self { program, start: Vec::new(), ..Self::own(RELEASE, "", &[], 0) }
     }
@@ -135,17 +141,24 @@ impl Subject {
     fn usual(peers: &[Self], rows: usize, keys: usize) -> Vec<Self> {
         let with = |subject: &Self, calls: &str, rows: usize| {
             let arguments = [words("usual", &[rows, keys]), vec![calls.to_owned()]].concat();
-            subject.with_arguments(&arguments, rows, if calls == "batch" { ", batches" } else { "" })
+            let more = match calls {
+                "single" => ", a commit for each",
+                "loop" => ", an INSERT for each",
+                _ => ", batches",
+            };
+            subject.with_arguments(&arguments, rows, more)
         };
-        let own = Self::own("this library", "ours", &[], 0);
+        let (own, release) = (Self::own("this library", "ours", &[], 0), Self::release());
         let few = rows / if keys == 1 { 30 } else { 8 };
-        let mut all = vec![with(&Self::release(), "single", few), with(&own, "single", few)];
-        all.push(with(&own, "batch", rows));
-        all.push(with(&Self::own("this library, two pools", "apart", &[], 0), "batch", rows));
+        let mut all = vec![with(&release, "single", few), with(&own, "single", few)];
         for peer in peers {
             all.push(with(peer, "single", if peer.name.starts_with("obix") { rows / 100 } else { few }));
         }
-        all.extend(peers.last().map(|gears| with(gears, "batch", rows)));
+        for (calls, rows) in [("loop", few * 2), ("batch", rows)] {
+            let subjects = [&release, &own].into_iter().chain(peers.last());
+            all.extend(subjects.map(|subject| with(subject, calls, rows)));
+        }
+        all.push(with(&Self::own("this library, two pools", "apart", &[], 0), "batch", rows));
         all
     }
 

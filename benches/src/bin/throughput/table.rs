@@ -5,6 +5,10 @@ use crate::{server::Measured, subject::Subject};
 /// Columns of a scenario: heading, name and decimal places.
 type Column = (&'static str, &'static str, usize);
 
+const RATE: Column = ("events/s", "rate", 0);
+const START: Column = ("ms to the first event", "start", 0);
+const STEADY: Column = ("events/s after it", "steady", 0);
+
 const COST: [Column; 4] = [
     ("requests per event", "requests", 2),
     ("WAL bytes per event (whole server)", "wal", 0),
@@ -21,9 +25,9 @@ fn columns(scenario: &str) -> &'static [Column] {
             ("lost", "lost", 0),
         ],
         "s5" => &[("p50 ms", "p50", 1), ("p99 ms", "p99", 1), ("dead letters", "dead", 0)],
-        "s6" => &[("events/s", "rate", 0), ("inversions", "inversions", 0)],
-        "usual" | "one" => &[("events/s", "rate", 0)],
-        _ => &[("events/s", "rate", 0), ("relative to raw", "part", 2)],
+        "s6" => &[RATE, START, STEADY, ("inversions", "inversions", 0)],
+        "usual" | "one" => &[RATE, START, STEADY],
+        _ => &[RATE, ("relative to raw", "part", 2)],
     }
 }
 
