@@ -52,12 +52,11 @@ impl<'a> Progress<'a> {
             statements.push(CREATE_GUARD.to_owned());
         }
         statements.extend(witness.restore(self.dialect.backend));
-        if let Some(counted) = self.dialect.counted {
-            let change = Param::Each(self.dialect.finish_handler, vec![self.params()]);
-            let params = Params::default().with("change", change).with("count", self.count() as u64);
-            statements.push(self.statement(counted, &params).to_string());
-        }
-        match tx.execute_unprepared(&statements.join("; ")).await {
+        // Round trips to SQLite cost nothing, so there the statement is prepared.
+        let shares_request = self.dialect.backend != DbBackend::Sqlite;
+        statements.extend(shares_request.then(|| self.as_text()));
+        let mut marked = match tx.execute_unprepared(&statements.join("; ")).await {
+            Ok(marked) => marked,
             Err(error) if fails_count(&error) => return Ok(Err(Refusal(Some(error)))),
             Err(error) => {
                 if has_no_savepoint(&error) {
@@ -65,12 +64,19 @@ impl<'a> Progress<'a> {
                 }
                 return Err(error);
             }
-            Ok(_) if self.dialect.counted.is_some() => return Ok(Ok(())),
-            Ok(_) => {}
+        };
+        if !shares_request {
+            marked = tx.execute_raw(self.statement(self.dialect.finish_handler, &self.params())).await?;
         }
-        // For a database whose round trips cost nothing.
-        let marked = tx.execute_raw(self.statement(self.dialect.finish_handler, &self.params())).await?;
-        Ok(if marked.rows_affected() == self.count() as u64 { Ok(()) } else { Err(Refusal(None)) })
+        let is_stored = self.dialect.counted.is_some() || marked.rows_affected() == self.count() as u64;
+        Ok(if is_stored { Ok(()) } else { Err(Refusal(None)) })
+    }
+
+    /// The statement that marks the handler as done, with its values.
+    fn as_text(&self) -> String {
+        let change = Param::Each(self.dialect.finish_handler, vec![self.params()]);
+        let params = Params::default().with("change", change).with("count", self.count() as u64);
+        self.statement(self.dialect.counted.unwrap_or(":change"), &params).to_string()
     }
 
     /// Finds out why the progress wasn't stored. It is a success if an earlier commit has stored it and its answer was lost. A
@@ -85,7 +91,7 @@ impl<'a> Progress<'a> {
         }
         match error {
             _ if done == self.count() => Ok(()),
-            // A deferred trigger has failed with the same code.
+            // A trigger has failed with the same code.
             Some(error) if done == 0 && leased.len() == self.count() => Err(error.into()),
             _ => Err(HandlerError::lease_lost(LEASE_LOST)),
         }
@@ -98,7 +104,9 @@ impl<'a> Progress<'a> {
     fn params(&self) -> Params {
         let HandledRow { row, others, token, handler, .. } = self.handled;
         let rows = [row].into_iter().chain(others).map(|row| Table::of(*row).id(*row).0);
-        let params = Params::default().with("ids", self.dialect.ids(rows));
+        let params = Params::default()
+            .with("ids", self.dialect.ids(rows.clone()))
+            .with("rows", Param::Values(rows.map(Into::into).collect()));
         let done = json!({ &**handler: HandlerState::Done }).to_string();
         if self.dialect.backend != DbBackend::MySql {
             return params.with("token", token.0).with("handler", &**handler).with("done", done);

@@ -94,13 +94,8 @@ pub(crate) fn fails_check(error: &DbErr) -> bool {
 
 /// Whether the check of [`Dialect::counted`](super::Dialect::counted) may have failed.
 pub(crate) fn fails_count(error: &DbErr) -> bool {
-    match driver::code(error) {
-        // A number is out of range.
-        Some(Code::MySql(number)) => number == 1690,
-        // invalid_text_representation
-        Some(Code::Postgres(state)) => state == "22P02",
-        _ => false,
-    }
+    // A number is out of range.
+    matches!(driver::code(error), Some(Code::MySql(1690)))
 }
 
 /// Whether the server lacks a variable.

@@ -27,11 +27,12 @@ const POSTGRES_BEGIN: &str = concat!(
     THEN set_config('client_connection_check_interval', '1000', true) END; SAVEPOINT outbox_handler"
 );
 
-/// Deferred triggers run first, because they need the handler's settings.
+/// Deferred triggers run first, because they need the handler's settings. It returns no row, whatever it restores.
 const POSTGRES_RESTORE: &str = concat!(
-    "SET CONSTRAINTS ALL IMMEDIATE; SELECT set_config(name, value, false) FROM unnest(",
+    "SET CONSTRAINTS ALL IMMEDIATE; SELECT FROM unnest(",
     settings!("'", "'"),
-    ", CAST(NULLIF(current_setting('outbox.settings'), '') AS text[])) AS saved (name, value) WHERE value <> current_setting(name)"
+    ", CAST(NULLIF(current_setting('outbox.settings'), '') AS text[])) AS saved (name, value) \
+    WHERE CASE WHEN value <> current_setting(name) THEN set_config(name, value, false) IS NULL END"
 );
 
 /// The same for MySQL. The end of each transaction restores `autocommit`.

@@ -75,7 +75,8 @@ pub(crate) struct Dialect {
     pub(crate) mark_failed: &'static str,
     /// Adds a handler to the progress of a row, unless it is there already or the lease token has changed.
     pub(crate) finish_handler: &'static str,
-    /// Runs `:change`, and [fails](fails_count) unless that finds `:count` rows. So it can share a request with other statements.
+    /// Runs `:change`, and [fails](fails_count) unless that finds `:count` rows. For a database on which other statements
+    /// of the same request change rows too.
     pub(crate) counted: Option<&'static str>,
     /// Selects the progress of the rows whose lease token still matches.
     pub(crate) own_progress: &'static str,

@@ -164,13 +164,11 @@ pub(super) const DIALECT: Dialect = Dialect {
           FROM json_to_recordset(CAST(:marks AS json))
             AS m (id bigint, status text, given_back integer, delay double precision, progress text, class text, error text, failing integer)
          WHERE o.id = m.id AND o.id = ANY(CAST(string_to_array(:ids, ',') AS bigint[])) AND o.lease_token = :token",
+    // It is planned for each call, so it has few casts, and its ids are literals.
     finish_handler: "UPDATE {outbox}
-           SET handler_progress = CAST(COALESCE(CAST(handler_progress AS jsonb), '{}') || CAST(:done AS jsonb) AS json)
-         WHERE id {ids} AND lease_token = :token AND CAST(handler_progress AS jsonb) -> CAST(:handler AS text) IS NULL",
-    counted: Some(
-        "WITH changed AS (:change RETURNING 1)
-        SELECT CAST(CASE WHEN COUNT(*) = :count THEN '1' ELSE 'the lease is lost, or the handler was done' END AS integer) FROM changed",
-    ),
+           SET handler_progress = CAST(COALESCE(CAST(handler_progress AS jsonb), '{}') || :done AS json)
+         WHERE id IN (:rows) AND lease_token = :token AND handler_progress -> :handler IS NULL",
+    counted: None,
     own_progress: "SELECT CAST(handler_progress AS text) AS handler_progress FROM {outbox} WHERE id {ids} AND lease_token = :token",
     record: "INSERT INTO {inbox} (consumer, message_id) VALUES :rows
         ON CONFLICT (consumer, message_id) DO NOTHING

@@ -56,8 +56,9 @@ impl LastingTag {
         format!("SELECT pg_try_advisory_lock({})", self.0)
     }
 
+    /// It returns no row.
     pub(crate) fn release(self) -> String {
-        format!("SELECT pg_advisory_unlock({})", self.0)
+        format!("SELECT WHERE pg_advisory_unlock({}) IS NULL", self.0)
     }
 
     /// Behind a pooler, the session can serve others by now. So it is ended only if it is in a statement that has waited like ours.

@@ -143,7 +143,8 @@ impl Witness {
         false
     }
 
-    /// The statements that undo the handler's settings, and what was done here.
+    /// The statements that undo the handler's settings, and what was done here. On PostgreSQL they must return no row, because
+    /// that would count as a row whose progress is stored.
     pub(crate) fn restore(&self, backend: DbBackend) -> Vec<String> {
         let may_have_settings = self.is_in_doubt() || self.has_changed_session.load(SeqCst);
         let statements = [
