@@ -1,10 +1,11 @@
 //! Step 2: decides which events to claim from a table and how many rows, and asks the store.
 
 use super::{
-    claim_sizer::ClaimSizer,
+    claim_history::ClaimHistory,
     pace::Paces,
     peers::Peers,
-    running::{Room, Running},
+    room::{Room, Unmarked},
+    running::Running,
     shared::Shared,
     start::{Claim, start},
     wake::{ClaimResult, PollTimer},
@@ -13,19 +14,11 @@ use crate::{
     event::EventName,
     row::{ClaimedRow, LeaseToken, Recovery},
     store::{ClaimRequest, Claimed, LOCK_TIMEOUT, OutboxStore, StoreError, delivery::Table, with_time_limit},
-    tuning::{FULL_LOOK, PARALLEL_CLAIMS},
+    tuning::FULL_LOOK,
 };
 use std::{collections::HashSet, sync::Arc};
 use tokio::time::Instant;
 use tracing::Instrument;
-
-/// The rows of both tables that have ended and aren't marked yet.
-#[derive(Clone, Copy)]
-pub(super) struct Unmarked {
-    /// Those whose write hasn't begun.
-    pub(super) waiting: usize,
-    pub(super) is_any: bool,
-}
 
 /// The result of a recovery.
 pub(super) struct Recovered {
@@ -56,6 +49,11 @@ impl<'a> Wanted<'a> {
 
     fn most(&self) -> usize {
         self.rows.min(self.rows_of_event)
+    }
+
+    fn half(self) -> Self {
+        let (rows, rows_of_event) = (self.rows / 2, self.rows_of_event.div_ceil(2));
+        Self { rows, rows_of_event, payload_bytes: self.payload_bytes / 2, ..self }
     }
 
     fn request<'b, S>(&self, shared: &'b Shared<S>) -> ClaimRequest<'b>
@@ -90,8 +88,8 @@ pub(super) struct Feed<S> {
     /// Whether a claim has seen a row that waits for a relay which runs nothing else.
     pub(super) needs_idle_relay: bool,
     paces: Paces,
-    unordered_sizer: ClaimSizer,
-    ordered_sizer: ClaimSizer,
+    unordered: ClaimHistory,
+    ordered: ClaimHistory,
     /// Which kind of rows the next claim begins with.
     ordered_first: bool,
     /// Whether the last claim left out events because the relay held enough of their rows.
@@ -113,8 +111,8 @@ impl<S: OutboxStore> Feed<S> {
             table,
             needs_idle_relay: false,
             paces: Paces::default(),
-            unordered_sizer: ClaimSizer::unordered(),
-            ordered_sizer: ClaimSizer::ordered(),
+            unordered: ClaimHistory::new(),
+            ordered: ClaimHistory::new(),
             ordered_first: true,
             left_out: false,
             found_no_key_at: None,
@@ -124,13 +122,12 @@ impl<S: OutboxStore> Feed<S> {
 
     /// Whether there is room for at least half of a claim.
     pub(super) fn wants_rows(&self, unmarked: Unmarked) -> bool {
-        let room = self.room(unmarked);
-        room.payload_bytes > 0 && room.rows * 2 >= self.shared.config.batch_size as usize
+        self.running.free_bytes() > 0 && self.room(unmarked).is_worth_a_claim
     }
 
     /// Whether events that the last claim left out can be claimed again.
     pub(super) fn has_room_again(&self) -> bool {
-        self.left_out && !self.running.is_any_crowded()
+        self.left_out && !self.running.groups.is_any_crowded()
     }
 
     /// Marks have freed ordering keys, or have made deliveries.
@@ -174,15 +171,17 @@ impl<S: OutboxStore> Feed<S> {
         let room = self.room(unmarked);
         if !by_rate.idle.is_empty() && room.rows > 0 {
             // One row shows that a handler has work again.
-            let wanted =
-                Wanted { rows_of_event: 1, ..Wanted::exactly(&by_rate.idle, room.rows, room.payload_bytes) };
+            let wanted = Wanted {
+                rows_of_event: 1,
+                ..Wanted::exactly(&by_rate.idle, room.rows, self.running.free_bytes())
+            };
             rated_rows += self.claim_both_kinds(wanted, unmarked).await?;
         }
-        let Room { rows, rows_of_event, payload_bytes } = self.room(unmarked);
+        let Room { rows, rows_of_event, .. } = self.room(unmarked);
         let wanted = Wanted {
             rows_of_event,
             is_exact: false,
-            ..Wanted::exactly(&by_rate.unlimited, rows, payload_bytes)
+            ..Wanted::exactly(&by_rate.unlimited, rows, self.running.free_bytes())
         };
         let claimed = if wanted.routes.is_empty() || rows == 0 {
             0
@@ -213,7 +212,7 @@ impl<S: OutboxStore> Feed<S> {
             claimed += self.recover_from(routes, recovery, wanted.min(slots as usize)).await?;
         }
         if claimed < wanted {
-            let rest = Wanted::exactly(routes, wanted - claimed, room.payload_bytes);
+            let rest = Wanted::exactly(routes, wanted - claimed, self.running.free_bytes());
             claimed += self.claim_both_kinds(rest, unmarked).await?;
         }
         self.paces.claimed(&allowance, wanted, claimed);
@@ -229,11 +228,15 @@ impl<S: OutboxStore> Feed<S> {
     ) -> Result<usize, StoreError> {
         let mut counts = Vec::with_capacity(2);
         for ordered in [self.ordered_first, !self.ordered_first] {
-            let count = if ordered {
-                self.claim_ordered(wanted, unmarked).await?
+            let claimed = if ordered {
+                self.claim_ordered(wanted, unmarked).await
             } else {
-                self.claim_unordered(wanted).await?
+                self.claim_unordered(wanted).await
             };
+            // A large claim would hold up all other writers of a store that has only one at a time.
+            self.running.groups.may_grow = self.shared.store.claims_at_once()
+                && (self.ordered.has_backlog || self.unordered.has_backlog);
+            let count = claimed?;
             counts.push(count);
             wanted.rows = wanted.rows.saturating_sub(count);
             if wanted.rows == 0 {
@@ -248,26 +251,30 @@ impl<S: OutboxStore> Feed<S> {
 
     async fn claim_unordered(&mut self, wanted: Wanted<'_>) -> Result<usize, StoreError> {
         let (shared, asked) = (self.shared.clone(), crate::clock::now());
-        let wanted = self.enlarged(wanted, &self.unordered_sizer, PARALLEL_CLAIMS);
-        let since = if wanted.is_exact { None } else { self.unordered_sizer.since(wanted.routes) };
+        // Two claims at once, because the handlers of one are done before the next one is answered.
+        let is_split = self.unordered.has_backlog
+            && wanted.may_grow()
+            && wanted.rows > shared.config.batch_size as usize;
+        let wanted = if is_split { wanted.half() } else { wanted };
+        let since = if wanted.is_exact { None } else { self.unordered.since(wanted.routes) };
         let request = ClaimRequest { since, ..wanted.request(&shared) };
         let claim = || with_time_limit(LOCK_TIMEOUT, shared.store.claim(&request));
-        let answers = if wanted.may_grow() && self.claims_are_enlarged() {
-            // At once, because the handlers of one are done before the next one is answered. The token is the same, but
-            // no row is claimed by both.
+        let answers = if is_split {
+            // The token is the same, but no row is claimed by both.
             let (first, second) = tokio::join!(claim(), claim());
             vec![first, second]
         } else {
             vec![claim().await]
         };
-        let is_idle = self.running.is_idle_except_publishing();
         let (mut count, mut error) = (0, None);
         for answer in answers {
             match answer {
                 Ok(claimed) => {
                     let is_full = wanted.may_grow() && claimed.rows.len() >= wanted.most();
-                    if is_full || !(wanted.is_exact || self.waits_for_brokers()) {
-                        self.unordered_sizer.claimed(is_full, is_idle, claimed.oldest);
+                    if !wanted.is_exact {
+                        self.unordered.claimed(claimed.oldest);
+                        // The events that were left out may have one.
+                        self.unordered.has_backlog = is_full || (self.left_out && self.unordered.has_backlog);
                     }
                     count += self.start(claimed, wanted.token, asked).await;
                 }
@@ -275,7 +282,7 @@ impl<S: OutboxStore> Feed<S> {
             }
         }
         let Some(error) = error else { return Ok(count) };
-        self.unordered_sizer.failed();
+        self.unordered.failed();
         if count == 0 {
             return Err(error);
         }
@@ -290,17 +297,16 @@ impl<S: OutboxStore> Feed<S> {
             return Ok(0);
         }
         let (shared, asked) = (self.shared.clone(), crate::clock::now());
-        let wanted = self.enlarged(wanted, &self.ordered_sizer, 1);
-        let since = if wanted.is_exact { None } else { self.ordered_sizer.since(wanted.routes) };
+        let since = if wanted.is_exact { None } else { self.ordered.since(wanted.routes) };
         let request = ClaimRequest { since, ..wanted.request(&shared) };
         let claim = shared.store.claim_ordered(&request, self.running.recovery());
-        let claimed =
-            with_time_limit(LOCK_TIMEOUT, claim).await.inspect_err(|_| self.ordered_sizer.failed())?;
+        let claimed = with_time_limit(LOCK_TIMEOUT, claim).await.inspect_err(|_| self.ordered.failed())?;
         // Other relays hold some keys, so a claim can be smaller than the backlog.
         let is_full = wanted.may_grow() && claimed.rows.len() * 4 >= wanted.most();
         // A smaller claim has no meaning while marks are being written: their keys wait for them.
-        if is_full || !(unmarked.is_any || wanted.is_exact || self.waits_for_brokers()) {
-            self.ordered_sizer.claimed(is_full, self.running.is_idle_except_publishing(), claimed.oldest);
+        if is_full || !(unmarked.all > 0 || wanted.is_exact) {
+            self.ordered.claimed(claimed.oldest);
+            self.ordered.has_backlog = is_full || (self.left_out && self.ordered.has_backlog);
         }
         if wanted.may_grow() {
             self.note_keys(&claimed.rows, unmarked);
@@ -310,7 +316,7 @@ impl<S: OutboxStore> Feed<S> {
 
     /// Notes the rows of an ordered claim. If a backlog has few keys, a claim right after it would search the table in vain.
     fn note_keys(&mut self, rows: &[ClaimedRow], unmarked: Unmarked) {
-        if rows.is_empty() && (unmarked.is_any || !self.running.is_empty()) {
+        if rows.is_empty() && (unmarked.all > 0 || !self.running.is_empty()) {
             self.found_no_key_at = Some(Instant::now());
         } else if self.found_no_key_at.is_some_and(|at| at.elapsed() < FULL_LOOK) {
             let keys: HashSet<_> = rows.iter().map(|row| &row.envelope.ordering_key).collect();
@@ -362,31 +368,6 @@ impl<S: OutboxStore> Feed<S> {
     }
 
     fn room(&self, unmarked: Unmarked) -> Room {
-        self.running.room(unmarked.waiting, self.claims_are_enlarged())
-    }
-
-    /// Multiplies the limits of each of some `claims` while handlers are faster than claims.
-    fn enlarged<'a>(&self, wanted: Wanted<'a>, sizer: &ClaimSizer, claims: u32) -> Wanted<'a> {
-        if !wanted.may_grow() || !self.shared.store.claims_at_once() || sizer.batches() == 1 {
-            return wanted;
-        }
-        // No handler runs, so no event can delay the others.
-        let rows = wanted.rows * sizer.batches() as usize;
-        Wanted {
-            rows,
-            rows_of_event: rows,
-            payload_bytes: wanted.payload_bytes / u64::from(claims),
-            ..wanted
-        }
-    }
-
-    fn claims_are_enlarged(&self) -> bool {
-        self.shared.store.claims_at_once() && self.unordered_sizer.batches() > 1
-    }
-
-    /// Whether the last claim left out events only because their rows wait for message brokers. Then its size says nothing about
-    /// the backlog.
-    fn waits_for_brokers(&self) -> bool {
-        self.left_out && self.running.is_idle_except_publishing()
+        self.running.groups.room(unmarked)
     }
 }

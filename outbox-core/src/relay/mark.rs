@@ -11,7 +11,7 @@ use crate::{
         LOCK_TIMEOUT, Mark, MarksHeldUp, OutboxStore, STORE_TIMEOUT, StoreError, delivery::Table,
         with_time_limit,
     },
-    tuning::{MARK_DELAY, MARK_RETRY_DELAY, MAX_MARK_RETRIES, MAX_WRITES},
+    tuning::{BUSY_MARK_DELAY, MARK_DELAY, MARK_RETRY_DELAY, MAX_MARK_RETRIES, MAX_WRITES},
 };
 use chrono::{DateTime, Utc};
 use std::{
@@ -60,11 +60,22 @@ pub(super) struct PendingMark {
     is_last_of_run: bool,
     /// The gates at which its row waits.
     awaited: Vec<Awaited>,
+    /// Whether other rows of its event wait for slots, so that it needn't be written soon.
+    pub(super) may_wait: bool,
 }
 
 impl PendingMark {
     pub(super) fn new(mark: Mark, result: Option<AttemptResult>, is_ordered: bool) -> Self {
-        Self { mark, retries: 0, is_ordered, result, order: None, is_last_of_run: true, awaited: Vec::new() }
+        Self {
+            mark,
+            retries: 0,
+            is_ordered,
+            result,
+            order: None,
+            is_last_of_run: true,
+            awaited: Vec::new(),
+            may_wait: false,
+        }
     }
 
     /// Adds what a row of a run knows.
@@ -116,9 +127,11 @@ pub(crate) struct Marks<S> {
     /// Marks that wait for the write of an earlier one of their key.
     behind: Vec<PendingMark>,
     flush_at: Instant,
+    /// Whether all waiting marks may wait longer than that.
+    may_wait: bool,
     writes: JoinSet<Written>,
-    /// The runs that have marks in each write.
-    runs_of_write: HashMap<Id, Vec<Arc<RunOrder>>>,
+    /// The runs that have marks in each write, and the number of its marks.
+    runs_of_write: HashMap<Id, (Vec<Arc<RunOrder>>, usize)>,
     /// Marks of rows that another transaction has locked. They share one write, however many there are.
     held: Vec<PendingMark>,
     /// When to try them again; `None` while that write runs.
@@ -154,6 +167,7 @@ impl<S: OutboxStore> Marks<S> {
             waiting,
             behind: Vec::new(),
             flush_at: Instant::now(),
+            may_wait: false,
             writes,
             runs_of_write: HashMap::new(),
             held: Vec::new(),
@@ -163,14 +177,21 @@ impl<S: OutboxStore> Marks<S> {
 
     pub(super) fn push(&mut self, mark: PendingMark) {
         if self.waiting.is_empty() {
-            self.flush_at = Instant::now() + MARK_DELAY;
+            (self.flush_at, self.may_wait) = (Instant::now() + MARK_DELAY, true);
         }
+        self.may_wait &= mark.may_wait;
         self.waiting.push(mark);
     }
 
     /// The number of marks, without those that are being written.
     pub(crate) fn waiting(&self) -> usize {
         self.waiting.len()
+    }
+
+    /// The number of all marks, except those that wait for locked rows.
+    pub(crate) fn unwritten(&self) -> usize {
+        let writing: usize = self.runs_of_write.values().map(|(_, marks)| marks).sum();
+        if self.is_empty() { 0 } else { self.waiting.len() + self.behind.len() + writing }
     }
 
     /// Whether everything is written, except the marks of locked rows.
@@ -188,7 +209,8 @@ impl<S: OutboxStore> Marks<S> {
 
     /// When to write the waiting marks.
     pub(crate) fn due(&self) -> Option<Instant> {
-        let waiting = (!self.waiting.is_empty()).then_some(self.flush_at);
+        let flush_at = if self.may_wait { self.flush_at + BUSY_MARK_DELAY } else { self.flush_at };
+        let waiting = (!self.waiting.is_empty()).then_some(flush_at);
         waiting.into_iter().chain(self.held_due()).min().filter(|_| self.may_write())
     }
 
@@ -236,16 +258,17 @@ impl<S: OutboxStore> Marks<S> {
         set_writing(&marks, true);
         let mut runs: Vec<_> = marks.iter().filter_map(|pending| pending.order.clone()).collect();
         runs.dedup_by(|a, b| Arc::ptr_eq(a, b));
+        let count = marks.len();
         let write =
             async move { Written { frees, awaited, was_held, ..write_batch(&*store, marks, now).await } };
-        self.runs_of_write.insert(self.writes.spawn(write.instrument(span)).id(), runs);
+        self.runs_of_write.insert(self.writes.spawn(write.instrument(span)).id(), (runs, count));
     }
 
     /// Returns the next write that ended; pending while there is none. Failed marks are queued again. Cancel safe.
     pub(crate) async fn next_written(&mut self) -> Written {
         let Some(ended) = self.writes.join_next_with_id().await else { return std::future::pending().await };
         let id = ended.as_ref().map_or_else(tokio::task::JoinError::id, |(id, _)| *id);
-        let runs = self.runs_of_write.remove(&id).unwrap_or_default();
+        let (runs, _) = self.runs_of_write.remove(&id).unwrap_or_default();
         for order in runs {
             order.is_writing.store(false, SeqCst);
             if ended.is_err() {
@@ -274,6 +297,7 @@ impl<S: OutboxStore> Marks<S> {
         if !written.retry.is_empty() {
             self.postpone();
         }
+        self.may_wait &= self.behind.iter().all(|pending| pending.may_wait);
         // The older marks come first. Those that were behind have waited long enough, so `flush_at` stays.
         self.waiting.splice(..0, written.retry.drain(..).chain(self.behind.drain(..)));
         written

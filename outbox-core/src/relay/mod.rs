@@ -3,7 +3,7 @@
 //! A row goes through these steps. One loop (`pump`) takes all but the fourth and fifth, which run in tasks:
 //!
 //! 1. `wake`: a commit, a mark or a timer makes a claim due;
-//! 2. `claim`: take as many rows as there is room for, of the events that the gates allow;
+//! 2. `claim`: take as many rows as there is `room` for, of the events that the gates allow;
 //! 3. `start`: split them into *runs*, each with the rows of one ordering key, and spawn their tasks (`running`);
 //! 4. `run`: handle the rows of a run one after the other, until one isn't dispatched;
 //! 5. `call`: take the row through the `gate` of each of its handlers, and call that handler;
@@ -14,7 +14,7 @@
 
 mod call;
 mod claim;
-mod claim_sizer;
+mod claim_history;
 mod config;
 mod destinations;
 mod gate;
@@ -29,6 +29,7 @@ mod peers;
 mod pump;
 mod recovery;
 mod report;
+mod room;
 mod row;
 mod run;
 mod running;

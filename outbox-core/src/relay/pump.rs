@@ -1,12 +1,13 @@
 //! The loop of a relay. It also makes a single pass, and the stop.
 
 use super::{
-    claim::{Feed, Unmarked},
+    claim::Feed,
     log::log_stop,
     mark::{Marks, PendingMark, Written},
     peers::Peers,
     recovery::{Load, RecoverySchedule},
     report::PassReport,
+    room::Unmarked,
     shared::Shared,
     shutdown::Shutdown,
     wake::next_claim,
@@ -197,7 +198,7 @@ impl<S: OutboxStore> Pump<S> {
     }
 
     fn unmarked(&self) -> Unmarked {
-        Unmarked { waiting: self.marks.waiting(), is_any: !self.marks.is_empty() }
+        Unmarked { waiting: self.marks.waiting(), all: self.marks.unwritten() }
     }
 
     fn report(&self) -> PassReport {
@@ -268,7 +269,7 @@ impl<S: OutboxStore> Pump<S> {
             self.feeds[*table as usize].poll(unmarked).await;
             return self.note_suspects();
         }
-        self.feeds.iter_mut().for_each(|feed| feed.running.count_slow_calls());
+        self.feeds.iter_mut().for_each(|feed| feed.running.count_slow_rows());
         if !self.shared.outage.may_try() {
             return self.recovery.ended(false);
         }

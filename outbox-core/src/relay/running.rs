@@ -1,16 +1,19 @@
 //! The rows of one table that a relay holds: spawns the tasks of their runs, and collects their results.
 
 use super::{
-    gate::{Role, Slots, not_started, share},
+    config::RelayConfig,
+    gate::{Role, Slots, not_started},
     log::log_transition,
     mark::{PendingMark, RunOrder},
     report::PassReport,
+    room::{Groups, Limits, RowEnd},
     row::{Batching, Message, OwnedRow, Results, Row, Run, Work},
     run::{handle_batch, handle_run, rows_of_next_call},
     shared::Shared,
 };
 use crate::{
     observe::AttemptResult,
+    router::Entry,
     row::{
         ErrorClass, Failure, HandlerReport, Isolation, LeaseToken, Recovery, Transition, decide_unreadable,
         isolation,
@@ -43,22 +46,6 @@ pub(super) struct NewRow {
     pub(super) roles: Vec<(usize, Role)>,
 }
 
-/// Events that share a part of the slots and of the claims; see `Routes::groups`.
-struct Group {
-    /// A run counts as one row, because a key with many rows mustn't keep the relay from claiming other keys.
-    runs: usize,
-    /// Those that had been in a call without a slot for a while, at the last count.
-    slow_runs: usize,
-    max_running: usize,
-}
-
-/// How much more a relay can claim.
-pub(super) struct Room {
-    pub(super) rows: usize,
-    pub(super) rows_of_event: usize,
-    pub(super) payload_bytes: u64,
-}
-
 pub(super) struct Running<S> {
     shared: Arc<Shared<S>>,
     slots: Arc<Slots>,
@@ -66,10 +53,12 @@ pub(super) struct Running<S> {
     /// The rows of the tasks by their numbers, each with the time of its start.
     rows: BTreeMap<u64, (Arc<Row>, Instant)>,
     next_number: u64,
+    /// The rows before this one had been held for a while at the last count.
+    first_new: u64,
     payload_bytes: u64,
     /// Counts the rows that were running in a crash.
     pub(super) suspects: usize,
-    groups: Vec<Group>,
+    pub(super) groups: Groups,
     group_of_route: Vec<usize>,
     to_loop: UnboundedSender<Message>,
     messages: UnboundedReceiver<Message>,
@@ -84,19 +73,19 @@ pub(super) struct Running<S> {
 
 impl<S: OutboxStore> Running<S> {
     pub(super) fn new(shared: Arc<Shared<S>>, table: Table) -> Self {
-        let (group_of_route, limits) = shared.router.groups(table);
+        let (group_of_route, called) = shared.router.groups(table);
+        let limits: Vec<_> = called.iter().map(|handlers| limits(handlers, &shared.config)).collect();
+        let max_running: Vec<_> = limits.iter().map(|limits| limits.max_running).collect();
         let (to_loop, messages) = unbounded_channel();
         Self {
-            slots: Arc::new(Slots::new(shared.config.concurrency, &limits)),
-            groups: limits
-                .into_iter()
-                .map(|max_running| Group { runs: 0, slow_runs: 0, max_running })
-                .collect(),
+            slots: Arc::new(Slots::new(shared.config.concurrency, &max_running)),
+            groups: Groups::new(limits.into_iter(), shared.config.batch_size as usize),
             group_of_route,
             shared,
             tasks: JoinSet::new(),
             rows: BTreeMap::new(),
             next_number: 0,
+            first_new: 0,
             payload_bytes: 0,
             suspects: 0,
             to_loop,
@@ -140,6 +129,9 @@ impl<S: OutboxStore> Running<S> {
 
     /// Spawns a task for each run. Small runs of a batch handler share one, so no batch waits for another key.
     pub(super) fn start(&mut self, runs: Vec<Vec<NewRow>>, lease_ends: Instant) {
+        if !runs.is_empty() {
+            self.groups.claimed();
+        }
         // Each task has its runs and the number of their rows.
         let mut tasks = Vec::<(Vec<Run>, usize)>::with_capacity(runs.len());
         let mut last_task_of_handler = HashMap::new();
@@ -174,10 +166,10 @@ impl<S: OutboxStore> Running<S> {
         self.next_number = end;
         let order = (rows.len() > 1).then(Arc::<RunOrder>::default);
         let group_of_run = rows[0].route.map(|route| self.group_of_route[route]);
-        if let Some(group) = group_of_run {
-            self.groups[group].runs += 1;
-        }
         let now = crate::clock::now();
+        if let Some(group) = group_of_run {
+            self.groups.add_run(group, rows.len(), now);
+        }
         let own = |(number, NewRow { work, route, report, batching, roles })| {
             self.payload_bytes += work.claimed.envelope.payload.len() as u64;
             self.suspects += usize::from(work.claimed.crashes > 0);
@@ -241,13 +233,17 @@ impl<S: OutboxStore> Running<S> {
         self.payload_bytes -= row.work.claimed.envelope.payload.len() as u64;
         self.suspects -= usize::from(row.work.claimed.crashes > 0);
         let has_more = self.rows.range(row.run..).next().is_some_and(|(_, (next, _))| next.run == row.run);
-        if let Some(group) = row.group_of_run
-            && !has_more
-        {
-            self.groups[group].runs -= 1;
-        }
         let transition = transition.unwrap_or_else(|| self.decide_for_task(row));
-        let mark = self.mark(&row.work, transition);
+        if let Some(group) = row.group_of_run {
+            let (is_new, has_result) = (row.number >= self.first_new, transition.has_result());
+            self.groups.end_row(
+                group,
+                RowEnd { ends_run: !has_more, is_new, has_result },
+                crate::clock::now(),
+            );
+        }
+        let mut mark = self.mark(&row.work, transition);
+        mark.may_wait = row.group.is_some_and(|group| self.slots.are_all_taken(group));
         mark.in_run(row.order.clone(), row.is_last_of_run, std::mem::take(&mut row.results().awaited))
     }
 
@@ -310,54 +306,31 @@ impl<S: OutboxStore> Running<S> {
         }
     }
 
-    /// `unmarked` rows have ended, and wait for their marks. While claims are enlarged, the rows that still run don't count.
-    pub(super) fn room(&self, unmarked: usize, claims_are_enlarged: bool) -> Room {
-        let batch = self.shared.config.batch_size as usize;
-        let held = self.groups.iter().filter(|group| !self.is_crowded(group)).map(Group::counted_runs);
-        let share = share(batch, self.groups.len());
-        let (rows, rows_of_event) = match held.clone().max() {
-            None => (0, 0),
-            Some(_) if claims_are_enlarged => (batch, share),
-            // The share of a batch of two is one, and would leave half of it empty.
-            Some(most) => {
-                (batch.saturating_sub(held.sum::<usize>() + unmarked), share.saturating_sub(most).max(1))
-            }
-        };
-        let payload_bytes = self.shared.config.max_payload_bytes.saturating_sub(self.payload_bytes);
-        Room { rows, rows_of_event, payload_bytes }
-    }
-
-    /// Whether claims leave out a group because it holds too many rows. A single group is never left out.
-    fn is_crowded(&self, group: &Group) -> bool {
-        let enough = group.max_running.saturating_mul(8).min(self.shared.config.batch_size as usize);
-        self.groups.len() > 1 && group.counted_runs() * 2 > enough
+    /// How many more bytes of payloads it may hold.
+    pub(super) fn free_bytes(&self) -> u64 {
+        self.shared.config.max_payload_bytes.saturating_sub(self.payload_bytes)
     }
 
     pub(super) fn is_route_crowded(&self, route: usize) -> bool {
-        self.is_crowded(&self.groups[self.group_of_route[route]])
+        self.groups.is_crowded(self.group_of_route[route])
     }
 
-    pub(super) fn is_any_crowded(&self) -> bool {
-        self.groups.iter().any(|group| self.is_crowded(group))
-    }
-
-    /// Counts the slow calls of handlers without slots, so that they keep no other rows from being claimed.
-    pub(super) fn count_slow_calls(&mut self) {
+    /// Counts the rows that are held for long, and the slow calls of handlers without slots. Neither may keep other rows from
+    /// being claimed.
+    pub(super) fn count_slow_rows(&mut self) {
         let (router, now) = (&self.shared.router, crate::clock::now());
+        let is_new = |started: &Instant| now.saturating_duration_since(*started) < PATIENCE;
+        let first_new = self.rows.iter().find(|(_, (_, started))| is_new(started));
+        self.first_new = first_new.map_or(self.next_number, |(number, _)| *number);
         let needs_no_slot = |handler: &usize| {
             let entry = router.entry(*handler);
             !entry.takes_slot && entry.publication.is_none()
         };
-        let slow = self.rows.values().filter(|(row, started)| {
-            now.saturating_duration_since(*started) >= PATIENCE
-                && row.work.handlers.iter().any(needs_no_slot)
-                && row.results().is_calling
-        });
-        self.groups.iter_mut().for_each(|group| group.slow_runs = 0);
+        let old = self.rows.range(..self.first_new).map(|(_, (row, _))| row);
+        let slow = old.filter(|row| row.work.handlers.iter().any(needs_no_slot) && row.results().is_calling);
         let most = MAX_PUBLISHING * self.shared.config.batch_size as usize;
-        for group in slow.filter_map(|(row, _)| row.group_of_run).take(most) {
-            self.groups[group].slow_runs += 1;
-        }
+        let new = self.rows.range(self.first_new..).filter_map(|(_, (row, _))| row.group_of_run);
+        self.groups.recount(new, slow.filter_map(|row| row.group_of_run).take(most), now);
     }
 
     /// What can be claimed of rows that were running in a crash.
@@ -372,17 +345,16 @@ impl<S: OutboxStore> Running<S> {
         let slots = config.concurrency.saturating_sub(self.suspects);
         Recovery::Beside { slots: u32::try_from(slots).unwrap_or(u32::MAX), single }
     }
-
-    /// Whether no handler runs, and not too many rows wait for a message broker.
-    pub(super) fn is_idle_except_publishing(&self) -> bool {
-        self.slots.are_all_free()
-            && self.rows.len() <= MAX_PUBLISHING * self.shared.config.batch_size as usize
-    }
 }
 
-impl Group {
-    /// The runs that take room from the next claim.
-    fn counted_runs(&self) -> usize {
-        self.runs.saturating_sub(self.slow_runs)
-    }
+/// The limits of a group whose rows need these handlers.
+fn limits(handlers: &[&Entry], config: &RelayConfig) -> Limits {
+    let max_running =
+        handlers.iter().filter_map(|entry| Some(entry.running.as_ref()?.0)).min().unwrap_or(usize::MAX);
+    let at_once = |entry: &&Entry| match entry.batch_size {
+        Some(size) if handlers.len() == 1 => size * config.concurrency.min(max_running),
+        None if !entry.takes_slot => (MAX_PUBLISHING * config.batch_size as usize).min(max_running),
+        _ => 0,
+    };
+    Limits { max_running, at_once: handlers.iter().map(at_once).min().unwrap_or(0) }
 }

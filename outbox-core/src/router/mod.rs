@@ -233,19 +233,17 @@ impl Router {
         readers.iter().map(|handler| self.entry(*handler))
     }
 
-    /// Returns the [group](Routes::groups) of each route, and how many rows of each group can be handled at once.
-    pub(crate) fn groups(&self, table: Table) -> (Vec<usize>, Vec<usize>) {
+    /// Returns the [group](Routes::groups) of each route, and the handlers that are called for the rows of each group.
+    pub(crate) fn groups(&self, table: Table) -> (Vec<usize>, Vec<Vec<&Entry>>) {
         let routes = self.routes_in(table);
         let groups = routes.groups();
-        let max_running = |route: usize| {
+        let called = |route: usize| {
             let entries = routes.readers(route).iter().map(|handler| self.entry(*handler));
-            let called = entries.filter(|entry| table == Table::Deliveries || !entry.is_independent);
-            called.filter_map(|entry| Some(entry.running.as_ref()?.0)).min().unwrap_or(usize::MAX)
+            entries.filter(|entry| table == Table::Deliveries || !entry.is_independent).collect()
         };
         let count = groups.last().map_or(0, |last| last + 1);
-        let limits =
-            (0..count).map(|group| max_running(groups.partition_point(|other| *other < group))).collect();
-        (groups, limits)
+        let called = (0..count).map(|group| called(groups.partition_point(|other| *other < group))).collect();
+        (groups, called)
     }
 
     /// The publications and handlers that a row still needs. Publications come first.

@@ -7,7 +7,6 @@ use tokio::{
 };
 
 pub(in crate::relay) struct Slots {
-    count: usize,
     all: Arc<Semaphore>,
     /// A row first takes a slot of its group. So rows that wait for `max_running` take none from other groups.
     of_group: Vec<Arc<Semaphore>>,
@@ -25,7 +24,7 @@ impl Slots {
     pub(in crate::relay) fn new(count: usize, max_running: &[usize]) -> Self {
         let share = share(count, max_running.len());
         let of_group = max_running.iter().map(|most| Arc::new(Semaphore::new(share.min(*most)))).collect();
-        Self { count, all: Arc::new(Semaphore::new(count)), of_group, closed: Notify::new() }
+        Self { all: Arc::new(Semaphore::new(count)), of_group, closed: Notify::new() }
     }
 
     /// Waits for a slot; see [`wait`](Self::wait).
@@ -67,8 +66,9 @@ impl Slots {
         self.all.is_closed()
     }
 
-    pub(in crate::relay) fn are_all_free(&self) -> bool {
-        self.all.available_permits() == self.count
+    /// Whether a further row of a group would have to wait.
+    pub(in crate::relay) fn are_all_taken(&self, group: usize) -> bool {
+        self.all.available_permits() == 0 || self.of_group[group].available_permits() == 0
     }
 }
 

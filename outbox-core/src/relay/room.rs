@@ -1,0 +1,264 @@
+//! Decides how many rows of a table a relay holds, and so how many it claims.
+//!
+//! Usually that is one batch. During a backlog, each group of events holds what its handlers finish in [`HELD_TIME`], so that
+//! claims, calls and marks overlap. The next claim is due when half of the rows have ended.
+
+use super::gate::share;
+use crate::tuning::{CLAIM_GROWTH, HELD_TIME, MAX_BATCHES};
+use std::time::{Duration, Instant};
+
+/// How much more a relay can claim.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Room {
+    pub(super) rows: usize,
+    pub(super) rows_of_event: usize,
+    /// Whether it is at least half of what the relay may hold.
+    pub(super) is_worth_a_claim: bool,
+}
+
+/// The rows of both tables that have ended and aren't marked yet.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Unmarked {
+    /// Those whose write hasn't begun.
+    pub(super) waiting: usize,
+    /// All, except those that wait for a locked row.
+    pub(super) all: usize,
+}
+
+/// What the router says about a group.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Limits {
+    pub(super) max_running: usize,
+    /// How many rows its handlers can work on at once, however long they take. It is 0 if each row needs a slot.
+    pub(super) at_once: usize,
+}
+
+/// Events that share a part of the slots and of the claims; see `Routes::groups`.
+#[derive(Debug)]
+struct Group {
+    limits: Limits,
+    /// A key with many rows mustn't keep the relay from claiming other keys.
+    runs: usize,
+    /// Those that had been in a call without a slot for a while, at the last count.
+    slow_runs: usize,
+    /// The rows of the runs, without those that were old at the last count.
+    new_rows: usize,
+    /// Whether claims have left it out since it last had no rows.
+    was_crowded: bool,
+    speed: Speed,
+}
+
+/// How fast the rows of a group have ended lately.
+#[derive(Debug, Default)]
+struct Speed {
+    ended: usize,
+    /// The time in which the group had rows. Waits for claims don't count, or a distant database would keep claims small.
+    busy: Duration,
+    busy_since: Option<Instant>,
+    /// The rows that the group should hold.
+    rows: usize,
+}
+
+impl Speed {
+    fn update(&mut self, now: Instant, at_once: usize) {
+        if let Some(since) = &mut self.busy_since {
+            self.busy += now.saturating_duration_since(std::mem::replace(since, now));
+        }
+        let in_time = self.ended as u128 * HELD_TIME.as_micros() / self.busy.as_micros().max(1);
+        let in_time = usize::try_from(in_time).unwrap_or(usize::MAX);
+        self.rows = in_time.max(at_once).min(self.ended.saturating_mul(CLAIM_GROWTH));
+    }
+}
+
+impl Group {
+    fn counted_runs(&self) -> usize {
+        self.runs.saturating_sub(self.slow_runs)
+    }
+
+    fn counted_rows(&self) -> usize {
+        self.new_rows.max(self.counted_runs())
+    }
+}
+
+/// The groups of one table.
+#[derive(Debug)]
+pub(super) struct Groups {
+    all: Vec<Group>,
+    batch: usize,
+    /// Without a backlog, a relay that has once been fast would take a whole burst from the others.
+    pub(super) may_grow: bool,
+}
+
+impl Groups {
+    pub(super) fn new(limits: impl Iterator<Item = Limits>, batch: usize) -> Self {
+        let speed = Speed::default;
+        let group =
+            |limits| Group { limits, runs: 0, slow_runs: 0, new_rows: 0, was_crowded: false, speed: speed() };
+        Self { all: limits.map(group).collect(), batch, may_grow: false }
+    }
+
+    /// Notes a claim that has found rows. What ended before it counts half from now on.
+    pub(super) fn claimed(&mut self) {
+        for Group { speed, .. } in &mut self.all {
+            (speed.ended, speed.busy) = (speed.ended / 2, speed.busy / 2);
+            speed.rows = speed.rows.min(speed.ended.saturating_mul(CLAIM_GROWTH));
+        }
+    }
+
+    pub(super) fn add_run(&mut self, group: usize, rows: usize, now: Instant) {
+        self.all[group].runs += 1;
+        self.all[group].new_rows += rows;
+        self.all[group].speed.busy_since.get_or_insert(now);
+        self.all[group].was_crowded |= self.is_crowded(group);
+    }
+
+    pub(super) fn end_row(&mut self, group: usize, end: RowEnd, now: Instant) {
+        let group = &mut self.all[group];
+        group.runs -= usize::from(end.ends_run);
+        group.new_rows -= usize::from(end.is_new);
+        group.speed.ended += usize::from(end.has_result);
+        group.speed.update(now, group.limits.at_once);
+        if group.runs == 0 {
+            (group.speed.busy_since, group.was_crowded) = (None, false);
+        }
+    }
+
+    /// Replaces the counts that change with time. Each item is the group of a row.
+    pub(super) fn recount(
+        &mut self,
+        new_rows: impl Iterator<Item = usize>,
+        slow_runs: impl Iterator<Item = usize>,
+        now: Instant,
+    ) {
+        for group in &mut self.all {
+            (group.new_rows, group.slow_runs) = (0, 0);
+            group.speed.update(now, group.limits.at_once);
+        }
+        new_rows.for_each(|group| self.all[group].new_rows += 1);
+        slow_runs.for_each(|group| self.all[group].slow_runs += 1);
+    }
+
+    /// The rows that these groups may hold together.
+    fn capacity<'a>(&self, groups: impl Iterator<Item = &'a Group>) -> usize {
+        let wanted: usize = groups.filter(|_| self.may_grow).map(|group| group.speed.rows).sum();
+        wanted.clamp(self.batch, self.batch * MAX_BATCHES)
+    }
+
+    /// Whether claims leave out a group because it holds too many rows. A single group is never left out.
+    pub(super) fn is_crowded(&self, group: usize) -> bool {
+        let group = &self.all[group];
+        let capacity = self.capacity([group].into_iter());
+        let (held, enough) = if capacity > self.batch {
+            (group.counted_rows(), capacity)
+        } else {
+            (group.counted_runs(), group.limits.max_running.saturating_mul(8).min(self.batch))
+        };
+        self.all.len() > 1 && held * 2 > enough
+    }
+
+    pub(super) fn is_any_crowded(&self) -> bool {
+        (0..self.all.len()).any(|group| self.is_crowded(group))
+    }
+
+    pub(super) fn room(&self, unmarked: Unmarked) -> Room {
+        let open = (0..self.all.len()).filter(|group| !self.is_crowded(*group)).map(|group| &self.all[group]);
+        let capacity = self.capacity(open.clone());
+        let is_large = capacity > self.batch;
+        let held = |group: &Group| if is_large { group.counted_rows() } else { group.counted_runs() };
+        // All events of a claim have the same limit, so it has to fit a slow group with a backlog.
+        let room_of = |group: &Group| {
+            let most = if group.was_crowded { self.capacity([group].into_iter()) } else { capacity };
+            // The share of a batch of two is one, and would leave half of it empty.
+            share(most, self.all.len()).saturating_sub(held(group)).max(1)
+        };
+        let Some(rows_of_event) = open.clone().map(room_of).min() else { return Room::default() };
+        // Large claims take many keys, which are free again only when their marks are written.
+        let unmarked = if is_large { unmarked.all } else { unmarked.waiting };
+        let rows = capacity.saturating_sub(open.map(held).sum::<usize>() + unmarked);
+        Room { rows, rows_of_event, is_worth_a_claim: rows * 2 >= capacity }
+    }
+}
+
+/// How a row has ended.
+#[derive(Clone, Copy)]
+pub(super) struct RowEnd {
+    pub(super) ends_run: bool,
+    /// Whether it still counted among the new rows.
+    pub(super) is_new: bool,
+    /// A row that is only released says nothing about the speed of its handlers.
+    pub(super) has_result: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::iter::empty;
+
+    const SINGLE: Limits = Limits { max_running: usize::MAX, at_once: 0 };
+    const END: RowEnd = RowEnd { ends_run: true, is_new: true, has_result: true };
+
+    fn with_backlog(limits: &[Limits]) -> Groups {
+        Groups { may_grow: true, ..Groups::new(limits.iter().copied(), 100) }
+    }
+
+    fn start(groups: &mut Groups, group: usize, rows: usize, now: Instant) {
+        (0..rows).for_each(|_| groups.add_run(group, 1, now));
+    }
+
+    /// Claims all that fits into the first group, ends it after some time, and returns the number of rows.
+    fn cycle(groups: &mut Groups, took: Duration) -> usize {
+        let (rows, now) = (groups.room(Unmarked::default()).rows_of_event, Instant::now());
+        groups.claimed();
+        start(groups, 0, rows, now);
+        (0..rows).for_each(|_| groups.end_row(0, END, now + took));
+        rows
+    }
+
+    fn sizes(groups: &mut Groups, millis: u64) -> [usize; 4] {
+        [(); 4].map(|()| cycle(groups, Duration::from_millis(millis)))
+    }
+
+    #[test]
+    fn claims_grow_to_what_the_handlers_finish_in_a_moment() {
+        assert_eq!(sizes(&mut with_backlog(&[SINGLE]), 1), [100, 500, 2_000, 2_000]);
+        assert_eq!(sizes(&mut with_backlog(&[SINGLE]), 50)[1], 200);
+        assert_eq!(sizes(&mut with_backlog(&[SINGLE]), 200), [100; 4]);
+        assert_eq!(sizes(&mut Groups::new([SINGLE].into_iter(), 100), 1), [100; 4], "there is no backlog");
+    }
+
+    #[test]
+    fn slow_handlers_hold_what_they_can_work_on_at_once() {
+        let batches = Limits { at_once: 800, ..SINGLE };
+        assert_eq!(sizes(&mut with_backlog(&[batches]), 5_000), [100, 500, 800, 800]);
+    }
+
+    #[test]
+    fn the_next_claim_is_due_when_half_of_the_rows_are_marked() {
+        let mut groups = with_backlog(&[SINGLE]);
+        sizes(&mut groups, 1);
+        let is_due = |all| groups.room(Unmarked { waiting: 0, all }).is_worth_a_claim;
+        assert!(is_due(1_000) && !is_due(1_001));
+    }
+
+    #[test]
+    fn a_busy_handler_keeps_claims_small_only_while_they_would_flood_it() {
+        let (mut groups, now) = (with_backlog(&[SINGLE, SINGLE]), Instant::now());
+        start(&mut groups, 1, 3, now);
+        assert!(sizes(&mut groups, 1)[3] > 1_000, "a few slow rows");
+        start(&mut groups, 1, 72, now);
+        assert!(groups.is_crowded(1) && sizes(&mut groups, 1)[3] > 1_000, "it is left out");
+        (0..25).for_each(|_| groups.end_row(1, END, now + Duration::from_secs(1)));
+        assert!(!groups.is_crowded(1));
+        assert_eq!(groups.room(Unmarked::default()).rows_of_event, 25);
+    }
+
+    #[test]
+    fn a_few_keys_that_hang_with_many_rows_leave_room_for_others() {
+        let (mut groups, now) = (with_backlog(&[Limits { at_once: 2_000, ..SINGLE }]), Instant::now());
+        sizes(&mut groups, 1);
+        (0..4).for_each(|_| groups.add_run(0, 500, now));
+        assert!(!groups.room(Unmarked::default()).is_worth_a_claim);
+        groups.recount(empty(), empty(), now + Duration::from_secs(1));
+        assert!(groups.room(Unmarked::default()).is_worth_a_claim);
+    }
+}
