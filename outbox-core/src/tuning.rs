@@ -116,6 +116,11 @@ pub(crate) const COSTLY_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 // ---- Batches, rates and tenants
 
+/// The time limit of a batch handler's first try, and how long that waits for a slot. The marks of its rows wait meanwhile.
+pub(crate) const FIRST_TRY: Duration = SECOND;
+/// After a call that has failed or taken this long, the handler gets deliveries instead, at least for [`TROUBLE_LASTS`].
+pub(crate) const SLOW_CALL: Duration = Duration::from_millis(500);
+pub(crate) const TROUBLE_LASTS: Duration = Duration::from_secs(10);
 /// So many claimed rows of a key are published at once, at least, if the broker keeps their order.
 pub(crate) const MIN_PUBLISHED_RUN: usize = 8;
 /// How long the messages of such a run are encoded, at most. The others are published one by one.

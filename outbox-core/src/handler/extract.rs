@@ -1,6 +1,8 @@
 //! Arguments of handlers.
 
-use super::{AtMostOnce, Finish, HandledRow, HandlerError, MessageContext, Verdicts, finish::StepSlot};
+use super::{
+    AtMostOnce, Dispatch, Finish, HandledRow, HandlerError, MessageContext, Verdicts, finish::StepSlot,
+};
 use std::{
     any::{Any, TypeId, type_name},
     collections::{HashMap, HashSet},
@@ -19,6 +21,7 @@ pub struct Call {
     slot: StepSlot,
     verdicts: Verdicts,
     once: Option<AtMostOnce>,
+    dispatch: Option<Dispatch>,
 }
 
 impl Call {
@@ -36,11 +39,16 @@ impl Call {
             slot: StepSlot::default(),
             verdicts: Verdicts::default(),
             once: None,
+            dispatch: None,
         }
     }
 
     pub(crate) fn with_once(self, once: AtMostOnce) -> Self {
         Self { once: Some(once), ..self }
+    }
+
+    pub(crate) fn with_dispatch(self, dispatch: Option<Dispatch>) -> Self {
+        Self { dispatch, ..self }
     }
 
     pub(crate) fn once(&self) -> Option<&AtMostOnce> {
@@ -68,7 +76,7 @@ impl Call {
     pub(super) fn handled(&self) -> HandledRow {
         let (row, token) = (self.context.row().id, self.context.lease().token);
         let others = self.messages()[1..].iter().map(|message| message.row().id).collect();
-        HandledRow { row, others, token, handler: self.handler.clone() }
+        HandledRow { row, others, token, handler: self.handler.clone(), dispatch: self.dispatch.clone() }
     }
 
     /// The id of the handler.
@@ -168,12 +176,20 @@ impl<T: Clone + Send + Sync + 'static> FromMessage for State<T> {
 pub struct Requirement {
     type_id: TypeId,
     pub(crate) type_name: &'static str,
+    pub(crate) is_for_transaction: bool,
 }
 
 impl Requirement {
     /// A state of this type.
     pub fn state<T: 'static>() -> Self {
-        Self { type_id: TypeId::of::<T>(), type_name: type_name::<T>() }
+        Self { type_id: TypeId::of::<T>(), type_name: type_name::<T>(), is_for_transaction: false }
+    }
+
+    /// Declares that the argument commits the handler's changes together with its progress.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_transaction(self) -> Self {
+        Self { is_for_transaction: true, ..self }
     }
 
     /// Whether it declares [`AtMostOnce`], which the relay provides.

@@ -7,7 +7,10 @@ use std::{
     fmt,
     future::Future,
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
 };
 
 /// The last step of a handler call. An argument registers it with [`Call::finish_with`](super::Call::finish_with).
@@ -38,7 +41,34 @@ pub struct HandledRow {
     pub token: LeaseToken,
     /// The id of the handler.
     pub handler: Arc<str>,
+    /// If it is there, the step may mark the rows as dispatched instead of storing the handler's progress.
+    #[doc(hidden)]
+    pub dispatch: Option<Dispatch>,
 }
+
+/// Rows that need nothing but this call, and whose keys have no earlier rows without marks.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default)]
+pub struct Dispatch(Arc<AtomicBool>);
+
+impl Dispatch {
+    /// Call it when the marks are certainly committed. The relay then writes none.
+    pub fn set_stored(&self) {
+        self.0.store(true, SeqCst);
+    }
+
+    pub(crate) fn is_stored(&self) -> bool {
+        self.0.load(SeqCst)
+    }
+}
+
+impl PartialEq for Dispatch {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for Dispatch {}
 
 /// Holds the registered step of one call.
 #[derive(Clone, Default)]

@@ -16,7 +16,7 @@ pub use batch::{Batch, BatchArgument, BatchArguments};
 pub use context::MessageContext;
 pub use error::{HandlerError, ResultExt};
 pub use extract::{Call, FromMessage, Requirement, State, States};
-pub use finish::{Finish, HandledRow};
+pub use finish::{Dispatch, Finish, HandledRow};
 pub use once::AtMostOnce;
 pub use set::{EventSet, SetVariant};
 pub use verdict::{Verdict, Verdicts};

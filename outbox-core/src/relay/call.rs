@@ -15,12 +15,13 @@ use crate::{
     router::{Entry, patience::PatienceLeft},
     row::{ClaimedRow, ErrorClass, Failure},
     store::OutboxStore,
+    tuning::SLOW_CALL,
 };
 use std::{
     collections::HashSet,
     sync::{Arc, OnceLock},
-    time::Instant,
 };
+use tokio::time::Instant;
 use tracing::{Instrument, Span};
 
 const IN_A_BATCH: &str =
@@ -51,7 +52,7 @@ async fn call<S: OutboxStore>(
 ) -> Option<()> {
     let (entry, gate) = (shared.router.entry(handler), shared.gates.get(handler));
     let (first, slots, half_lease) = (rows[0].row.clone(), rows[0].slots.clone(), shared.config.lease / 2);
-    let mut ticket = Ticket::new(rows[0].take_role(handler), rows.len() > 1);
+    let mut ticket = Ticket::new(rows[0].take_role(handler), is_batch(rows));
     if let Some(tenant_of) = &entry.tenant_of {
         match catch_panic(|| tenant_of(&rows[0].message(shared, entry))) {
             Ok(tenant) => ticket.set_tenant(tenant),
@@ -73,7 +74,11 @@ async fn call<S: OutboxStore>(
     }
     rows.iter_mut().all(|row| row.begin(shared)).then_some(())?;
     let _running = match &entry.running {
-        Some((_, running)) => Some(slots.wait(crate::clock::now() + half_lease, running.acquire()).await?),
+        Some((_, running)) => {
+            let latest =
+                if first.work.is_first_try { rows[0].begin_by } else { crate::clock::now() + half_lease };
+            Some(slots.wait(latest, running.acquire()).await?)
+        }
         None => None,
     };
     if let Some(patience) = entry.patience {
@@ -92,13 +97,24 @@ async fn call<S: OutboxStore>(
         return None;
     }
     let started = Instant::now();
-    for (owned, result) in invoke(shared, handler, &mut ticket, rows).await {
-        let class = result.as_ref().map_err(|failure| failure.class).copied();
-        let (row, took) = (&*owned.row.work.claimed, started.elapsed());
+    let outcomes = invoke(shared, handler, &mut ticket, rows).await;
+    let took = started.elapsed();
+    if entry.gets_first_tries {
+        let is_good = took < SLOW_CALL && outcomes.first().is_some_and(|(_, result)| result.is_ok());
+        if is_good { gate.trouble.note_good_call() } else { gate.trouble.begin() }
+    }
+    for (owned, result) in outcomes {
+        let (class, row) =
+            (result.as_ref().map_err(|failure| failure.class).copied(), &*owned.row.work.claimed);
         shared.observers.notify(&Observed::Handled { handler: &entry.id, row, took, result: class });
         report(shared, handler, &ticket, owned, result);
     }
     Some(())
+}
+
+/// Whether a failure of the call can't be blamed on one row.
+fn is_batch(rows: &[OwnedRow]) -> bool {
+    rows.len() > 1 || rows[0].row.work.is_first_try
 }
 
 /// Rows of a call with their results.
@@ -112,7 +128,7 @@ async fn invoke<'a, S: OutboxStore>(
     rows: &'a mut [OwnedRow],
 ) -> Outcomes<'a> {
     let (entry, gate) = (shared.router.entry(handler), shared.gates.get(handler));
-    if rows.len() > 1 {
+    if is_batch(rows) {
         return Box::pin(invoke_batch(shared, handler, ticket, rows)).await;
     }
     let (owned, row) = (&rows[0], &rows[0].row.work.claimed);
@@ -150,7 +166,8 @@ async fn invoke_batch<'a, S: OutboxStore>(
     let (entry, gate) = (shared.router.entry(handler), shared.gates.get(handler));
     let messages: Arc<[MessageContext]> = rows.iter().map(|owned| owned.message(shared, entry)).collect();
     let call =
-        Call::new(entry.id.clone(), messages[0].clone(), Some(messages), shared.router.states().clone());
+        Call::new(entry.id.clone(), messages[0].clone(), Some(messages), shared.router.states().clone())
+            .with_dispatch(rows[0].row.results().dispatch.clone());
     let (id, events) = (&*entry.id, rows.len());
     let batch_span = tracing::info_span!("outbox.handle_batch", handler = id, events);
     first_of_keys(rows, &[]).for_each(|owned| owned.row.results().is_calling = true);
@@ -176,19 +193,8 @@ async fn invoke_batch<'a, S: OutboxStore>(
             drop(span(entry, &owned.row.work.claimed).entered());
         }
     }
-    if let Err(failure) = &result {
-        gate.spoil(rows.iter().map(|owned| owned.row.work.claimed.id));
-        // An uncertain effect mustn't be repeated, and during an outage single calls would fail too.
-        if !matches!(failure.class, ErrorClass::Unavailable | ErrorClass::Uncertain) {
-            let error = &failure.error;
-            tracing::warn!(
-                handler = id,
-                events,
-                error,
-                "a batch has failed, so its events are handled one by one"
-            );
-            with_result = &[];
-        }
+    if result.as_ref().is_err_and(|failure| is_repeated(shared, handler, rows, failure)) {
+        with_result = &[];
     }
     let Some(first) = with_result.first() else { return Vec::new() };
     gate.record(ticket, &first.row.work.claimed, &mut result);
@@ -200,6 +206,38 @@ async fn invoke_batch<'a, S: OutboxStore>(
         failure.error = Failure::new(failure.class, &format!("{} ({IN_A_BATCH})", failure.error)).error;
     }
     failed.into_iter().map(|owned| (owned, Err(failure.clone()))).collect()
+}
+
+/// Notes that a batch has failed. Returns whether its events get further calls instead of this result.
+fn is_repeated<S>(shared: &Shared<S>, handler: usize, rows: &[OwnedRow], failure: &Failure) -> bool {
+    let (gate, handler) = (shared.gates.get(handler), &*shared.router.entry(handler).id);
+    let (events, error, is_uncertain) = (rows.len(), &failure.error, failure.class == ErrorClass::Uncertain);
+    if rows[0].row.work.is_first_try {
+        if is_uncertain {
+            tracing::warn!(handler, events, error, "a batch may have had its effect, so it isn't repeated");
+        } else if failure.class == ErrorClass::Timeout {
+            tracing::info!(
+                handler,
+                events,
+                "the first try of a batch was too slow, so it is repeated with the whole time limit"
+            );
+        } else {
+            tracing::info!(
+                handler,
+                events,
+                error,
+                "the first try of a batch has failed, so its events are handed over"
+            );
+        }
+        return !is_uncertain;
+    }
+    gate.spoil(rows.iter().map(|owned| owned.row.work.claimed.id));
+    // An uncertain effect mustn't be repeated, and during an outage single calls would fail too.
+    let is_repeated = !is_uncertain && failure.class != ErrorClass::Unavailable;
+    if is_repeated {
+        tracing::warn!(handler, events, error, "a batch has failed, so its events are handled one by one");
+    }
+    is_repeated
 }
 
 /// The rows of a batch that can fail. Those behind them are released, as behind any failed row: claims and replays rely on a

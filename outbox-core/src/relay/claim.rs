@@ -292,8 +292,10 @@ impl<S: OutboxStore> Feed<S> {
     }
 
     async fn claim_ordered(&mut self, wanted: Wanted<'_>, unmarked: Unmarked) -> Result<usize, StoreError> {
-        // The marks of those keys start the next claim, or else the next poll.
-        if wanted.may_grow() && std::mem::take(&mut self.skips_ordered) {
+        // The marks of those keys start the next claim, or else a poll. Large claims are costly, and their keys are free soon.
+        if wanted.may_grow() && self.skips_ordered {
+            let is_large = wanted.rows > self.shared.config.batch_size as usize;
+            self.skips_ordered = is_large && self.found_no_key_at.is_some_and(|at| at.elapsed() < FULL_LOOK);
             return Ok(0);
         }
         let (shared, asked) = (self.shared.clone(), crate::clock::now());

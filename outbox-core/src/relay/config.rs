@@ -27,8 +27,8 @@ pub struct RelayConfig {
     /// until it is back. That keeps the order between the handlers. After this time, ours are called, and the others get
     /// deliveries. Events always wait for about 30 s.
     pub wait_for_programs: Option<Duration>,
-    /// Rows in a batch; 1 to 1,000, default 100. Usually a relay holds one batch. While handlers are faster than
-    /// claims, it makes two claims of three batches at once, or claims up to twenty batches of ordered rows.
+    /// Rows in a batch; 1 to 1,000, default 100. Usually a relay holds one batch. During a backlog it claims up
+    /// to twenty at once, if its handlers finish them in 100 ms or can work on them at the same time. On SQLite it doesn't.
     /// `max_payload_bytes` limits the memory.
     pub batch_size: u32,
     /// Rows that are handled at once; 1 to 10,000, default 32. Other claimed rows wait in memory, and are released

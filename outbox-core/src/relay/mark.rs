@@ -19,7 +19,7 @@ use std::{
     error::Error,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering::SeqCst},
+        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
     },
 };
 use tokio::{
@@ -34,6 +34,10 @@ pub(super) struct RunOrder {
     /// Whether some are being written, or wait for a locked row.
     is_writing: AtomicBool,
     is_broken: AtomicBool,
+    /// Whether one of them hands its row over to a handler that has missed its first try.
+    has_deliveries: AtomicBool,
+    /// How many of its first rows were marked by the commits of first tries.
+    committed: AtomicU64,
 }
 
 impl RunOrder {
@@ -44,6 +48,22 @@ impl RunOrder {
 
     fn set_broken(&self) {
         self.is_broken.store(true, SeqCst);
+    }
+
+    pub(super) fn has_deliveries(&self) -> bool {
+        self.has_deliveries.load(SeqCst)
+    }
+
+    pub(super) fn set_has_deliveries(&self) {
+        self.has_deliveries.store(true, SeqCst);
+    }
+
+    pub(super) fn committed(&self) -> u64 {
+        self.committed.load(SeqCst)
+    }
+
+    pub(super) fn add_committed(&self) {
+        self.committed.fetch_add(1, SeqCst);
     }
 }
 
@@ -87,6 +107,19 @@ impl PendingMark {
     ) -> Self {
         let order = if self.mark.transition.has_result() { order } else { None };
         Self { order, is_last_of_run, awaited, ..self }
+    }
+
+    pub(super) fn transition(&self) -> &Transition {
+        &self.mark.transition
+    }
+
+    pub(super) fn transition_mut(&mut self) -> &mut Transition {
+        &mut self.mark.transition
+    }
+
+    /// A commit without an answer may have written it.
+    pub(super) fn set_in_doubt(&mut self) {
+        self.retries += 1;
     }
 
     /// Whether its write lets relays claim rows of a table.
@@ -155,6 +188,18 @@ pub(crate) struct Written {
     held: Vec<PendingMark>,
     /// Whether it was the write of the marks that are held up.
     was_held: bool,
+}
+
+impl Written {
+    /// The result of marks that handlers have committed.
+    pub(super) fn by_handlers(marks: Vec<PendingMark>) -> Self {
+        let frees = Table::ALL.map(|table| marks.iter().any(|pending| pending.frees(table)));
+        Self {
+            frees,
+            results: marks.into_iter().filter_map(|pending| pending.result).collect(),
+            ..Self::default()
+        }
+    }
 }
 
 impl<S: OutboxStore> Marks<S> {

@@ -7,7 +7,8 @@
 //! 3. `start`: split them into *runs*, each with the rows of one ordering key, and spawn their tasks (`running`);
 //! 4. `run`: handle the rows of a run one after the other, until one isn't dispatched;
 //! 5. `call`: take the row through the `gate` of each of its handlers, and call that handler;
-//! 6. `mark`: write the results, in the order of each run.
+//! 6. `mark`: write the results, in the order of each run. Before a mark hands a row over to a batch handler, that can get a
+//!    `first_try`.
 //!
 //! [`Relay::run`] claims again while handlers run. [`Relay::pass`] makes one claim, and finishes it. Beside the loop, `upkeep`
 //! renews leases and purges, and `peers` agrees with other relays on who gets an event.
@@ -17,6 +18,7 @@ mod claim;
 mod claim_history;
 mod config;
 mod destinations;
+mod first_try;
 mod gate;
 mod health;
 mod leases;

@@ -2,12 +2,14 @@
 
 use super::{
     claim::Feed,
+    first_try::FirstTries,
     log::log_stop,
     mark::{Marks, PendingMark, Written},
     peers::Peers,
     recovery::{Load, RecoverySchedule},
     report::PassReport,
     room::Unmarked,
+    row::Row,
     shared::Shared,
     shutdown::Shutdown,
     wake::next_claim,
@@ -39,7 +41,10 @@ enum Mode {
 /// What the loop has to do next.
 enum Step {
     Stop(Instant),
-    Collect(Box<PendingMark>),
+    Collect(Box<PendingMark>, Option<Arc<Row>>),
+    /// Rows have had their first tries.
+    Tried(Vec<PendingMark>, Written),
+    Try,
     /// A write of marks has ended, successfully or not.
     Report(Written),
     /// The time for the running handlers is over, or that for the last marks.
@@ -53,6 +58,7 @@ pub(super) struct Pump<S> {
     shared: Arc<Shared<S>>,
     /// The outbox and the deliveries each have their own slots and rows, so neither holds up the other.
     feeds: [Feed<S>; 2],
+    first_tries: FirstTries<S>,
     marks: Marks<S>,
     recovery: RecoverySchedule,
     commits: Commits,
@@ -67,8 +73,13 @@ pub(super) struct Pump<S> {
 impl<S: OutboxStore> Pump<S> {
     pub(super) fn new(peers: &Arc<Peers<S>>, recovery: RecoverySchedule) -> Self {
         let shared = peers.shared().clone();
+        let feeds = Table::ALL.map(|table| Feed::new(peers.clone(), table));
         Self {
-            feeds: Table::ALL.map(|table| Feed::new(peers.clone(), table)),
+            first_tries: FirstTries::new(
+                shared.clone(),
+                feeds[Table::Deliveries as usize].running.slots.clone(),
+            ),
+            feeds,
             marks: Marks::new(shared.store.clone(), shared.config.batch_size as usize, shared.now),
             shared,
             recovery,
@@ -129,7 +140,12 @@ impl<S: OutboxStore> Pump<S> {
             };
             match step {
                 Step::Stop(deadline) => self.begin_stop(deadline),
-                Step::Collect(mark) => self.marks.push(*mark),
+                Step::Collect(mark, row) => self.collect(*mark, row),
+                Step::Tried(marks, written) => {
+                    marks.into_iter().for_each(|mark| self.marks.push(mark));
+                    self.apply(&written);
+                }
+                Step::Try => self.first_tries.start(),
                 Step::Report(written) => self.written(written)?,
                 Step::GiveUp => self.give_up().await?,
                 Step::Write => self.write(),
@@ -156,7 +172,8 @@ impl<S: OutboxStore> Pump<S> {
     async fn next_step(&mut self) -> Step {
         let (outage, is_serving) = (&self.shared.outage, self.mode == Mode::Serve);
         let may_claim = is_serving && self.recovery.allows_claims() && self.marks.may_write();
-        let wanted = self.feeds.each_ref().map(|feed| may_claim && feed.wants_rows(self.unmarked()));
+        let mut wanted = self.feeds.each_ref().map(|feed| may_claim && feed.wants_rows(self.unmarked()));
+        wanted[Table::Outbox as usize] &= !self.first_tries.is_full();
         let claim_now = Table::ALL
             .into_iter()
             .find(|table| wanted[*table as usize] && self.feeds[*table as usize].has_room_again());
@@ -170,10 +187,13 @@ impl<S: OutboxStore> Pump<S> {
         let recover_at = recover_at.map(|due| outage.not_before(due));
         let give_up_at = if self.is_running() { self.handlers_until } else { self.marks_until };
         let [events, deliveries] = &mut self.feeds;
+        let try_at = self.first_tries.due(events.running.is_empty());
         tokio::select! {
             biased;
-            mark = events.running.next() => Step::Collect(Box::new(mark)),
-            mark = deliveries.running.next() => Step::Collect(Box::new(mark)),
+            (mark, row) = events.running.next() => Step::Collect(Box::new(mark), row),
+            (mark, _) = deliveries.running.next() => Step::Collect(Box::new(mark), None),
+            (marks, written) = self.first_tries.next() => Step::Tried(marks, written),
+            () = at(try_at) => Step::Try,
             written = self.marks.next_written() => Step::Report(written),
             () = at(give_up_at) => Step::GiveUp,
             () = at(write_at) => Step::Write,
@@ -183,12 +203,21 @@ impl<S: OutboxStore> Pump<S> {
         }
     }
 
+    /// A pass makes no first tries, so that its report doesn't depend on the speed of a handler.
+    fn collect(&mut self, mark: PendingMark, row: Option<Arc<Row>>) {
+        let mark = match row.filter(|_| self.mode != Mode::Pass) {
+            Some(row) => self.first_tries.push(mark, row),
+            None => Some(mark),
+        };
+        mark.into_iter().for_each(|mark| self.marks.push(mark));
+    }
+
     fn is_running(&self) -> bool {
-        self.feeds.iter().any(|feed| !feed.running.is_empty())
+        self.first_tries.rows() > 0 || self.feeds.iter().any(|feed| !feed.running.is_empty())
     }
 
     fn load(&self) -> Load {
-        if !self.marks.is_empty() || self.feeds.iter().any(|feed| feed.running.suspects > 0) {
+        if self.unmarked().all > 0 || self.feeds.iter().any(|feed| feed.running.suspects > 0) {
             Load::Busy
         } else if self.is_running() {
             Load::NoSuspects
@@ -198,7 +227,7 @@ impl<S: OutboxStore> Pump<S> {
     }
 
     fn unmarked(&self) -> Unmarked {
-        Unmarked { waiting: self.marks.waiting(), all: self.marks.unwritten() }
+        Unmarked { waiting: self.marks.waiting(), all: self.marks.unwritten() + self.first_tries.rows() }
     }
 
     fn report(&self) -> PassReport {
@@ -221,6 +250,16 @@ impl<S: OutboxStore> Pump<S> {
     }
 
     fn written(&mut self, written: Written) -> Result<(), StoreError> {
+        self.apply(&written);
+        match written.error {
+            Some(error) if self.mode == Mode::Pass => return Err(error),
+            error => self.shared.record("mark", error.map_or(Ok(()), Err)),
+        };
+        Ok(())
+    }
+
+    /// Tells gates, observers and claims of marks that are stored.
+    fn apply(&mut self, written: &Written) {
         let Shared { gates, observers, name, .. } = &*self.shared;
         self.lost += written.lost;
         written.awaited.iter().for_each(|awaited| gates.marked(awaited));
@@ -236,11 +275,6 @@ impl<S: OutboxStore> Pump<S> {
         for table in Table::ALL.into_iter().filter(|table| written.frees[*table as usize]) {
             self.feeds[table as usize].rows_are_free();
         }
-        match written.error {
-            Some(error) if self.mode == Mode::Pass => return Err(error),
-            error => self.shared.record("mark", error.map_or(Ok(()), Err)),
-        };
-        Ok(())
     }
 
     fn begin_stop(&mut self, deadline: Instant) {
@@ -257,6 +291,7 @@ impl<S: OutboxStore> Pump<S> {
             let text = "cannot mark rows: another transaction keeps them locked; run `outbox doctor`";
             return Err(StoreError::new(StoreErrorKind::Conflict, text));
         }
+        self.first_tries.interrupt();
         let [events, deliveries] = &mut self.feeds;
         tokio::join!(events.running.interrupt(), deliveries.running.interrupt());
         Ok(())

@@ -82,7 +82,9 @@ impl PassReport {
             Transition::Dead(_) => &mut self.dead,
             Transition::TooLate => &mut self.too_late,
             Transition::Release => &mut self.released,
-            Transition::HandOver { then, .. } => return self.decided(then),
+            Transition::HandOver { then, .. } | Transition::Uncertain { then, .. } => {
+                return self.decided(then);
+            }
         };
         *count += 1;
     }

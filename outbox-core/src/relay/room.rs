@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 pub(super) struct Room {
     pub(super) rows: usize,
     pub(super) rows_of_event: usize,
-    /// Whether it is at least half of what the relay may hold.
+    /// Whether the relay holds at most half of what it may.
     pub(super) is_worth_a_claim: bool,
 }
 
@@ -172,10 +172,18 @@ impl Groups {
             share(most, self.all.len()).saturating_sub(held(group)).max(1)
         };
         let Some(rows_of_event) = open.clone().map(room_of).min() else { return Room::default() };
-        // Large claims take many keys, which are free again only when their marks are written.
-        let unmarked = if is_large { unmarked.all } else { unmarked.waiting };
-        let rows = capacity.saturating_sub(open.map(held).sum::<usize>() + unmarked);
-        Room { rows, rows_of_event, is_worth_a_claim: rows * 2 >= capacity }
+        let free = capacity.saturating_sub(open.map(held).sum());
+        if is_large {
+            // Its keys are free again only when their marks are written. And half a claim would cost nearly as much as a whole one.
+            Room {
+                rows: free,
+                rows_of_event,
+                is_worth_a_claim: free.saturating_sub(unmarked.all) * 2 >= capacity,
+            }
+        } else {
+            let rows = free.saturating_sub(unmarked.waiting);
+            Room { rows, rows_of_event, is_worth_a_claim: rows * 2 >= capacity }
+        }
     }
 }
 

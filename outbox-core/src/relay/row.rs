@@ -7,9 +7,10 @@ use super::{
     shared::Shared,
 };
 use crate::{
-    handler::{ActiveLease, MessageContext},
+    handler::{ActiveLease, Dispatch, MessageContext},
     router::Entry,
     row::{ClaimedRow, Failure, HandlerReport, LeaseToken, Transition, decide},
+    tuning::FIRST_TRY,
 };
 use std::{
     collections::VecDeque,
@@ -34,6 +35,8 @@ pub(super) struct Row {
     pub(super) group: Option<usize>,
     /// The group of the run's first row. The whole run counts for this group.
     pub(super) group_of_run: Option<usize>,
+    /// The end of its lease before any renewal.
+    pub(super) first_lease_ends: Instant,
     pub(super) work: Work,
     pub(super) results: Mutex<Results>,
 }
@@ -49,6 +52,8 @@ pub(super) struct Work {
     pub(super) delivery_of: Option<String>,
     /// The ids of the handlers that get deliveries when the row is marked.
     pub(super) hand_over: Vec<String>,
+    /// Whether the call is a `first_try`: it has little time, and its failure doesn't count.
+    pub(super) is_first_try: bool,
 }
 
 /// The results of a row's handlers so far.
@@ -59,6 +64,8 @@ pub(super) struct Results {
     pub(super) is_calling: bool,
     /// The gates at which the row waits.
     pub(super) awaited: Vec<Awaited>,
+    /// In a first try: the commit of the call may be the row's mark.
+    pub(super) dispatch: Option<Dispatch>,
 }
 
 impl Row {
@@ -146,14 +153,16 @@ impl OwnedRow {
 
     /// The message for a call that starts now.
     pub(super) fn message<S>(&self, shared: &Shared<S>, handler: &Entry) -> MessageContext {
-        let Work { claimed, token, .. } = &self.row.work;
+        let Work { claimed, token, is_first_try, .. } = &self.row.work;
+        let limit = handler.timeout.unwrap_or(shared.config.handler_timeout);
+        let limit = if *is_first_try { limit.min(FIRST_TRY) } else { limit };
         let lease = ActiveLease {
             token: *token,
             lease_ends: self.lease_ends.subscribe(),
             handler_timeout: shared.config.handler_timeout,
         };
         MessageContext::new(claimed.clone(), lease, shared.router.inherited())
-            .for_call(handler.event(claimed), handler.timeout)
+            .for_call(handler.event(claimed), Some(limit))
     }
 
     pub(super) fn take_role(&mut self, handler: usize) -> Option<Role> {

@@ -48,7 +48,7 @@ pub(super) struct NewRow {
 
 pub(super) struct Running<S> {
     shared: Arc<Shared<S>>,
-    slots: Arc<Slots>,
+    pub(super) slots: Arc<Slots>,
     tasks: JoinSet<()>,
     /// The rows of the tasks by their numbers, each with the time of its start.
     rows: BTreeMap<u64, (Arc<Row>, Instant)>,
@@ -180,6 +180,7 @@ impl<S: OutboxStore> Running<S> {
                 is_last_of_run: number + 1 == end,
                 group: route.map(|route| self.group_of_route[route]),
                 group_of_run,
+                first_lease_ends: lease_ends,
                 work,
                 results: Mutex::new(Results { reports: Vec::from_iter(report), ..Results::default() }),
             });
@@ -199,11 +200,11 @@ impl<S: OutboxStore> Running<S> {
         (run..end).zip(rows).map(own).collect()
     }
 
-    /// Waits until a row ends, and returns its mark. Cancel safe.
-    pub(super) async fn next(&mut self) -> PendingMark {
+    /// Waits until a row ends, and returns its mark, and the row if it was started. Cancel safe.
+    pub(super) async fn next(&mut self) -> (PendingMark, Option<Arc<Row>>) {
         loop {
             if let Some(mark) = self.skipped.pop_front() {
-                return mark;
+                return (mark, None);
             }
             let mut message = self.messages.try_recv().ok();
             if message.is_none() {
@@ -221,7 +222,7 @@ impl<S: OutboxStore> Running<S> {
                 // An interrupted row can be reported twice.
                 Some(Message::Ended(number, transition)) => {
                     if let Some((row, _)) = self.rows.remove(&number) {
-                        return self.end(&row, transition);
+                        return (self.end(&row, transition), Some(row));
                     }
                 }
                 None => unreachable!("the loop has a sender too"),

@@ -75,7 +75,8 @@ pub(super) async fn start<S: OutboxStore>(peers: &Peers<S>, running: &mut Runnin
         } else {
             (!can_start).then_some(Transition::Release)
         };
-        let work = Work { claimed: Arc::new(row), token, handlers, delivery_of, hand_over };
+        let work =
+            Work { claimed: Arc::new(row), token, handlers, delivery_of, hand_over, is_first_try: false };
         if let Some(transition) = unstarted {
             if transition != Transition::TooLate {
                 ended_keys.extend(key);

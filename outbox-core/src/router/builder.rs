@@ -178,6 +178,8 @@ impl RouterBuilder {
         } = self.layered();
         for (entry, requirements) in &mut entries {
             entry.is_once = requirements.iter().any(Requirement::is_once);
+            entry.gets_first_tries = entry.batch_size.is_some()
+                && requirements.iter().any(|requirement| requirement.is_for_transaction);
         }
         let events = registered_events();
         errors.extend(names::errors(&events));

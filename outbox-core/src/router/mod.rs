@@ -66,6 +66,7 @@ pub struct Router {
 /// One registered handler or publication.
 #[derive(Clone)]
 #[expect(clippy::struct_excessive_bools, reason = "they are settings that don't depend on each other")]
+#[expect(clippy::struct_excessive_bools, reason = "each is a fact about the handler")]
 pub(crate) struct Entry {
     /// The stored id.
     pub(crate) id: Arc<str>,
@@ -87,6 +88,8 @@ pub(crate) struct Entry {
     pub(crate) patience: Option<patience::Patience>,
     /// The most events of a call, if it takes batches.
     pub(crate) batch_size: Option<usize>,
+    /// Whether it takes batches and a transaction, so that a call which is given up leaves nothing behind.
+    pub(crate) gets_first_tries: bool,
     /// Whether it takes `AtMostOnce`.
     pub(crate) is_once: bool,
     /// The function of `ask_provider`. It gives its answer to the `AtMostOnce` of its call.
@@ -113,6 +116,7 @@ impl Entry {
             tenant_of: None,
             patience: None,
             batch_size: None,
+            gets_first_tries: false,
             is_once: false,
             ask: None,
             takes_slot: true,

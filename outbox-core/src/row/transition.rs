@@ -119,9 +119,20 @@ pub enum Transition {
     Release,
     /// Handlers get deliveries, in the same transaction as another transition.
     HandOver {
-        /// Their ids. One that already has a delivery of the message keeps it.
+        /// Their ids. One that already has a delivery of the message keeps it. One that is done in the stored progress of the row
+        /// gets none, because its own transaction has written that.
         handlers: Vec<String>,
         /// What happens to the row. Its progress has these handlers as done.
+        then: Box<Transition>,
+    },
+    /// Inside a hand-over: a handler may have had its effect already. Its delivery is stored as refused, with an error of class
+    /// `uncertain`. So the relay that claims it makes it a dead letter, without a call.
+    Uncertain {
+        /// Its id.
+        handler: String,
+        /// The error of its call.
+        error: String,
+        /// What happens to the row.
         then: Box<Transition>,
     },
 }
@@ -129,7 +140,27 @@ pub enum Transition {
 impl Transition {
     /// The transition without its hand-over.
     pub fn of_row(&self) -> &Self {
-        if let Self::HandOver { then, .. } = self { then } else { self }
+        match self {
+            Self::HandOver { then, .. } | Self::Uncertain { then, .. } => then.of_row(),
+            _ => self,
+        }
+    }
+
+    /// The same, to change it.
+    pub fn of_row_mut(&mut self) -> &mut Self {
+        match self {
+            Self::HandOver { then, .. } | Self::Uncertain { then, .. } => then.of_row_mut(),
+            _ => self,
+        }
+    }
+
+    /// The error with which the delivery of a handler is stored as [uncertain](Self::Uncertain), if it is.
+    pub fn uncertain(&self, id: &str) -> Option<&str> {
+        match self {
+            Self::Uncertain { handler, error, .. } if handler == id => Some(error),
+            Self::HandOver { then, .. } | Self::Uncertain { then, .. } => then.uncertain(id),
+            _ => None,
+        }
     }
 
     /// The handlers that get deliveries.

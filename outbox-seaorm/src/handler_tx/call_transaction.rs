@@ -7,7 +7,10 @@ use crate::{
     save::{OutboxTransaction, transaction::Witness},
     sql::handler,
 };
-use outbox_core::{HandlerError, spi::HandledRow};
+use outbox_core::{
+    HandlerError,
+    spi::{Dispatch, HandledRow},
+};
 use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr};
 use std::{
     sync::{
@@ -118,7 +121,9 @@ impl CallTransaction {
             let _permit = permit;
             tx.commit_repeatable().await
         };
-        Ok(unstoppable(commit).await?)
+        unstoppable(commit).await?;
+        handled.dispatch.iter().for_each(Dispatch::set_stored);
+        Ok(())
     }
 
     /// Refuses all further statements of the handler that can be refused.

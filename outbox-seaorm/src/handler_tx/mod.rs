@@ -112,7 +112,7 @@ impl FromMessage for Tx {
     }
 
     fn requires() -> Vec<Requirement> {
-        vec![Requirement::state::<HandlerPool>()]
+        vec![Requirement::state::<HandlerPool>().for_transaction()]
     }
 }
 

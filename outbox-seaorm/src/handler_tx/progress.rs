@@ -9,7 +9,7 @@ use crate::{
         has_no_savepoint,
         template::{Param, Params, statement},
     },
-    store::convert::progress,
+    store::{convert::progress, mark::DISPATCHED},
 };
 use outbox_core::{
     HandlerError,
@@ -66,15 +66,20 @@ impl<'a> Progress<'a> {
             }
         };
         if !shares_request {
-            marked = tx.execute_raw(self.statement(self.dialect.finish_handler, &self.params())).await?;
+            marked = tx.execute_raw(self.statement(self.change(), &self.params())).await?;
         }
         let is_stored = self.dialect.counted.is_some() || marked.rows_affected() == self.count() as u64;
         Ok(if is_stored { Ok(()) } else { Err(Refusal(None)) })
     }
 
-    /// The statement that marks the handler as done, with its values.
+    /// The statement that marks the handler as done, or its rows as dispatched.
+    fn change(&self) -> &'static str {
+        if self.handled.dispatch.is_some() { DISPATCHED } else { self.dialect.finish_handler }
+    }
+
+    /// The same with its values.
     fn as_text(&self) -> String {
-        let change = Param::Each(self.dialect.finish_handler, vec![self.params()]);
+        let change = Param::Each(self.change(), vec![self.params()]);
         let params = Params::default().with("change", change).with("count", self.count() as u64);
         self.statement(self.dialect.counted.unwrap_or(":change"), &params).to_string()
     }
@@ -104,7 +109,9 @@ impl<'a> Progress<'a> {
     fn params(&self) -> Params {
         let HandledRow { row, others, token, handler, .. } = self.handled;
         let rows = [row].into_iter().chain(others).map(|row| Table::of(*row).id(*row).0);
-        let params = Params::default()
+        let params = self
+            .dialect
+            .at(None)
             .with("ids", self.dialect.ids(rows.clone()))
             .with("rows", Param::Values(rows.map(Into::into).collect()));
         let done = json!({ &**handler: HandlerState::Done }).to_string();

@@ -30,10 +30,7 @@ pub(super) async fn before_marks<'a>(
         |mark: &Mark| *mark.transition.of_row() == Transition::Deleted && !mark.id.is_delivery();
     if marks.iter().any(deletes_event) && record(store).await? {
         for mark in marks.to_mut().iter_mut().filter(|mark| deletes_event(mark)) {
-            match &mut mark.transition {
-                Transition::HandOver { then, .. } => **then = Transition::Dispatched,
-                transition => *transition = Transition::Dispatched,
-            }
+            *mark.transition.of_row_mut() = Transition::Dispatched;
         }
     }
     Ok(marks)

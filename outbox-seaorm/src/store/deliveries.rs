@@ -13,9 +13,13 @@ use crate::{
 };
 use outbox_core::{
     MessageId, RowId,
-    spi::delivery::{queue_key, queue_name, split_queue_name},
+    spi::{
+        HandlerState,
+        delivery::{queue_key, queue_name, split_queue_name},
+    },
 };
 use sea_orm::{ConnectionTrait, DbErr};
+use serde_json::json;
 use std::collections::BTreeSet;
 use uuid::Uuid;
 
@@ -29,6 +33,10 @@ const COPY: &str = "INSERT INTO {deliveries} (message_id, event_type, event_vers
            o.payload_bytes, o.claims, o.headers, o.payload, :now, :now, :rest
       FROM {outbox} AS o{by_id} WHERE o.id {ids} ORDER BY o.id
     {unless_stored}";
+
+const SET_UNCERTAIN: &str = "UPDATE {deliveries} SET handler_progress = {json :progress}, error_class = 'uncertain', last_error = :error
+     WHERE message_id = (SELECT message_id FROM {outbox} WHERE id = :id)
+       AND event_type = (SELECT {queue_name o.event_type} FROM {outbox} AS o WHERE o.id = :id) AND finished_at IS NULL";
 
 /// Events whose message id an earlier event had, which is purged and has left deliveries.
 const REUSED: &str = "SELECT o.id, o.message_id, (
@@ -125,6 +133,22 @@ pub(super) async fn hand_over(
         .with("queue_key", queue_key(handler, ""))
         .with("rest", rest);
     store.execute(tx, COPY, &params).await.map(drop)
+}
+
+/// Keeps the new delivery of a row from being called; see `Transition::Uncertain`.
+pub(super) async fn set_uncertain(
+    store: &SeaOrmStore,
+    tx: &GuardedTransaction,
+    handler: &str,
+    row: RowId,
+    error: &str,
+) -> Result<(), DbErr> {
+    let params = Params::default()
+        .with("id", row.0)
+        .with("queue", queue_name(handler, ""))
+        .with("progress", json!({ handler: HandlerState::Refused }).to_string())
+        .with("error", error);
+    store.execute(tx, SET_UNCERTAIN, &params).await.map(drop)
 }
 
 /// `store` is that of the deliveries.

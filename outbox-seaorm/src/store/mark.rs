@@ -8,7 +8,7 @@
 use super::{
     SeaOrmStore,
     conflict::retry_conflicts,
-    deliveries::{free_ids, hand_over, open_queues},
+    deliveries::{free_ids, hand_over, open_queues, set_uncertain},
     history::record,
     turns::lock_free,
     with_own_plan,
@@ -16,13 +16,13 @@ use super::{
 use crate::{
     connection::{GuardedTransaction, Limits},
     sql::{Fault, RejectedText, fault, is_lock_conflict, rejected_text, template::Params},
-    store::convert::store_error,
+    store::convert::{progress, store_error},
 };
 use outbox_core::{
     RowId, Status, StoreError,
     spi::{
-        FailedAttempt, LeaseToken, MAX_ERROR_CHARS, Mark, MarkReport, MarksHeldUp, Progress, StoreErrorKind,
-        TOO_LATE, Transition,
+        FailedAttempt, HandlerState, LeaseToken, MAX_ERROR_CHARS, Mark, MarkReport, MarksHeldUp, Progress,
+        StoreErrorKind, TOO_LATE, Transition,
         delivery::{MarkedRow, Table, writable_marks},
     },
 };
@@ -39,7 +39,7 @@ const MANY: usize = 20;
 /// How often the marks are written without the rows that were found to be locked. More can be locked meanwhile.
 const MAX_TRIES: u32 = 3;
 
-const DISPATCHED: &str = "UPDATE {outbox}{by_id}
+pub(crate) const DISPATCHED: &str = "UPDATE {outbox}{by_id}
        SET status = 'dispatched', finished_at = :now, claimed_by = NULL, lease_token = NULL, lease_expires_at = NULL,
            error_class = NULL, last_error = NULL, failing_since = NULL
      WHERE id {ids} AND lease_token = :token{and_wait_briefly}";
@@ -58,7 +58,7 @@ const GIVEN_UP: &str = "UPDATE {outbox}{by_id}
      WHERE id {ids} AND lease_token = :token{and_wait_briefly}";
 
 /// Locks the rows that still have the token, so that history, deliveries and marks are written for the same rows.
-const LOCK_LEASED: &str = "SELECT id FROM {with_ids outbox} AND lease_token = :token ORDER BY id{lock}";
+const LOCK_LEASED: &str = "SELECT id, {text handler_progress} AS handler_progress FROM {with_ids outbox} AND lease_token = :token ORDER BY id{lock}";
 
 const KEYS: &str = "SELECT id, ordering_key, lease_token FROM {outbox} WHERE id {ids} ORDER BY id";
 
@@ -248,6 +248,10 @@ async fn mark_locked(store: &SeaOrmStore, marks: &[&Mark]) -> Result<u64, DbErr>
 fn fit_errors(transition: &mut Transition, rejected: RejectedText) {
     match transition {
         Transition::HandOver { then, .. } => fit_errors(then, rejected),
+        Transition::Uncertain { error, then, .. } => {
+            fit(error, rejected);
+            fit_errors(then, rejected);
+        }
         Transition::Retry { outcome, .. } | Transition::Wait { outcome, .. } | Transition::Dead(outcome) => {
             let last = outcome.last_error.iter_mut().map(|(_, error)| error);
             last.chain(outcome.failed.iter_mut().map(|failed| &mut failed.error))
@@ -299,11 +303,14 @@ async fn lock_and_hand_over(
     marks: &[&Mark],
 ) -> Result<(Vec<Mark>, u64), DbErr> {
     let params = params_of(store, marks);
-    let leased = tx.query_all_raw(store.statement(LOCK_LEASED, &params)).await?;
-    let leased: BTreeSet<i64> = leased.iter().map(|row| row.try_get("", "id")).collect::<Result<_, _>>()?;
+    let mut leased = BTreeMap::new();
+    for row in tx.query_all_raw(store.statement(LOCK_LEASED, &params)).await? {
+        let id = RowId(row.try_get("", "id")?);
+        leased.insert(id, progress(&row, id).unwrap_or_default());
+    }
     let handlers: BTreeSet<_> = marks.iter().flat_map(|mark| mark.transition.handed_over()).collect();
     let queues = open_queues(store, tx, &handlers).await?;
-    let mut keys: BTreeMap<i64, Option<String>> = leased.iter().map(|id| (*id, None)).collect();
+    let mut keys: BTreeMap<i64, Option<String>> = leased.keys().map(|id| (id.0, None)).collect();
     // The keys matter only if a result is lost.
     if leased.len() < marks.len() || queues.len() < handlers.len() {
         for row in tx.query_all_raw(store.statement(KEYS, &params)).await? {
@@ -311,14 +318,24 @@ async fn lock_and_hand_over(
         }
     }
     let row = |id: RowId| {
-        keys.get(&id.0).map(|key| MarkedRow { key: key.clone(), is_leased: leased.contains(&id.0) })
+        keys.get(&id.0).map(|key| MarkedRow { key: key.clone(), is_leased: leased.contains_key(&id) })
     };
     let (writable, lost) = writable_marks(marks, row, &queues);
     let handed = writable.iter().filter(|mark| !mark.transition.handed_over().is_empty());
     free_ids(store, tx, &handed.map(|mark| mark.id).collect::<Vec<_>>()).await?;
     for handler in &queues {
-        let rows = writable.iter().filter(|mark| mark.transition.handed_over().contains(handler));
-        hand_over(store, tx, handler, &rows.map(|mark| mark.id).collect::<Vec<_>>(), None).await?;
+        // A first try can have committed after the relay gave it up.
+        let is_owed = |mark: &&Mark| {
+            mark.transition.handed_over().contains(handler)
+                && leased[&mark.id].get(handler) != Some(&HandlerState::Done)
+        };
+        let owed: Vec<_> = writable.iter().filter(is_owed).collect();
+        hand_over(store, tx, handler, &owed.iter().map(|mark| mark.id).collect::<Vec<_>>(), None).await?;
+        for (row, error) in
+            owed.iter().filter_map(|mark| Some((mark.id, mark.transition.uncertain(handler)?)))
+        {
+            set_uncertain(store, tx, handler, row, error).await?;
+        }
     }
     Ok((writable, lost))
 }

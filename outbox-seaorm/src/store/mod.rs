@@ -21,7 +21,7 @@ mod history;
 mod inbound;
 mod jobs;
 mod list;
-mod mark;
+pub(crate) mod mark;
 mod operate;
 mod outages;
 mod permits;

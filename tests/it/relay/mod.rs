@@ -63,6 +63,9 @@ mod spawn;
 /// Handlers that get several events in one call.
 mod batches;
 
+/// Batch handlers with a transaction are called before their events are handed over.
+mod first_tries;
+
 /// Rates over all relays.
 mod rates;
 

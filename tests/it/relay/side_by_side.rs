@@ -10,11 +10,14 @@ use outbox_tests::{
     subject::{Sql, Subject},
     wait::until,
 };
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering::SeqCst},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::SeqCst},
+    },
+    time::Duration,
 };
-use tokio::sync::Semaphore;
+use tokio::{sync::Semaphore, time::sleep};
 
 for_each_database! {
     claims_run_concurrently_while_handlers_are_faster,
@@ -98,6 +101,8 @@ async fn a_relay_with_slow_handlers_claims_no_more_than_a_batch(database: &TestD
     for done in 0..10_usize {
         until("a batch runs", || async { begun.load(SeqCst) >= BATCH as usize + 5 * done }).await;
         assert_eq!(database.count("outbox WHERE status = 'claimed'").await, i64::from(BATCH));
+        // The calls take at least this long, so the relay finishes less than a batch in 100 ms.
+        sleep(Duration::from_millis(100)).await;
         // Exactly half a batch ends, which is the room that a claim needs. With more, it could begin before all have ended.
         open.add_permits(5);
         dispatched(database, 5 * (i64::try_from(done).unwrap() + 1)).await;
@@ -122,12 +127,12 @@ async fn a_backlog_takes_a_claim_and_a_mark_for_each_batch(database: &TestDataba
     let sent = statements.take();
     let updates =
         |status: &str| sent.iter().filter(|sql| sql.contains(&format!("SET status = '{status}'"))).count();
-    // At least three: two claims of one batch and one of three. A claim can begin when half a batch is left, so there can
+    // At least two, because the first claim has one batch. A claim can begin when half a batch is left, so there can
     // be twice as many.
     let (claims, marks) = (claims.load(SeqCst), updates("dispatched"));
-    assert!((3..=10 + 10).contains(&claims), "{claims} claims");
+    assert!((2..=10 + 10).contains(&claims), "{claims} claims");
     // Marks of two batches are written together, with one statement for each claim.
-    assert!((3..=updates("claimed") + 10).contains(&marks), "{marks} marks of {claims} claims");
+    assert!((2..=updates("claimed") + 10).contains(&marks), "{marks} marks of {claims} claims");
 }
 
 async fn ordered_claims_grow_while_handlers_are_faster(database: &TestDatabase) {
@@ -144,7 +149,7 @@ async fn ordered_claims_grow_while_handlers_are_faster(database: &TestDatabase) 
     if database.backend == Backend::Sqlite {
         assert!(claims >= 50, "{claims} claims");
     } else {
-        assert!((5..50).contains(&claims), "{claims} claims");
+        assert!((4..50).contains(&claims), "{claims} claims");
     }
     assert_eq!(database.count("outbox WHERE claims = 1").await, 500);
 }

@@ -19,6 +19,7 @@ for_each_store! {
     deliveries::a_hand_over_is_part_of_the_mark_and_needs_the_lease,
     deliveries::deliveries_of_a_purged_event_hide_no_new_event_with_its_id,
     deliveries::rows_behind_a_lost_mark_are_released,
+    deliveries::a_hand_over_follows_what_a_first_try_has_done,
     deliveries::each_handler_has_its_own_order_and_dead_letters,
     deliveries::operators_see_and_page_through_both_tables,
     deliveries::a_delivery_of_a_crashed_relay_is_recovered,

@@ -161,7 +161,9 @@ impl<D: Database> FaultyStore<D> {
             let commit = commit.clone();
             async move { store.write_progress(&commit) }
         })?;
-        self.call(StoreCall::Commit, async { Ok(self.write_progress(&commit)) }).await?
+        self.call(StoreCall::Commit, async { Ok(self.write_progress(&commit)) }).await??;
+        commit.rows.dispatch.iter().for_each(outbox_core::spi::Dispatch::set_stored);
+        Ok(())
     }
 
     pub(crate) fn write_progress(

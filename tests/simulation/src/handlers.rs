@@ -8,7 +8,7 @@ use crate::{
     history::{Entry, Process},
     scenario::{Build, Guard, Handler, Kind, Mode, RATE},
     stage::Stage,
-    transaction::Tx,
+    transaction::{Pool, Tx},
 };
 use outbox_core::{AtMostOnce, Batch, EventSet, MessageContext, Router, RouterBuilder, publish::Publication};
 
@@ -16,7 +16,7 @@ pub(crate) const TOPIC: &str = "orders";
 
 pub(crate) fn router<D: Database>(store: &FaultyStore<D>, build: &Build) -> Router {
     let (stage, process) = (&store.tables.stage, store.process);
-    let mut router = Router::builder().discover_only([]);
+    let mut router = Router::builder().discover_only([]).state(Pool);
     let independent_only = build.independent == build.handlers;
     for handler in build.handlers.iter().copied() {
         let is_renamed = build.renamed.contains(&handler) && has_run(stage, process, handler);

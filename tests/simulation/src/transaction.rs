@@ -1,12 +1,16 @@
 //! An argument of handlers that works like the `Tx` of `outbox-seaorm`: the effect is committed with the handler's progress.
 
 use outbox_core::{
-    BatchArgument, Call, FromMessage, HandlerError,
+    BatchArgument, Call, FromMessage, HandlerError, Requirement,
     spi::{Finish, HandledRow, HandlerFuture},
 };
 use std::sync::{Arc, OnceLock};
 
 pub(crate) struct Tx(Arc<Transaction>);
+
+/// The state that a router needs for it.
+#[derive(Clone)]
+pub(crate) struct Pool;
 
 type Commit = Box<dyn Fn(HandledRow) -> HandlerFuture + Send + Sync>;
 
@@ -24,6 +28,10 @@ impl Tx {
 impl FromMessage for Tx {
     fn from_message(call: &Call) -> Result<Self, HandlerError> {
         call.finish_with(Transaction::default).map(Self)
+    }
+
+    fn requires() -> Vec<Requirement> {
+        vec![Requirement::state::<Pool>().for_transaction()]
     }
 }
 

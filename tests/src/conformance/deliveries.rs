@@ -11,7 +11,8 @@ use outbox_core::{
     operate::{BlockCause, EventSignals, HandlerSignals, ListFilter, ListRequest, OperateError, StateFilter},
     spi::{
         AttemptOutcome, ClaimRequest, ClaimedRow, Control, Effect, EffectChange, EffectState, FailedAttempt,
-        LeaseToken, Progress, Purge, PurgeReport, PurgeTarget, RegistryUpdate, Renewal, Transition,
+        HandlerState, LeaseToken, Progress, Purge, PurgeReport, PurgeTarget, RegistryUpdate, Renewal,
+        Transition,
         delivery::{queue_key, queue_name},
     },
     testing::Inspect,
@@ -129,6 +130,27 @@ pub async fn deliveries_of_a_purged_event_hide_no_new_event_with_its_id(subject:
     let read = EffectChange { message_id: sms[0].envelope.message_id, handler: MAIL, from: None, to: None };
     let state = store.change_effect(&read).await.unwrap().unwrap().state;
     assert_eq!(state, EffectState::Uncertain, "a call without a record needs consent under the other id");
+}
+
+pub async fn a_hand_over_follows_what_a_first_try_has_done(subject: &impl Subject) {
+    open_queues(subject).await;
+    subject.append(&[of_key(1), of_key(2)]).await;
+    let (token, rows) = claim_events(subject, 1, 0).await;
+    let progress = Progress::from([(MAIL.to_owned(), HandlerState::Done)]);
+    let done = Transition::Wait { delay: Duration::ZERO, outcome: AttemptOutcome::new(progress, vec![]) };
+    mark(subject, token, &rows, &done, at(0)).await;
+    let (token, rows) = claim_events(subject, 9, 1).await;
+    let (error, then) = ("no answer".to_owned(), Box::new(Transition::Dispatched));
+    let uncertain = Transition::Uncertain { handler: SMS.to_owned(), error, then };
+    mark(subject, token, &rows[..1], &handing(&[MAIL, SMS], uncertain), at(1)).await;
+    mark(subject, token, &rows[1..], &handing(&[MAIL, SMS], Transition::Dispatched), at(1)).await;
+    let (mail, sms) = (claim_queue(subject, MAIL, 2).await.1, claim_queue(subject, SMS, 2).await.1);
+    assert_eq!((orders(&mail), orders(&sms)), (vec![2], vec![1, 2]));
+    let states: Vec<_> = mail.iter().chain(&sms).map(|row| row.progress.values().next().copied()).collect();
+    assert_eq!(states, [None, Some(HandlerState::Refused), None]);
+    let stored = subject.store().all_deliveries().await.unwrap();
+    let errors: Vec<_> = stored.into_iter().filter_map(|row| row.last_error).collect();
+    assert_eq!(errors, [(ErrorClass::Uncertain, "no answer".to_owned())]);
 }
 
 pub async fn a_hand_over_is_part_of_the_mark_and_needs_the_lease(subject: &impl Subject) {

@@ -10,6 +10,7 @@ mod retries;
 mod search;
 mod slots;
 mod tenants;
+mod trouble;
 mod waits;
 
 pub(super) use retries::EarlyRetry;
@@ -42,6 +43,7 @@ use tokio::{
     sync::Notify,
     time::{Instant, timeout},
 };
+use trouble::Trouble;
 use waits::{Wait, circuit_failure};
 
 /// An event that the plan lets this relay claim.
@@ -204,6 +206,7 @@ pub(super) struct Gate {
     /// Notified when a probe has ended.
     probed: Notify,
     pub(super) permits: PermitRequests,
+    pub(super) trouble: Trouble,
 }
 
 struct State {
@@ -248,6 +251,7 @@ impl Gate {
             state: Mutex::new(state),
             probed: Notify::new(),
             permits: PermitRequests::default(),
+            trouble: Trouble::default(),
         }
     }
 

@@ -3,7 +3,7 @@
 use super::{MemoryStore, Tables, is_expired, is_open};
 use crate::{
     event::MessageId,
-    row::{OperatorAction, OutboxRow, RowId},
+    row::{ErrorClass, HandlerState, OperatorAction, OutboxRow, RowId},
     store::{
         Effect, EffectState, Ended, RegistryUpdate,
         delivery::{Table, queue_key, queue_name, split_queue_name},
@@ -96,6 +96,18 @@ impl Tables {
                 operated,
                 ..OutboxRow::pending(id, envelope, now)
             });
+        }
+    }
+
+    /// Keeps the new delivery of a row from being called.
+    pub(super) fn set_uncertain(&mut self, handler: &str, row: &OutboxRow, error: &str) {
+        let name = queue_name(handler, &row.envelope.event_type);
+        for delivery in self.rows.values_mut().filter(|delivery| delivery.finished_at.is_none()) {
+            if delivery.envelope.message_id == row.envelope.message_id && delivery.envelope.event_type == name
+            {
+                delivery.progress.insert(handler.to_owned(), HandlerState::Refused);
+                delivery.last_error = Some((ErrorClass::Uncertain, error.to_owned()));
+            }
         }
     }
 

@@ -2,7 +2,10 @@
 
 use super::{HistoryEntry, MemoryStore, delta, finish};
 use crate::{
-    row::{AttemptOutcome, ErrorClass, FailedAttempt, LeaseToken, OutboxRow, Status, TOO_LATE, Transition},
+    row::{
+        AttemptOutcome, ErrorClass, FailedAttempt, HandlerState, LeaseToken, OutboxRow, Status, TOO_LATE,
+        Transition,
+    },
     store::{
         Mark, MarkReport,
         delivery::{MarkedRow, Table, writable_marks},
@@ -29,10 +32,14 @@ impl MemoryStore {
             for Mark { id, transition, is_replay, .. } in writable {
                 let Some(row) = tables.rows.get_mut(&id) else { continue };
                 let (message, mut new_id) = (row.envelope.message_id, None);
-                for handler in transition.handed_over() {
+                let is_owed = |handler: &&String| row.progress.get(*handler) != Some(&HandlerState::Done);
+                for handler in transition.handed_over().iter().filter(is_owed) {
                     let mut deliveries = self.table(Table::Deliveries);
                     new_id = new_id.or(deliveries.free_id(row));
                     deliveries.add_delivery(handler, row, None, now);
+                    if let Some(error) = transition.uncertain(handler) {
+                        deliveries.set_uncertain(handler, row, error);
+                    }
                 }
                 let failed = apply(row, &transition, now);
                 if let Some(new_id) = new_id {
@@ -53,11 +60,11 @@ impl MemoryStore {
 }
 
 /// Applies a transition. Returns the new entries of the history.
-fn apply(row: &mut OutboxRow, transition: &Transition, now: DateTime<Utc>) -> Vec<HistoryEntry> {
+pub(super) fn apply(row: &mut OutboxRow, transition: &Transition, now: DateTime<Utc>) -> Vec<HistoryEntry> {
     let relay = row.lease.take().map(|lease| lease.claimed_by).unwrap_or_default();
     let (id, attempt) = (row.id, row.attempts);
     let failed = match transition.of_row() {
-        Transition::HandOver { .. } => &[][..],
+        Transition::HandOver { .. } | Transition::Uncertain { .. } => &[][..],
         Transition::Dispatched | Transition::Deleted => {
             finish(row, Status::Dispatched, now);
             (row.last_error, row.failing_since) = (None, None);

@@ -1,21 +1,22 @@
 //! Stores the progress of a handler, as the commit of a `Tx` does.
 
-use super::MemoryStore;
+use super::{MemoryStore, mark::apply};
 use crate::{
     handler::{HandledRow, HandlerError},
-    row::HandlerState,
+    row::{HandlerState, Transition},
     store::delivery::Table,
 };
 
 impl MemoryStore {
-    /// Marks the handler as done for all rows of a call, or for none. Returns `false` if an earlier commit has done that.
+    /// Marks the handler as done for all rows of a call, or for none. It dispatches them if it may. Returns `false` if an earlier commit has done that.
     ///
     /// # Errors
     ///
     /// A row no longer has the token of the call, or only some rows were done.
     #[doc(hidden)]
     pub fn commit_progress(&self, handled: &HandledRow) -> Result<bool, HandlerError> {
-        let HandledRow { row, others, token, handler } = handled;
+        let HandledRow { row, others, token, handler, dispatch } = handled;
+        let now = self.now();
         let table = Table::of(*row);
         let ids: Vec<_> = [row].into_iter().chain(others).map(|id| table.id(*id)).collect();
         let mut tables = self.table(table);
@@ -29,7 +30,11 @@ impl MemoryStore {
             return Err(HandlerError::lease_lost("the lease was lost, so the transaction was rolled back"));
         }
         for row in tables.rows.values_mut().filter(|row| ids.contains(&row.id)) {
-            row.progress.insert(handler.to_string(), HandlerState::Done);
+            if dispatch.is_some() {
+                apply(row, &Transition::Dispatched, now);
+            } else {
+                row.progress.insert(handler.to_string(), HandlerState::Done);
+            }
         }
         Ok(true)
     }

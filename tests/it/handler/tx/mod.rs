@@ -35,6 +35,9 @@ mod plain;
 /// Streams, procedures and other ways in which the result of a statement is easy to miss.
 mod unseen;
 
+/// Batches that are called before their events are handed over.
+mod first_tries;
+
 /// Messages that a consumer receives twice.
 mod received;
 

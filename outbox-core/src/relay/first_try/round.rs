@@ -1,0 +1,201 @@
+//! The first tries of some rows: forms their batches, and calls the handlers through their gates.
+
+use crate::{
+    handler::Dispatch,
+    relay::{
+        call::call_handlers,
+        gate::Slots,
+        row::{OwnedRow, Row, Work},
+        shared::Shared,
+    },
+    row::{ErrorClass, LeaseToken},
+    store::{OutboxStore, delivery::queue_key},
+    tuning::{FIRST_TRY, UNDO_TIMEOUT},
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex},
+    time::Instant,
+};
+use tokio::{
+    sync::{mpsc::unbounded_channel, watch},
+    task::JoinSet,
+    time::timeout_at,
+};
+
+/// A row that a handler may be tried with.
+pub(super) struct Candidate {
+    /// Its place among the rows of the round.
+    pub(super) place: usize,
+    pub(super) handler: usize,
+    /// The group whose slots the handler uses.
+    pub(super) group: usize,
+    /// Whether the handler's success would dispatch the row.
+    pub(super) is_all: bool,
+    pub(super) row: Arc<Row>,
+}
+
+pub(super) struct Outcome {
+    pub(super) place: usize,
+    pub(super) handler: usize,
+    pub(super) tried: Tried,
+}
+
+/// What a first try has done with a row.
+pub(super) enum Tried {
+    /// Its commit has dispatched the row.
+    Marked,
+    Done,
+    /// The call may have had its effect, and has this error.
+    Uncertain(String),
+    /// It has failed, or didn't begin in time.
+    Failed {
+        may_be_marked: bool,
+    },
+}
+
+pub(super) struct Round<S> {
+    pub(super) shared: Arc<Shared<S>>,
+    pub(super) slots: Arc<Slots>,
+}
+
+impl<S: OutboxStore> Round<S> {
+    pub(super) async fn run(self, mut candidates: Vec<Candidate>) -> Vec<Outcome> {
+        let begin_by = crate::clock::now() + FIRST_TRY;
+        // A call that fails is awaited until it is undone, because only then is it known whether it may be repeated.
+        let give_up_at = (begin_by + FIRST_TRY + UNDO_TIMEOUT).into();
+        let Ok(Some(behind)) = timeout_at(give_up_at, self.open_keys(&candidates)).await else {
+            return Vec::new();
+        };
+        if !behind.is_empty() {
+            candidates.retain(|candidate| self.queue_key(candidate).is_none_or(|key| !behind.contains(&key)));
+        }
+        candidates.iter_mut().for_each(Candidate::separate);
+        // A handler that blocks its thread mustn't keep the marks from being written.
+        let mut calls = JoinSet::new();
+        for rows in self.chains(&candidates) {
+            let needs_more = rows.iter().position(|candidate| !candidate.is_all).unwrap_or(rows.len());
+            calls.spawn(call_in_turn(self.shared.clone(), self.own(&rows, begin_by), needs_more));
+        }
+        drop(timeout_at(give_up_at, async { while calls.join_next().await.is_some() {} }).await);
+        candidates.iter().map(|candidate| self.outcome(candidate)).collect()
+    }
+
+    fn queue_key(&self, Candidate { handler, row, .. }: &Candidate) -> Option<String> {
+        Some(queue_key(
+            &self.shared.router.entry(*handler).id,
+            row.work.claimed.envelope.ordering_key.as_ref()?,
+        ))
+    }
+
+    /// The keys of which the handlers have deliveries, which these rows mustn't overtake. `None` if the store fails.
+    async fn open_keys(&self, candidates: &[Candidate]) -> Option<BTreeSet<String>> {
+        let keys: BTreeSet<_> = candidates.iter().filter_map(|candidate| self.queue_key(candidate)).collect();
+        if keys.is_empty() {
+            return Some(keys);
+        }
+        // Under the name of the marks, so that the relay is healthy again when they are written.
+        self.shared.record("mark", self.shared.store.open_queue_keys(&keys).await)
+    }
+
+    /// Splits the rows into the parts that can run at the same time. A part fits into one batch, or is a single run. It has
+    /// rows of one claim, because a commit names one token.
+    fn chains<'a>(&self, candidates: &'a [Candidate]) -> Vec<Vec<&'a Candidate>> {
+        let mut claims = BTreeMap::<(usize, LeaseToken), BTreeMap<u64, Vec<_>>>::new();
+        for candidate @ Candidate { handler, row, .. } in candidates {
+            claims.entry((*handler, row.work.token)).or_default().entry(row.run).or_default().push(candidate);
+        }
+        let mut chains = Vec::<Vec<_>>::new();
+        for ((handler, _), runs) in claims {
+            let (size, first) = (self.shared.router.entry(handler).batch_size.unwrap_or(1), chains.len());
+            for mut run in runs.into_values() {
+                match chains[first..].last_mut() {
+                    Some(chain) if chain.len() + run.len() <= size => chain.append(&mut run),
+                    _ => chains.push(run),
+                }
+            }
+        }
+        chains.iter_mut().for_each(|chain| chain.sort_by_key(|candidate| candidate.row.work.claimed.id));
+        chains.sort_by_key(|chain| chain[0].row.work.claimed.id);
+        chains
+    }
+
+    fn own(&self, rows: &[&Candidate], begin_by: Instant) -> Vec<OwnedRow> {
+        // For the loop, these rows have ended already.
+        let (to_loop, _) = unbounded_channel();
+        let own = |row: Arc<Row>| OwnedRow {
+            slots: self.slots.clone(),
+            to_loop: to_loop.clone(),
+            begin_by,
+            lease_ends: watch::Sender::new(row.first_lease_ends),
+            lease: None,
+            batching: None,
+            roles: Vec::new(),
+            transition: None,
+            row,
+        };
+        rows.iter().map(|candidate| own(candidate.row.clone())).collect()
+    }
+
+    fn outcome(&self, Candidate { place, handler, row, .. }: &Candidate) -> Outcome {
+        let mut results = row.results();
+        let tried = match results.reports.pop().map(|report| report.result) {
+            // Also if a layer has called the handler once more, and failed.
+            _ if results.dispatch.as_ref().is_some_and(Dispatch::is_stored) => Tried::Marked,
+            Some(Ok(())) => Tried::Done,
+            Some(Err(failure)) if failure.class == ErrorClass::Uncertain => Tried::Uncertain(failure.error),
+            _ => Tried::Failed { may_be_marked: results.dispatch.is_some() },
+        };
+        if matches!(tried, Tried::Uncertain(_) | Tried::Failed { .. }) {
+            self.shared.gates.get(*handler).trouble.begin();
+        }
+        Outcome { place: *place, handler: *handler, tried }
+    }
+}
+
+impl Candidate {
+    /// Gives the handler a row of its own, as a delivery would.
+    fn separate(&mut self) {
+        let Work { claimed, token, .. } = &self.row.work;
+        let work = Work {
+            claimed: claimed.clone(),
+            token: *token,
+            handlers: vec![self.handler],
+            delivery_of: None,
+            hand_over: Vec::new(),
+            is_first_try: true,
+        };
+        let (order, results) = (self.row.order.clone(), Mutex::default());
+        self.row = Arc::new(Row { work, order, results, group: Some(self.group), ..*self.row });
+    }
+}
+
+/// Calls a handler with one batch after the other, until one fails or the time is over. The row at `needs_more` is the first
+/// that a success wouldn't dispatch.
+async fn call_in_turn<S: OutboxStore>(shared: Arc<Shared<S>>, mut rows: Vec<OwnedRow>, needs_more: usize) {
+    let (size, mut end) = (shared.router.entry(rows[0].row.work.handlers[0]).batch_size.unwrap_or(1), 0);
+    for batch in rows.chunks_mut(size) {
+        if crate::clock::now() > batch[0].begin_by {
+            return;
+        }
+        end += batch.len();
+        let dispatch = (end <= needs_more && are_next_to_mark(batch)).then(Dispatch::default);
+        batch.iter().for_each(|owned| owned.row.results().dispatch.clone_from(&dispatch));
+        call_handlers(&shared, batch).await;
+        if dispatch.is_some_and(|dispatch| dispatch.is_stored()) {
+            batch.iter().flat_map(|owned| &owned.row.order).for_each(|order| order.add_committed());
+        } else if !batch[0].row.results().reports.first().is_some_and(|report| report.result.is_ok()) {
+            return;
+        }
+    }
+}
+
+/// Whether each earlier row of their runs is among these rows, or was marked by a commit.
+fn are_next_to_mark(batch: &[OwnedRow]) -> bool {
+    let mut next_of_run = BTreeMap::new();
+    batch.iter().all(|OwnedRow { row, .. }| {
+        let first = || row.run + row.order.as_ref().map_or(0, |order| order.committed());
+        let next = next_of_run.entry(row.run).or_insert_with(first);
+        std::mem::replace(next, row.number + 1) == row.number
+    })
+}

@@ -1,0 +1,134 @@
+use outbox_core::{Batch, HandlerError, MessageContext, Relay, Router, RouterBuilder, State};
+use outbox_seaorm::{HandlerPool, SeaOrmStore, Tx};
+use outbox_tests::{
+    database::TestDatabase,
+    events::{OrderPlaced, placed},
+    for_each_database,
+    running::Running,
+    subject::append,
+    wait::until,
+};
+use sea_orm::ConnectionTrait;
+use std::future::pending;
+
+for_each_database! {
+    the_commit_of_a_healthy_batch_is_its_mark,
+    a_first_try_beside_a_hand_over_stores_its_progress,
+    a_first_try_that_hangs_is_rolled_back_and_uses_no_attempt,
+    a_first_try_that_has_committed_by_itself_is_not_repeated,
+    a_first_try_is_rolled_back_if_one_of_its_rows_has_lost_its_lease,
+}
+
+#[derive(Clone, Copy)]
+enum Mistake {
+    None,
+    Hangs,
+    Commits,
+    LosesLease,
+}
+
+/// Books each event with its fencing token, which is 1 only in a first try.
+async fn book(batch: Batch<OrderPlaced>, State(mistake): State<Mistake>, tx: Tx) -> Result<(), HandlerError> {
+    let is_first_try = batch[0].1.fencing_token() == 1;
+    let row = |(event, message): &(OrderPlaced, MessageContext)| {
+        format!("({}, {})", event.order_id, message.fencing_token())
+    };
+    let rows: Vec<_> = batch.iter().map(row).collect();
+    let tx = tx.begin().await?;
+    tx.execute_unprepared(&format!("INSERT INTO booked VALUES {}", rows.join(", "))).await?;
+    match mistake {
+        Mistake::Hangs if is_first_try => pending().await,
+        Mistake::Commits => drop(tx.execute_unprepared("COMMIT").await?),
+        // It is undone with the rest.
+        Mistake::LosesLease if is_first_try => {
+            let first = format!("payload_bytes = {}", batch[0].1.payload().len());
+            tx.execute_unprepared(&format!("UPDATE outbox SET lease_token = message_id WHERE {first}"))
+                .await?;
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Runs a new relay until the events are dispatched, and no delivery can be called.
+async fn deliver(database: &TestDatabase, orders: &[i32], mistake: Mistake, router: RouterBuilder) {
+    for sql in [
+        "CREATE TABLE IF NOT EXISTS booked (number INT, token INT)",
+        "DELETE FROM booked",
+        "DELETE FROM outbox",
+    ] {
+        database.db.execute_unprepared(sql).await.unwrap();
+    }
+    append(
+        &database.db,
+        &orders.iter().map(|order| placed(*order).with_ordering_key("one")).collect::<Vec<_>>(),
+    )
+    .await;
+    let router = router.state(HandlerPool::new(database.db.clone())).state(mistake);
+    let router = router.on_batch("ledger.book", 10, book).build().unwrap();
+    let running = Running::start(Relay::new(SeaOrmStore::new(database.db.clone()), router));
+    until("all are dispatched", async || database.count("outbox WHERE status <> 'dispatched'").await == 0)
+        .await;
+    let is_over = async || {
+        database.count("outbox_deliveries").await == 0
+            || database.count("outbox_deliveries WHERE status = 'dead'").await > 0
+    };
+    until("the deliveries have ended", is_over).await;
+    running.stop().await;
+}
+
+async fn assert_booked_once(database: &TestDatabase, events: i64) {
+    let numbers = database.count("(SELECT DISTINCT number FROM booked) AS b").await;
+    assert_eq!((database.count("booked").await, numbers), (events, events));
+}
+
+/// On a slow machine, a first try can run out of time. So it is repeated with new events until they needed no deliveries.
+async fn until_first_tries_suffice(database: &TestDatabase, router: impl Fn() -> RouterBuilder) {
+    let suffice = async || {
+        deliver(database, &Vec::from_iter(0..25), Mistake::None, router()).await;
+        assert_booked_once(database, 25).await;
+        database.count("booked WHERE token = 1").await == 25
+    };
+    until("first tries book all events", suffice).await;
+}
+
+async fn the_commit_of_a_healthy_batch_is_its_mark(database: &TestDatabase) {
+    until_first_tries_suffice(database, Router::builder).await;
+    let marked =
+        "claims = 1 AND handler_progress IS NULL AND finished_at IS NOT NULL AND lease_token IS NULL";
+    assert_eq!(database.count(&format!("outbox WHERE {marked}")).await, 25);
+}
+
+async fn a_first_try_beside_a_hand_over_stores_its_progress(database: &TestDatabase) {
+    let accept = async |_: OrderPlaced| Ok::<_, HandlerError>(());
+    until_first_tries_suffice(database, || {
+        Router::builder().on("mail.send", accept).independent("mail.send")
+    })
+    .await;
+    assert_eq!(database.count("outbox WHERE handler_progress IS NOT NULL").await, 25);
+}
+
+async fn a_first_try_that_hangs_is_rolled_back_and_uses_no_attempt(database: &TestDatabase) {
+    deliver(database, &[1, 2, 3], Mistake::Hangs, Router::builder()).await;
+    assert_booked_once(database, 3).await;
+    assert_eq!(
+        (database.count("booked WHERE token = 1").await, database.count("outbox_attempts").await),
+        (0, 0)
+    );
+}
+
+async fn a_first_try_that_has_committed_by_itself_is_not_repeated(database: &TestDatabase) {
+    deliver(database, &[1], Mistake::Commits, Router::builder()).await;
+    assert_booked_once(database, 1).await;
+    assert_eq!(
+        database.count("outbox_deliveries WHERE status = 'dead' AND error_class = 'uncertain'").await,
+        1
+    );
+}
+
+/// The first event has a shorter payload, by which the handler finds its row.
+async fn a_first_try_is_rolled_back_if_one_of_its_rows_has_lost_its_lease(database: &TestDatabase) {
+    deliver(database, &[1, 20, 30], Mistake::LosesLease, Router::builder()).await;
+    assert_booked_once(database, 3).await;
+    assert_eq!(database.count("booked WHERE token = 1").await, 0);
+}
