@@ -63,7 +63,7 @@ pub(crate) const ROWS_WITHOUT_PAUSE: usize = 8;
 pub(crate) const ROW_PAUSE: Duration = Duration::from_millis(1);
 /// How long a mark waits for others of its batch.
 pub(crate) const MARK_DELAY: Duration = ROW_PAUSE.saturating_mul(5);
-/// How much longer it waits while other rows wait for slots. The relay then has no use for a free key, and writes cost its handlers time.
+/// How much longer that of a success waits while other rows wait for slots. The relay then has no use for a free key, and writes cost its handlers time.
 pub(crate) const BUSY_MARK_DELAY: Duration = Duration::from_millis(50);
 /// The wait after a failed write, and how often that is repeated if the error isn't known to be temporary.
 pub(crate) const MARK_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -118,6 +118,8 @@ pub(crate) const COSTLY_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The time limit of a batch handler's first try, and how long that waits for a slot. The marks of its rows wait meanwhile.
 pub(crate) const FIRST_TRY: Duration = SECOND;
+/// How many rounds of first tries run at once. Further rows wait, which makes their batches larger.
+pub(crate) const MAX_ROUNDS: usize = 4;
 /// After a call that has failed or taken this long, the handler gets deliveries instead, at least for [`TROUBLE_LASTS`].
 pub(crate) const SLOW_CALL: Duration = Duration::from_millis(500);
 pub(crate) const TROUBLE_LASTS: Duration = Duration::from_secs(10);

@@ -80,7 +80,7 @@ pub(super) struct PendingMark {
     is_last_of_run: bool,
     /// The gates at which its row waits.
     awaited: Vec<Awaited>,
-    /// Whether other rows of its event wait for slots, so that it needn't be written soon.
+    /// Whether it is a success, and other rows of its event wait for slots, so that it needn't be written soon.
     pub(super) may_wait: bool,
 }
 

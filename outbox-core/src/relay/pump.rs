@@ -142,7 +142,9 @@ impl<S: OutboxStore> Pump<S> {
                 Step::Stop(deadline) => self.begin_stop(deadline),
                 Step::Collect(mark, row) => self.collect(*mark, row),
                 Step::Tried(marks, written) => {
-                    marks.into_iter().for_each(|mark| self.marks.push(mark));
+                    for mark in marks {
+                        self.marks.push(mark);
+                    }
                     self.apply(&written);
                 }
                 Step::Try => self.first_tries.start(),
@@ -209,7 +211,9 @@ impl<S: OutboxStore> Pump<S> {
             Some(row) => self.first_tries.push(mark, row),
             None => Some(mark),
         };
-        mark.into_iter().for_each(|mark| self.marks.push(mark));
+        if let Some(mark) = mark {
+            self.marks.push(mark);
+        }
     }
 
     fn is_running(&self) -> bool {

@@ -243,8 +243,10 @@ impl<S: OutboxStore> Running<S> {
                 crate::clock::now(),
             );
         }
+        let is_busy = row.group.is_some_and(|group| self.slots.are_all_taken(group));
+        let may_wait = is_busy && transition == Transition::Dispatched;
         let mut mark = self.mark(&row.work, transition);
-        mark.may_wait = row.group.is_some_and(|group| self.slots.are_all_taken(group));
+        mark.may_wait = may_wait;
         mark.in_run(row.order.clone(), row.is_last_of_run, std::mem::take(&mut row.results().awaited))
     }
 

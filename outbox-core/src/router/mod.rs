@@ -66,7 +66,6 @@ pub struct Router {
 /// One registered handler or publication.
 #[derive(Clone)]
 #[expect(clippy::struct_excessive_bools, reason = "they are settings that don't depend on each other")]
-#[expect(clippy::struct_excessive_bools, reason = "each is a fact about the handler")]
 pub(crate) struct Entry {
     /// The stored id.
     pub(crate) id: Arc<str>,

@@ -160,7 +160,7 @@ impl Ledger {
         let is_done = async || self.store.deliveries().iter().all(|row| row.resolved_at.is_some());
         until("no delivery is open", is_done).await;
         sleep(Duration::from_mins(1)).await;
-        let (mut booked, mut expected) = (self.booked.lock().unwrap().clone(), Vec::from_iter(numbers));
+        let (mut booked, mut expected) = (self.booked.lock().unwrap().clone(), numbers.collect::<Vec<_>>());
         for numbers in [&mut booked, &mut expected] {
             numbers.sort_by_key(|number| number % keys);
         }
@@ -169,7 +169,7 @@ impl Ledger {
 }
 
 /// Counts the rows that are reported as dispatched, and those whose leases are reported as lost.
-async fn run_observed(ledger: &Ledger, router: RouterBuilder) -> (Running, Arc<[AtomicU64; 2]>) {
+fn run_observed(ledger: &Ledger, router: RouterBuilder) -> (Running, Arc<[AtomicU64; 2]>) {
     let counts = Arc::<[AtomicU64; 2]>::default();
     let counted = counts.clone();
     let relay = relay(&ledger.store, "shop", ledger.add_to(router)).observe(move |seen| {
@@ -187,7 +187,7 @@ async fn a_healthy_batch_handler_needs_neither_deliveries_nor_marks() {
     for keys in [1, 7, 300] {
         let ledger = Ledger::new(|_, _| Fate::Succeeds);
         ledger.append(0..300, keys);
-        let (relay, counts) = run_observed(&ledger, Router::builder()).await;
+        let (relay, counts) = run_observed(&ledger, Router::builder());
         ledger.assert_booked(0..300, keys).await;
         relay.stop().await;
         assert_eq!(ledger.tries().iter().flatten().count(), 300, "{keys} keys");
@@ -268,7 +268,7 @@ async fn a_commit_without_an_answer_counts_once_before_and_after_the_hand_over()
             let (ledger, log) = (Ledger::whose_try(fate), Log::default());
             let router = others.iter().fold(log.router(others), |router, id| router.independent(id));
             ledger.append(0..30, 2);
-            let (relay, counts) = run_observed(&ledger, router).await;
+            let (relay, counts) = run_observed(&ledger, router);
             ledger.assert_booked(0..30, 2).await;
             relay.stop().await;
             assert_eq!((ledger.tries().len(), counts[1].load(SeqCst)), (2, 0), "{fate:?}, {others:?}");

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     row::Transition,
     store::{OutboxStore, delivery::Table},
-    tuning::{FIRST_TRY, MARK_DELAY, MAX_BATCHES},
+    tuning::{FIRST_TRY, MARK_DELAY, MAX_BATCHES, MAX_ROUNDS},
 };
 use round::{Candidate, Outcome, Round, Tried};
 use std::{
@@ -128,6 +128,7 @@ impl<S: OutboxStore> FirstTries<S> {
             && !row.order.as_ref().is_some_and(|order| order.has_deliveries())
             && !gate.trouble.lasts()
             && gate.is_callable()
+            && !self.slots.is_closed()
     }
 
     /// A delivery isn't visible before its mark is written, so the run remembers it.
@@ -142,7 +143,8 @@ impl<S: OutboxStore> FirstTries<S> {
 
     /// When to start a round. `is_idle`: no more rows can come.
     pub(super) fn due(&self, is_idle: bool) -> Option<Instant> {
-        (!self.waiting.is_empty()).then(|| if is_idle { self.start_at - MARK_DELAY } else { self.start_at })
+        let may_start = !self.waiting.is_empty() && self.rounds.len() < MAX_ROUNDS;
+        may_start.then(|| if is_idle { self.start_at - MARK_DELAY } else { self.start_at })
     }
 
     /// Starts a round with the waiting rows whose runs are in none.

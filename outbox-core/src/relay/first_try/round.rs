@@ -95,7 +95,8 @@ impl<S: OutboxStore> Round<S> {
             return Some(keys);
         }
         // Under the name of the marks, so that the relay is healthy again when they are written.
-        self.shared.record("mark", self.shared.store.open_queue_keys(&keys).await)
+        let open = self.shared.store.open_queue_keys(&keys).await;
+        open.map_err(|error| self.shared.record("mark", Err::<(), _>(error))).ok()
     }
 
     /// Splits the rows into the parts that can run at the same time. A part fits into one batch, or is a single run. It has
@@ -115,7 +116,9 @@ impl<S: OutboxStore> Round<S> {
                 }
             }
         }
-        chains.iter_mut().for_each(|chain| chain.sort_by_key(|candidate| candidate.row.work.claimed.id));
+        for chain in &mut chains {
+            chain.sort_by_key(|candidate| candidate.row.work.claimed.id);
+        }
         chains.sort_by_key(|chain| chain[0].row.work.claimed.id);
         chains
     }
@@ -180,11 +183,13 @@ async fn call_in_turn<S: OutboxStore>(shared: Arc<Shared<S>>, mut rows: Vec<Owne
         }
         end += batch.len();
         let dispatch = (end <= needs_more && are_next_to_mark(batch)).then(Dispatch::default);
-        batch.iter().for_each(|owned| owned.row.results().dispatch.clone_from(&dispatch));
+        for owned in &*batch {
+            owned.row.results().dispatch.clone_from(&dispatch);
+        }
         call_handlers(&shared, batch).await;
         if dispatch.is_some_and(|dispatch| dispatch.is_stored()) {
             batch.iter().flat_map(|owned| &owned.row.order).for_each(|order| order.add_committed());
-        } else if !batch[0].row.results().reports.first().is_some_and(|report| report.result.is_ok()) {
+        } else if batch[0].row.results().reports.first().is_none_or(|report| report.result.is_err()) {
             return;
         }
     }

@@ -38,7 +38,7 @@ async fn book(batch: Batch<OrderPlaced>, State(mistake): State<Mistake>, tx: Tx)
     tx.execute_unprepared(&format!("INSERT INTO booked VALUES {}", rows.join(", "))).await?;
     match mistake {
         Mistake::Hangs if is_first_try => pending().await,
-        Mistake::Commits => drop(tx.execute_unprepared("COMMIT").await?),
+        Mistake::Commits => _ = tx.execute_unprepared("COMMIT").await?,
         // It is undone with the rest.
         Mistake::LosesLease if is_first_try => {
             let first = format!("payload_bytes = {}", batch[0].1.payload().len());
@@ -85,7 +85,7 @@ async fn assert_booked_once(database: &TestDatabase, events: i64) {
 /// On a slow machine, a first try can run out of time. So it is repeated with new events until they needed no deliveries.
 async fn until_first_tries_suffice(database: &TestDatabase, router: impl Fn() -> RouterBuilder) {
     let suffice = async || {
-        deliver(database, &Vec::from_iter(0..25), Mistake::None, router()).await;
+        deliver(database, &(0..25).collect::<Vec<_>>(), Mistake::None, router()).await;
         assert_booked_once(database, 25).await;
         database.count("booked WHERE token = 1").await == 25
     };
