@@ -35,12 +35,13 @@ pub(crate) const LINGER: Duration = Duration::from_mins(10);
 
 // ---- Claims
 
-/// During a backlog, a relay holds the rows that its handlers finish in this time, up to so many batches.
+/// During a backlog, a relay holds the rows that its handlers finish in this time.
 pub(crate) const HELD_TIME: Duration = Duration::from_millis(100);
+/// The most batches of one claim.
 pub(crate) const MAX_BATCHES: usize = 20;
-/// It holds at most so many rows for each that has ended lately, because a few say little about the others.
+/// A relay holds at most this multiple of the rows that have ended lately. A few fast rows don't show that all are fast.
 pub(crate) const CLAIM_GROWTH: usize = 5;
-/// So many batches can wait for message brokers, or for other calls without a slot.
+/// The number of batches that can wait for message brokers, or for other calls without a slot.
 pub(crate) const MAX_PUBLISHING: usize = 10;
 /// How often a claim begins with the oldest row of all. While a long transaction or a backup keeps old versions of rows, it
 /// has to read past all of them. So it is made less often if it takes long, down to once in [`LATE_COMMIT`].
@@ -63,7 +64,8 @@ pub(crate) const ROWS_WITHOUT_PAUSE: usize = 8;
 pub(crate) const ROW_PAUSE: Duration = Duration::from_millis(1);
 /// How long a mark waits for others of its batch.
 pub(crate) const MARK_DELAY: Duration = ROW_PAUSE.saturating_mul(5);
-/// How much longer that of a success waits while other rows wait for slots. The relay then has no use for a free key, and writes cost its handlers time.
+/// While rows wait for slots, the mark of a success waits this much longer. The relay then has no use for a free key, and
+/// fewer writes leave more time for its handlers.
 pub(crate) const BUSY_MARK_DELAY: Duration = Duration::from_millis(50);
 /// The wait after a failed write, and how often that is repeated if the error isn't known to be temporary.
 pub(crate) const MARK_RETRY_DELAY: Duration = Duration::from_millis(500);

@@ -174,7 +174,8 @@ impl Groups {
         let Some(rows_of_event) = open.clone().map(room_of).min() else { return Room::default() };
         let free = capacity.saturating_sub(open.map(held).sum());
         if is_large {
-            // Its keys are free again only when their marks are written. And half a claim would cost nearly as much as a whole one.
+            // The keys of a large claim are free again only when their marks are written, so the next claim waits for half of
+            // those. It then has its whole size, because a smaller one would cost nearly as much.
             Room {
                 rows: free,
                 rows_of_event,

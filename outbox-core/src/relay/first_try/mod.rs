@@ -37,7 +37,7 @@ struct Ended {
 
 pub(super) struct FirstTries<S> {
     shared: Arc<Shared<S>>,
-    /// Those of the deliveries, whose calls these replace.
+    /// The slots of the deliveries. A first try replaces the call of a delivery, so it takes such a slot.
     slots: Arc<Slots>,
     /// The handlers that get first tries, each with its group among the deliveries.
     handlers: BTreeMap<usize, usize>,
@@ -116,7 +116,7 @@ impl<S: OutboxStore> FirstTries<S> {
         self.handlers.keys().copied().filter(is_handed)
     }
 
-    /// A row that has failed or was in a crash may be the reason for that. And the lease has to outlast the try.
+    /// A row that has failed or was in a crash gets no first try, because it could spoil the batch. The lease has to outlast the try.
     fn may_try(&self, row: &Row, handler: usize) -> bool {
         let (claimed, routes) = (&row.work.claimed, self.shared.router.routes_in(Table::Outbox));
         let gate = self.shared.gates.get(handler);
