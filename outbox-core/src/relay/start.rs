@@ -1,7 +1,7 @@
 //! Step 3: splits a claim into runs, and decides which handlers each row needs.
 
 use super::{
-    gate::{Gates, Role},
+    gate::{Gates, Rank, Role},
     once::unfinished_calls,
     peers::{HandOvers, Peers},
     row::{Batching, Work, next_state},
@@ -188,6 +188,6 @@ fn choose_probes(gates: &Gates, runs: &mut [Vec<NewRow>]) {
     }
     runs.sort_by_key(|run| {
         let first = &run[0];
-        (!first.roles.is_empty()).then(|| std::cmp::Reverse(first.work.claimed.id.0.unsigned_abs()))
+        (!first.roles.is_empty()).then(|| std::cmp::Reverse(Rank::of(&first.work.claimed)))
     });
 }

@@ -19,6 +19,12 @@ seeds_keep_the_promises! {
     more_seeds_700 700 more_seeds_800 800 more_seeds_900 900
 }
 
+/// The deliveries of 100 events whose calls hang are stored in another order than the events, with a healthy one among them.
+#[test]
+fn a_search_tries_the_deliveries_of_the_newest_events_first() {
+    assert_promises(3_888..3_889);
+}
+
 fn assert_promises(seeds: Range<u64>) {
     for seed in seeds {
         if let Some(scenario) = shrink(seed) {

@@ -14,7 +14,7 @@ mod trouble;
 mod waits;
 
 pub(super) use retries::EarlyRetry;
-pub(super) use search::Role;
+pub(super) use search::{Rank, Role};
 pub(super) use slots::{Slot, Slots, share};
 pub(super) use waits::not_started;
 
@@ -355,7 +355,7 @@ impl Gate {
         let wait = match &ticket.role {
             Some(Role::Probe(_)) if !circuit.is_held() => return Ok(()),
             Some(Role::Follower(opening)) if circuit.is_of(opening) => {
-                search.until_probe(circuit, row.id).unwrap_or_else(|| circuit.comeback(row))
+                search.until_probe(circuit, row).unwrap_or_else(|| circuit.comeback(row))
             }
             // The row was claimed before the circuit opened. It comes back for a claim that chooses probes.
             _ => {
@@ -409,7 +409,7 @@ impl Gate {
             let new = || Search::new(self.policy.base, self.share, self.concurrency);
             let search = search.get_or_insert_with(new);
             if !ticket.is_batch {
-                search.tried(row.id);
+                search.tried(row);
             }
         }
         if call.probe.is_some() {

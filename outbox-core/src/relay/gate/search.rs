@@ -6,9 +6,11 @@
 
 use super::circuit::{Circuit, Opening, Probe};
 use crate::{
+    event::MessageId,
     row::{ClaimedRow, RowId},
     tuning::{EARLY_PROBES, MAX_REMEMBERED, NEWEST_OF_A_SLOT, PATIENCE, ROWS_OF_A_PROBE},
 };
+use chrono::{DateTime, Utc};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -23,6 +25,25 @@ pub(in crate::relay) enum Role {
     Follower(Opening),
 }
 
+/// Sorts rows from the oldest event to the newest. Deliveries get their ids in the order in which the other handlers have ended,
+/// so they are sorted by the times of their events, and by their message ids, which usually grow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::relay) enum Rank {
+    Delivery(DateTime<Utc>, MessageId),
+    /// A handler with both kinds of rows isn't independent, so its deliveries are left from the past.
+    Event(RowId),
+}
+
+impl Rank {
+    pub(in crate::relay) fn of(row: &ClaimedRow) -> Self {
+        if row.id.is_delivery() {
+            Self::Delivery(row.envelope.occurred_at, row.envelope.message_id)
+        } else {
+            Self::Event(row.id)
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Search {
     /// The time between two early probes. `None` if the handler gets no early probes.
@@ -35,8 +56,8 @@ pub(super) struct Search {
     highest: u64,
     /// Rows that were claimed just before the circuit opened, and come back soon. They are new too.
     unseen: BTreeSet<RowId>,
-    /// The ids of the newest rows, each with whether it has been called. Uncalled rows come back soon, to be probes.
-    newest: BTreeMap<u64, bool>,
+    /// The newest rows, each with whether it has been called. Uncalled rows come back soon, to be probes.
+    newest: BTreeMap<Rank, bool>,
     most_newest: usize,
 }
 
@@ -80,20 +101,20 @@ impl Search {
         }
     }
 
-    pub(super) fn tried(&mut self, row: RowId) {
-        self.newest.entry(row.0.unsigned_abs()).and_modify(|is_tried| *is_tried = true);
+    pub(super) fn tried(&mut self, row: &ClaimedRow) {
+        self.newest.entry(Rank::of(row)).and_modify(|is_tried| *is_tried = true);
     }
 
     /// How long a row waits until it can be a probe. `None` unless it is an uncalled row of `newest`.
-    pub(super) fn until_probe(&self, circuit: &Circuit, row: RowId) -> Option<Duration> {
-        let id = row.0.unsigned_abs();
-        if *self.newest.get(&id)? {
+    pub(super) fn until_probe(&self, circuit: &Circuit, row: &ClaimedRow) -> Option<Duration> {
+        let rank = Rank::of(row);
+        if *self.newest.get(&rank)? {
             return None;
         }
         let Some(interval) = self.interval.filter(|_| !circuit.is_held()) else {
             return Some(circuit.until_due());
         };
-        let place = self.newest.range(id..).filter(|(_, is_tried)| !**is_tried).count();
+        let place = self.newest.range(rank..).filter(|(_, is_tried)| !**is_tried).count();
         let paid_until = self.paid_until.max(Instant::now()) + interval * u32::try_from(place).ok()?;
         let wait = paid_until.saturating_duration_since(Instant::now() + interval * EARLY_PROBES);
         Some(wait.max(interval.min(PATIENCE)))
@@ -101,9 +122,8 @@ impl Search {
 
     /// Returns the role of each row. At most `most` are probes.
     pub(super) fn choose(&mut self, circuit: &Circuit, rows: &[&ClaimedRow], most: usize) -> Vec<Role> {
-        let id = |place: usize| rows[place].id.0.unsigned_abs();
         let mut untried: Vec<_> = (0..rows.len()).filter(|place| rows[*place].attempts <= 1).collect();
-        untried.sort_unstable_by_key(|place| std::cmp::Reverse(id(*place)));
+        untried.sort_unstable_by_key(|place| std::cmp::Reverse(Rank::of(rows[*place])));
         let mut candidates = self.candidates(circuit, rows, &untried).into_iter().take(most);
         let mut probes = Vec::new();
         if let Some(probe) = circuit.scheduled_probe() {
@@ -137,16 +157,16 @@ impl Search {
         let (new, known): (Vec<usize>, Vec<usize>) = untried
             .iter()
             .partition(|place| self.unseen.remove(&rows[**place].id) || id(place) > self.highest);
-        self.highest = new.first().map_or(0, id).max(self.highest);
+        self.highest = new.iter().map(id).fold(self.highest, u64::max);
         for place in untried {
-            self.newest.entry(id(place)).or_insert(false);
+            self.newest.entry(Rank::of(rows[*place])).or_insert(false);
         }
         while self.newest.len() > self.most_newest {
             self.newest.pop_first();
         }
         let spacing =
             new.len().div_ceil(self.share.saturating_sub(circuit.probes()).max(1)).max(ROWS_OF_A_PROBE);
-        let back = known.into_iter().filter(|place| self.newest.get(&id(place)) == Some(&false));
+        let back = known.into_iter().filter(|place| self.newest.get(&Rank::of(rows[*place])) == Some(&false));
         new.into_iter().step_by(spacing).chain(back).collect()
     }
 }
