@@ -66,6 +66,7 @@ pub struct Interposed<S> {
     judge: Arc<dyn Fn(Asked<'_>) -> Option<StoreErrorKind> + Send + Sync>,
     loses: Arc<dyn Fn(Asked<'_>) -> bool + Send + Sync>,
     claims_take: Duration,
+    announcements_take: Duration,
 }
 
 impl<S> Interposed<S> {
@@ -74,7 +75,13 @@ impl<S> Interposed<S> {
         store: S,
         judge: impl Fn(Asked<'_>) -> Option<StoreErrorKind> + Send + Sync + 'static,
     ) -> Self {
-        Self { store, judge: Arc::new(judge), loses: Arc::new(|_| false), claims_take: Duration::ZERO }
+        Self {
+            store,
+            judge: Arc::new(judge),
+            loses: Arc::new(|_| false),
+            claims_take: Duration::ZERO,
+            announcements_take: Duration::ZERO,
+        }
     }
 
     /// `loses` returns whether a call never gets an answer, as if the server had vanished.
@@ -85,6 +92,11 @@ impl<S> Interposed<S> {
     /// Delays the results of claims.
     pub fn with_slow_claims(store: S, claims_take: Duration) -> Self {
         Self { claims_take, ..Self::new(store, |_| None) }
+    }
+
+    /// Delays announcements before they are stored.
+    pub fn with_slow_announcements(store: S, announcements_take: Duration) -> Self {
+        Self { announcements_take, ..Self::new(store, |_| None) }
     }
 
     async fn ask(&self, asked: Asked<'_>) -> Result<&S, StoreError> {
@@ -154,6 +166,9 @@ impl<S: OutboxStore> OutboxStore for Interposed<S> {
     }
 
     async fn announce(&self, announcement: &Announcement<'_>) -> Result<(), StoreError> {
+        if !self.announcements_take.is_zero() {
+            tokio::time::sleep(self.announcements_take).await;
+        }
         self.ask(Asked::Announce).await?.announce(announcement).await
     }
 

@@ -10,6 +10,9 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
+/// PostgreSQL's `Sync` and MySQL's `COM_PING`.
+const PINGS: [&[u8]; 2] = [b"S\0\0\0\x04", b"\x01\0\0\0\x0e"];
+
 /// A TCP proxy in front of a database.
 #[derive(Clone, Debug)]
 pub struct Wire {
@@ -32,6 +35,7 @@ struct State {
     server: String,
     connections: usize,
     requests: usize,
+    pings: usize,
     /// Connections with a lower number are silent.
     silent: usize,
     /// The requests that still pass.
@@ -107,6 +111,11 @@ impl Wire {
         self.state().requests
     }
 
+    /// How many of them were pings.
+    pub fn pings(&self) -> usize {
+        self.state().pings
+    }
+
     async fn connect(self, mut client: TcpStream) {
         let (number, server) = {
             let mut state = self.state();
@@ -130,6 +139,7 @@ impl Wire {
             tokio::select! {
                 read = client.read(&mut up) => {
                     let request = &up[..read.ok().filter(|bytes| *bytes > 0)?];
+                    self.state().pings += usize::from(PINGS.contains(&request));
                     self.state().requests += usize::from(std::mem::take(&mut is_answered));
                     loses_answer |= self.state().passes(request, number, &mut has_sent_text)? == Some(Moment::After);
                     server.write_all(request).await.ok()?;

@@ -53,7 +53,7 @@ use crate::{
     observe::{AttemptResult, Observed, Observers},
     router::Router,
     row::DeadLetter,
-    store::{Control, LOCK_TIMEOUT, OutboxStore, StoreError, StoreErrorKind, with_time_limit},
+    store::{Control, LOCK_TIMEOUT, OutboxStore, STORE_TIMEOUT, StoreError, StoreErrorKind, with_time_limit},
     tuning::LAST_WRITE,
 };
 use chrono::{DateTime, Utc};
@@ -67,7 +67,7 @@ use recovery::RecoverySchedule;
 use shared::Shared;
 use shutdown::Shutdown;
 use std::{fmt, future::Future, pin::pin, sync::Arc};
-use tokio::sync::watch;
+use tokio::{sync::watch, time::timeout};
 use upkeep::{CHECK_SETUP, Upkeep};
 
 /// Delivers rows of the outbox to their handlers.
@@ -234,13 +234,9 @@ impl<S: OutboxStore> Relay<S> {
         let signal = pin!(shutdown);
         let mut shutdown = Shutdown::new(signal, self.config.shutdown_timeout);
         let starting = async {
-            let (peers, _) = self.start(None).await?;
+            let (peers, control) = self.start(None).await?;
             destinations::check(&self.router).await?;
-            peers.check_tables().await?;
-            // The announcement replaces what is remembered of the program, so that is registered first.
-            peers.register(true).await?;
-            peers.announce().await?;
-            peers.read_control().await?;
+            peers.join(&control).await?;
             Ok::<_, RelayError>(peers)
         };
         let result = tokio::select! {
@@ -297,12 +293,14 @@ impl<S: OutboxStore> Relay<S> {
         let mut pump = Box::new(Pump::new(&peers, RecoverySchedule::new(self.config.lease)));
         let upkeep = Upkeep::new(&peers);
         let (_stop, stopped) = watch::channel(false);
-        tokio::select! {
+        let report = tokio::select! {
             biased;
             // Boxed to keep the caller's future small.
-            report = Box::pin(pump.pass()) => Ok(report?),
+            report = Box::pin(pump.pass()) => report?,
             () = upkeep.renew_leases(stopped) => unreachable!("the sender lives as long as this pass"),
-        }
+        };
+        drop(Box::pin(timeout(STORE_TIMEOUT, self.store.warn_of_setup())).await);
+        Ok(report)
     }
 
     /// Checks the configuration, the router and the store.

@@ -57,6 +57,12 @@ pub trait OutboxStore: Send + Sync + 'static {
         std::future::ready(Ok(()))
     }
 
+    /// Logs the risks of the setup that [`check_setup`](Self::check_setup) leaves out so that a start is quick. A relay calls it
+    /// after its first claim and then every ten seconds, so it should log each risk once. Default: no check.
+    fn warn_of_setup(&self) -> impl Future<Output = ()> + Send {
+        std::future::ready(())
+    }
+
     /// Checks that the states of a router fit this store. A relay calls it when it starts. Default: no check.
     ///
     /// # Errors

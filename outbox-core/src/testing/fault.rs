@@ -89,6 +89,10 @@ impl<S: Inspect> OutboxStore for FaultyStore<S> {
         self.store.check_setup().await
     }
 
+    async fn warn_of_setup(&self) {
+        self.store.warn_of_setup().await;
+    }
+
     async fn claim(&self, request: &ClaimRequest<'_>) -> Result<Claimed, StoreError> {
         let claimed = self.store.claim(request).await?;
         self.claimed(!claimed.rows.is_empty()).await;

@@ -5,10 +5,10 @@ mod server;
 mod tables;
 
 pub(crate) use postgres::{
-    behind_sequences, encoding, is_only_in_later_schema, row_security, search_path, sequences,
+    Ids, behind_sequences, encoding, ids, is_only_in_later_schema, row_security, search_path, sequences,
 };
 pub(crate) use server::server_kind;
-pub(crate) use tables::{lacks_rows, lanes, storage, unique_index};
+pub(crate) use tables::{lacks_rows, lanes, other_engines, storage, unique_index, unlogged_tables};
 
 use crate::sql::{
     names::TableNames,

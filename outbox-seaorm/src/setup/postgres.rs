@@ -5,6 +5,12 @@ use crate::sql::{Fault, fault, setup as sql};
 use outbox_core::spi::{code, shell};
 use sea_orm::{ConnectionTrait, DbErr};
 
+/// The tables whose ids come from sequences.
+const NUMBERED: [&str; 4] = ["outbox", "outbox_attempts", "outbox_deliveries", "outbox_delivery_attempts"];
+
+/// Those whose ids decide the order of a key.
+const ORDERED: [&str; 2] = ["outbox", "outbox_deliveries"];
+
 /// Reports the logins from which policies can hide rows: this one, and with `of_all` others that could run a relay.
 pub(crate) async fn row_security(site: &Site<'_, impl ConnectionTrait>, of_all: bool) -> Problems {
     let mut problems = Vec::new();
@@ -43,8 +49,7 @@ pub(crate) async fn row_security(site: &Site<'_, impl ConnectionTrait>, of_all: 
 pub(crate) async fn behind_sequences(
     site: &Site<'_, impl ConnectionTrait>,
 ) -> Result<Vec<&'static str>, DbErr> {
-    let tables = ["outbox", "outbox_attempts", "outbox_deliveries", "outbox_delivery_attempts"];
-    let sequences = read_sequences(site, &tables).await?.into_iter();
+    let sequences = read_sequences(site, &NUMBERED).await?.into_iter();
     Ok(sequences.filter(|sequence| sequence.is_behind == Some(true)).map(|sequence| sequence.table).collect())
 }
 
@@ -92,12 +97,31 @@ async fn holds(site: &Site<'_, impl ConnectionTrait>, condition: &str) -> Result
     Ok(site.db.execute_unprepared(&format!("SELECT 1 WHERE {condition}")).await?.rows_affected() > 0)
 }
 
+/// What the sequences of some tables show.
+pub(crate) struct Ids {
+    pub(crate) problems: Vec<Problem>,
+    /// Whether one needs a repair, also if it doesn't decide an order.
+    pub(crate) is_any_behind: bool,
+}
+
+/// Checks all sequences. The login needs the rights of a relay.
+pub(crate) async fn ids(site: &Site<'_, impl ConnectionTrait>) -> Result<Ids, DbErr> {
+    ids_of(site, &NUMBERED).await
+}
+
+/// Checks the sequences that decide the order of a key.
 pub(crate) async fn sequences(site: &Site<'_, impl ConnectionTrait>) -> Problems {
+    Ok(ids_of(site, &ORDERED).await?.problems)
+}
+
+async fn ids_of(site: &Site<'_, impl ConnectionTrait>, tables: &[&'static str]) -> Result<Ids, DbErr> {
+    let sequences = read_sequences(site, tables).await?;
+    let is_any_behind = sequences.iter().any(|sequence| sequence.is_behind == Some(true));
     let mut problems = Vec::new();
-    for sequence in read_sequences(site, &["outbox", "outbox_deliveries"]).await? {
+    for sequence in sequences.into_iter().filter(|sequence| ORDERED.contains(&sequence.table)) {
         problems.append(&mut problems_of(site, sequence).await?);
     }
-    Ok(problems)
+    Ok(Ids { problems, is_any_behind })
 }
 
 async fn problems_of(site: &Site<'_, impl ConnectionTrait>, sequence: Sequence) -> Problems {

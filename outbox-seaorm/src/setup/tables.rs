@@ -30,12 +30,12 @@ pub(crate) async fn lanes(site: &Site<'_, impl ConnectionTrait>) -> Problems {
 
 pub(crate) async fn unique_index(site: &Site<'_, impl ConnectionTrait>) -> Problems {
     let (sql, mut problems) = (Dialect::of(site.db.get_database_backend())?.doctor.indexes, Vec::new());
-    for (table, unique) in
-        [("outbox", "message_id, replay"), ("outbox_deliveries", "message_id, event_type, replay")]
-    {
-        let indexes = site.query(sql, table).await?;
+    let wanted = [("outbox", "message_id, replay"), ("outbox_deliveries", "message_id, event_type, replay")];
+    let indexes = site.query_each(sql, &wanted.map(|(table, _)| table)).await?;
+    for (table, unique) in wanted {
+        let own = indexes.iter().filter(|(name, _)| *name == table);
         let columns: Vec<Option<String>> =
-            indexes.iter().map(|index| index.try_get("", "columns")).collect::<Result<_, _>>()?;
+            own.map(|(_, index)| index.try_get("", "columns")).collect::<Result<_, _>>()?;
         // Without any, the login can't see them.
         if !columns.is_empty() && !columns.contains(&Some(unique.to_owned())) {
             problems.push(Problem {
@@ -48,6 +48,16 @@ pub(crate) async fn unique_index(site: &Site<'_, impl ConnectionTrait>) -> Probl
         }
     }
     Ok(problems)
+}
+
+/// The part of [`storage`] that keeps a relay from starting.
+pub(crate) async fn other_engines(site: &Site<'_, impl ConnectionTrait>) -> Problems {
+    if site.is_postgres() { Ok(Vec::new()) } else { storage(site).await }
+}
+
+/// The part of [`storage`] that is only a risk.
+pub(crate) async fn unlogged_tables(site: &Site<'_, impl ConnectionTrait>) -> Problems {
+    if site.is_postgres() { storage(site).await } else { Ok(Vec::new()) }
 }
 
 /// Tables that don't take part in transactions, or don't survive a crash.

@@ -3,7 +3,7 @@
 use super::SeaOrmStore;
 use crate::{
     migration::{repair, required_columns},
-    setup::{self, Effect, Problem, Problems},
+    setup::{self, Effect, Ids, Problem, Problems},
     sql::{Fault, fault},
     store::convert::store_error,
 };
@@ -53,8 +53,9 @@ async fn name_the_table(store: &SeaOrmStore) -> Result<(), StoreError> {
 /// What the checks of the setup have found.
 #[derive(Debug, Default)]
 pub(super) struct SetupState {
-    /// A relay could start, so the slow checks are done and the warnings are logged.
+    /// A relay could start, so the slow checks are done.
     has_passed: AtomicBool,
+    has_warned: AtomicBool,
     has_wrong_ids: AtomicBool,
 }
 
@@ -78,10 +79,8 @@ pub(super) async fn check_setup(store: &SeaOrmStore) -> Result<(), StoreError> {
     if let Some(problem) = worst.filter(|problem| problem.effect == Effect::Stops) {
         return error(StoreErrorKind::Setup, problem);
     }
-    for problem in problems.iter().filter(|problem| is_first && problem.effect == Effect::Risks) {
-        tracing::warn!(code = problem.code, "{problem}");
-    }
     if is_first {
+        log_risks(&problems);
         super::archive::require(store).await?;
     }
     store.setup.has_passed.store(true, Ordering::Relaxed);
@@ -90,11 +89,37 @@ pub(super) async fn check_setup(store: &SeaOrmStore) -> Result<(), StoreError> {
         .map_or(Ok(()), |problem| error(StoreErrorKind::Denied, problem))
 }
 
-async fn check_ids(store: &SeaOrmStore) -> Problems {
-    let problems = setup::sequences(&store.site()).await?;
-    let has_wrong_ids = problems.iter().any(|problem| problem.effect == Effect::Stops);
+/// Runs the checks that can't keep a relay from starting, unless they have run.
+pub(super) async fn warn_of_setup(store: &SeaOrmStore) {
+    if store.setup.has_warned.load(Ordering::Relaxed) {
+        return;
+    }
+    let site = store.site();
+    let results = vec![
+        setup::unlogged_tables(&site).await,
+        setup::server_kind(&site).await,
+        setup::encoding(&site).await,
+        setup::search_path(&site).await,
+    ];
+    // Claims report a database that can't be reached.
+    if let Ok(problems) = found(results)
+        && !store.setup.has_warned.swap(true, Ordering::Relaxed)
+    {
+        log_risks(&problems);
+    }
+}
+
+fn log_risks(problems: &[Problem]) {
+    for problem in problems.iter().filter(|problem| problem.effect == Effect::Risks) {
+        tracing::warn!(code = problem.code, "{problem}");
+    }
+}
+
+async fn check_ids(store: &SeaOrmStore) -> Result<Ids, DbErr> {
+    let ids = setup::ids(&store.site()).await?;
+    let has_wrong_ids = ids.problems.iter().any(|problem| problem.effect == Effect::Stops);
     store.setup.has_wrong_ids.store(has_wrong_ids, Ordering::Relaxed);
-    Ok(problems)
+    Ok(ids)
 }
 
 async fn problems(store: &SeaOrmStore, is_first: bool) -> Problems {
@@ -102,8 +127,10 @@ async fn problems(store: &SeaOrmStore, is_first: bool) -> Problems {
     let mut ids = check_ids(store).await;
     // The repair can wait for a lock. So a running relay first reports wrong ids, and repairs them the next time.
     let is_news = store.setup.has_wrong_ids() && !had_wrong_ids;
+    let has_all_rows = matches!(setup::lacks_rows(&site).await, Ok(false));
+    let is_whole = has_all_rows && ids.as_ref().is_ok_and(|ids| !ids.is_any_behind);
     let mut repaired = Ok(());
-    if is_first || !is_news {
+    if !is_whole && (is_first || !is_news) {
         repaired = Box::pin(repair(store.connection(), &store.db, site.tables)).await;
         if store.setup.has_wrong_ids() {
             ids = check_ids(store).await;
@@ -111,12 +138,18 @@ async fn problems(store: &SeaOrmStore, is_first: bool) -> Problems {
     }
     // First, because it can hide the rows that the others count.
     let mut results = vec![setup::row_security(&site, false).await, repaired.map(|()| Vec::new())];
-    results.extend([setup::lanes(&site).await, ids]);
-    if is_first {
-        results.extend([setup::unique_index(&site).await, setup::storage(&site).await]);
-        results.extend([setup::server_kind(&site).await, setup::encoding(&site).await]);
-        results.push(setup::search_path(&site).await);
+    if !has_all_rows {
+        results.push(setup::lanes(&site).await);
     }
+    results.push(ids.map(|ids| ids.problems));
+    if is_first {
+        results.extend([setup::unique_index(&site).await, setup::other_engines(&site).await]);
+    }
+    found(results)
+}
+
+/// The problems of all checks that could run.
+fn found(results: Vec<Problems>) -> Problems {
     let mut problems = Vec::new();
     for result in results {
         match result {

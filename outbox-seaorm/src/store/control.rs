@@ -35,19 +35,10 @@ struct Announced {
 /// The prefix of a pause in the column `kind`.
 const PREFIX: &str = "pause-";
 
-const ANNOUNCE: &str = "INSERT INTO {control} (kind, name, value, updated_at, expires_at)
-    VALUES ('relay', :relay, {json :value}, :now, :expires_at)
+const WRITE: &str = "INSERT INTO {control} (kind, name, value, updated_at, expires_at) VALUES :entries
     {on_conflict kind, name} value = {new value}, updated_at = {new updated_at}, expires_at = {new expires_at}";
 
-/// Remembers the handlers of a program, so that events wait for them while it is away.
-pub(super) const REMEMBER: &str = "INSERT INTO {control} (kind, name, value, updated_at)
-    VALUES ('program', :program, {json :value}, :now)
-    {on_conflict kind, name} value = {new value}, updated_at = {new updated_at}";
-
 pub(super) const FORGET_PROGRAM: &str = "DELETE FROM {control} WHERE kind = 'program' AND name = :program";
-
-/// The version of the announcements and the registry. Claims return it, so that relays notice new ones.
-pub(super) const NEW_VERSION: &str = "UPDATE {control} SET value = {json :version}, updated_at = :now WHERE kind = 'version' AND name = 'relays'";
 
 /// Deletes expired announcements.
 const FORGET: &str = "DELETE FROM {control} WHERE kind = 'relay' AND expires_at <= :now";
@@ -75,42 +66,75 @@ pub(super) fn with_pause(params: Params, pause: &Pause) -> Params {
     params.with("kind", format!("{PREFIX}{}", pause.kind())).with("name", name).with("value", value)
 }
 
-pub(super) async fn announce(store: &SeaOrmStore, announcement: &Announcement<'_>) -> Result<(), StoreError> {
-    let params = store
-        .now()
-        .with("relay", announcement.relay)
-        .with("program", announcement.program)
-        .with(
-            "value",
-            json!({
-                "program": announcement.program,
-                "handlers": announcement.handlers,
-                "publications": announcement.publications,
-                "proceed": announcement.proceed,
-                "deliveries": true,
-                "header_pauses": true,
-            })
-            .to_string(),
-        )
-        .with("expires_at", store.later(announcement.lasts))
-        .with("version", new_version());
-    let written: Result<(), DbErr> = async {
-        // Without the search's settings, a relay that vanishes here could keep new ones from starting.
-        let tx = store.begin_search().await?;
-        // The version comes first, so that relays which start together wait here and not for each other's rows.
-        let version = announcement.is_new.then_some(NEW_VERSION);
-        let remember = (announcement.is_new && !announcement.program.is_empty()).then_some(REMEMBER);
-        for sql in version.into_iter().chain(remember).chain([FORGET, ANNOUNCE]) {
-            store.execute(&tx, sql, &params).await?;
-        }
-        tx.commit().await
-    }
-    .await;
-    written.map_err(|error| store_error("announce the relay", error))
+/// Rows that one statement inserts or replaces, in this order.
+pub(super) struct Entries<'a> {
+    store: &'a SeaOrmStore,
+    rows: Vec<Params>,
 }
 
-pub(super) fn new_version() -> String {
-    (MessageId::new().as_uuid().as_u64_pair().1 % 1_000_000_000).to_string()
+impl<'a> Entries<'a> {
+    pub(super) fn new(store: &'a SeaOrmStore) -> Self {
+        Self { store, rows: Vec::new() }
+    }
+
+    pub(super) fn add(&mut self, kind: &str, name: &str, value: &serde_json::Value) {
+        self.add_expiring(kind, name, value, Param::Sql("NULL"));
+    }
+
+    fn add_expiring(&mut self, kind: &str, name: &str, value: &serde_json::Value, expires_at: Param) {
+        let row = self.store.now().with("kind", kind).with("name", name).with("value", value.to_string());
+        self.rows.push(row.with("expires_at", expires_at));
+    }
+
+    /// Changes the version of the announcements and the registry. Claims return it, so that relays notice new ones.
+    pub(super) fn add_version(&mut self) {
+        self.add("version", "relays", &json!(MessageId::new().as_uuid().as_u64_pair().1 % 1_000_000_000));
+    }
+
+    pub(super) async fn write(self, db: &impl ConnectionTrait) -> Result<(), DbErr> {
+        if self.rows.is_empty() {
+            return Ok(());
+        }
+        let entries = Param::Each("(:kind, :name, {json :value}, :now, :expires_at)", self.rows);
+        self.store.execute(db, WRITE, &Params::default().with("entries", entries)).await.map(drop)
+    }
+}
+
+pub(super) async fn announce(store: &SeaOrmStore, announcement: &Announcement<'_>) -> Result<(), StoreError> {
+    let value = json!({
+        "program": announcement.program,
+        "handlers": announcement.handlers,
+        "publications": announcement.publications,
+        "proceed": announcement.proceed,
+        "deliveries": true,
+        "header_pauses": true,
+    });
+    let mut entries = Entries::new(store);
+    if announcement.is_new {
+        // The version comes first, so that relays which start together wait there and not for each other's rows.
+        entries.add_version();
+        // Events wait for the handlers of a program while it is away.
+        if !announcement.program.is_empty() {
+            entries.add("program", announcement.program, &value);
+        }
+    }
+    entries.add_expiring("relay", announcement.relay, &value, store.later(announcement.lasts));
+    let written = async {
+        // Not a brief transaction, because a start has to outwait a relay that has vanished while it changed the registry.
+        if store.needs_transactions() {
+            let tx = store.begin().await?;
+            entries.write(&tx).await?;
+            tx.commit().await?;
+        } else {
+            entries.write(&store.db).await?;
+        }
+        // No one reads expired announcements, so a start doesn't wait for this.
+        if !announcement.is_new {
+            store.write(FORGET, &store.now(), false).await?;
+        }
+        Ok(())
+    };
+    written.await.map_err(|error| store_error("announce the relay", error))
 }
 
 pub(super) async fn read(store: &SeaOrmStore) -> Result<Control, StoreError> {

@@ -245,10 +245,12 @@ impl SeaOrmStore {
         if is_large && self.dialect.prepare_search.is_some() {
             return self.begin_search().await.map(Some);
         }
-        if self.is_read_committed.load(Ordering::Relaxed) && self.dialect.backend != DbBackend::MySql {
-            return Ok(None);
-        }
-        self.begin_brief().await.map(Some)
+        if self.needs_transactions() { self.begin_brief().await.map(Some) } else { Ok(None) }
+    }
+
+    /// Whether a statement outside a transaction would have another isolation level, or wait without a limit on MySQL.
+    fn needs_transactions(&self) -> bool {
+        !self.is_read_committed.load(Ordering::Relaxed) || self.dialect.backend == DbBackend::MySql
     }
 
     /// Runs one statement, always READ COMMITTED.
@@ -321,6 +323,10 @@ impl OutboxStore for SeaOrmStore {
 
     async fn check_setup(&self) -> Result<(), StoreError> {
         check::check_setup(self).await
+    }
+
+    async fn warn_of_setup(&self) {
+        check::warn_of_setup(self).await;
     }
 
     async fn check_states(&self, states: &outbox_core::spi::States) -> Result<(), StoreError> {

@@ -3,7 +3,7 @@
 use super::{
     SeaOrmStore,
     conflict::retried,
-    control::{FORGET_PROGRAM, NEW_VERSION, REMEMBER, as_stored, new_version, reading},
+    control::{Entries, FORGET_PROGRAM, as_stored, reading},
 };
 use crate::{connection::GuardedTransaction, sql::template::Params, store::convert::store_error};
 use outbox_core::{
@@ -17,10 +17,6 @@ use std::collections::BTreeSet;
 
 /// New announcements change this row, so they wait too.
 const LOCK: &str = "SELECT name FROM {control} WHERE kind = 'version' AND name = 'relays'{lock}";
-
-const WRITE: &str =
-    "INSERT INTO {control} (kind, name, value, updated_at) VALUES (:kind, :name, {json :value}, :now)
-    {on_conflict kind, name} value = {new value}, updated_at = {new updated_at}";
 
 /// A transaction that is adding deliveries shares this row.
 const LOCK_QUEUE: &str = "SELECT name FROM {control} WHERE kind = 'queue' AND name = :name{skip_locked}";
@@ -66,26 +62,24 @@ async fn write(
     stored: &Control,
     control: &Control,
 ) -> Result<(), DbErr> {
-    let row = |kind: &str, name: &str, value: String| {
-        store.now().with("kind", kind).with("name", name).with("value", value)
-    };
+    let mut entries = Entries::new(store);
     if control.registry != stored.registry {
-        store.execute(tx, WRITE, &row("registry", "handlers", json!(control.registry).to_string())).await?;
+        entries.add("registry", "handlers", &json!(control.registry));
     }
     for handler in control.queues.difference(&stored.queues) {
-        store.execute(tx, WRITE, &row("queue", handler, "{}".to_owned())).await?;
+        entries.add("queue", handler, &json!({}));
     }
     let fence = control.next_fence();
     let has_moved = fence != control.fence;
-    if has_moved {
-        let value = json!({ "program": FENCE, "handlers": fence }).to_string();
-        let params = store.now().with("program", FENCE).with("value", value);
-        store.execute(tx, if fence.is_empty() { FORGET_PROGRAM } else { REMEMBER }, &params).await?;
+    if has_moved && fence.is_empty() {
+        store.execute(tx, FORGET_PROGRAM, &Params::default().with("program", FENCE)).await?;
+    } else if has_moved {
+        entries.add("program", FENCE, &json!({ "program": FENCE, "handlers": fence }));
     }
     if has_moved || control.queues != stored.queues || !control.registry.has_rules_of(&stored.registry) {
-        store.execute(tx, NEW_VERSION, &store.now().with("version", new_version())).await?;
+        entries.add_version();
     }
-    Ok(())
+    entries.write(tx).await
 }
 
 /// Returns up to `limit` unfinished deliveries and as many dead ones, with their keys.

@@ -12,6 +12,7 @@ use outbox_tests::{
     database::TestDatabase,
     events::{NoteTaken, OrderPlaced, OrderShipped},
     for_each_database,
+    interposed::Interposed,
     running::{Running, fast, run_program},
     wait::{TIMEOUT, until},
 };
@@ -67,12 +68,36 @@ async fn a_consumer_does_not_start_on_the_tables_of_its_own_service() {
     let router = || Router::builder().on("tests.ignore", ignore).build().unwrap();
     let relay = Running::start(Relay::new(store.clone(), router()).with_config(fast()));
     until("the relay runs", || async { !store.control(None).await.unwrap().relays.is_empty() }).await;
-    let consumer = Consumer::new(broker.subscribe("mail", "orders"), store.clone(), router());
+    let other = Router::builder().on("tests.other", ignore).build().unwrap();
+    let consumer = Consumer::new(broker.subscribe("mail", "orders"), store.clone(), other);
     let run = timeout(TIMEOUT, consumer.run(std::future::pending())).await.expect("it doesn't start");
     let error = run.unwrap_err().to_string();
     assert!(error.contains("on the same tables") && error.contains("in_"), "{error}");
-    assert_eq!(store.control(None).await.unwrap().relays.len(), 1, "it has left no trace");
+    let control = store.control(None).await.unwrap();
+    assert_eq!(
+        (control.relays.len(), control.handler("tests.other").is_ok()),
+        (1, false),
+        "it has left no trace"
+    );
     relay.stop().await;
+}
+
+/// The relay has looked for others, and the consumer starts before it has announced itself.
+#[tokio::test(start_paused = true)]
+async fn a_relay_that_starts_together_with_a_consumer_on_its_tables_is_refused_too() {
+    let (broker, store) = (MemoryBroker::default(), MemoryStore::default());
+    let router = || Router::builder().on("tests.ignore", ignore).build().unwrap();
+    let relay =
+        Relay::new(Interposed::with_slow_announcements(store.clone(), Duration::from_secs(1)), router());
+    let consumer = async {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        Running::consume(Consumer::new(broker.subscribe("mail", "orders"), store.clone(), router()))
+    };
+    let (run, consumer) = tokio::join!(timeout(TIMEOUT, relay.run(std::future::pending())), consumer);
+    let error = run.expect("it doesn't start").unwrap_err().to_string();
+    assert!(error.contains("on the same tables"), "{error}");
+    assert_eq!(store.control(None).await.unwrap().relays.len(), 1);
+    consumer.stop().await;
 }
 
 /// A running consumer that has received the messages of the broker.

@@ -1,6 +1,6 @@
 use super::{execute, keyed, texts, until_unfinished};
 use outbox_core::{
-    Envelope, EventName, HandlerError, MessageId, OutboxStore, Relay, Router,
+    Envelope, EventName, HandlerError, MessageId, OutboxStore, Relay, RelayConfig, Router,
     spi::{ClaimRequest, Transition},
 };
 use outbox_seaorm::{Batch, HandlerPool, SeaOrmStore, Tx};
@@ -113,6 +113,29 @@ async fn a_save_needs_four_requests_besides_those_of_the_pool(database: &TestDat
     // SeaORM reads the new row of MySQL with another statement.
     let reads_row = database.backend == Backend::MySql && !sea_orm::ConnectionTrait::support_returning(&db);
     assert_eq!(requests, 4 + 1 + usize::from(reads_row));
+}
+
+/// The stop comes before the first claim. The first start only prepares the statements.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_start_needs_few_requests_besides_pings_on_postgres() {
+    let database = TestDatabase::ready(Backend::Postgres, "round_trips::start").await;
+    let wire = Wire::before(&database.url).await;
+    let db = connect(&wire.url, 1).await;
+    let start_and_stop = async || {
+        execute(&database.db, "DELETE FROM outbox_control WHERE kind NOT IN ('lock', 'version')").await;
+        let book = async |_: Batch<OrderPlaced>, _: Tx| Ok::<_, HandlerError>(());
+        let router = Router::builder().state(HandlerPool::new(db.clone())).on_batch("tests.book", 9, book);
+        let config = RelayConfig { program: "shop".to_owned(), ..RelayConfig::default() };
+        let relay = Relay::new(SeaOrmStore::new(db.clone()), router.build().unwrap());
+        relay.with_config(config).run(async {}).await.unwrap();
+    };
+    requests_of(&wire, &db, start_and_stop()).await;
+    let pings = wire.pings();
+    let (requests, ()) = requests_of(&wire, &db, start_and_stop()).await;
+    let (pings, of_the_stop) = (wire.pings() - pings, 1);
+    assert_eq!(requests - pings - of_the_stop, 18, "{requests} requests, of which {pings} are pings");
+    assert_eq!(database.count("outbox_control WHERE kind IN ('registry', 'queue')").await, 2);
+    database.drop().await;
 }
 
 async fn checked(db: DatabaseConnection) -> Sql {

@@ -14,6 +14,7 @@ use outbox_tests::{
     database::{Backend, TestDatabase, connect, count},
     events::{OrderPlaced, placed},
     for_each_database, for_each_server,
+    log::Log,
     logins::Logins,
     own_server::{OwnServer, free_port},
     running::Running,
@@ -128,6 +129,37 @@ async fn tables_without_transactions_or_a_log_are_reported(database: &TestDataba
     let fix = findings(db, "table-unsafe").await.remove(0).fix;
     execute(db, outbox_core::spi::code_parts(&fix)[1].0).await;
     assert_eq!(findings(db, "table-unsafe").await, []);
+}
+
+#[tokio::test]
+async fn a_risk_is_logged_once_after_a_pass_or_the_first_claim() {
+    let database = TestDatabase::ready(Backend::Postgres, "risk_logged").await;
+    execute(&database.db, "ALTER TABLE outbox_lanes SET UNLOGGED").await;
+    let (log, _guards) = Log::start(tracing::Level::WARN);
+    let warnings = || log.text().matches("table-unsafe").count();
+    let relay = accepting(&database.db);
+    relay.run(async {}).await.unwrap();
+    assert_eq!(warnings(), 0, "a start doesn't wait for this check");
+    for _ in 0..2 {
+        relay.pass().await.unwrap();
+        assert_eq!(warnings(), 1);
+    }
+    let running = Running::start(accepting(&database.db));
+    until("the other relay warns too", async || warnings() == 2).await;
+    running.stop().await;
+    database.drop().await;
+}
+
+#[tokio::test]
+async fn a_start_repairs_the_sequence_of_the_history_too() {
+    let database = TestDatabase::ready(Backend::Postgres, "history_sequence").await;
+    append(&database.db, &[placed(1)]).await;
+    let history = "INSERT INTO outbox_attempts (id, outbox_id, message_id, attempt, relay, error_class, error, fingerprint)
+        OVERRIDING SYSTEM VALUE SELECT 7, id, message_id, 1, 'a', 'transient', 'x', 0 FROM outbox";
+    execute(&database.db, history).await;
+    accepting(&database.db).pass().await.unwrap();
+    assert_eq!(texts(&database.db, "nextval('outbox_attempts_id_seq')", "").await, ["8"]);
+    database.drop().await;
 }
 
 async fn a_relay_is_not_working_while_all_of_its_events_wait(database: &TestDatabase) {

@@ -22,7 +22,7 @@ async fn the_checks_of_a_start_ask_about_all_tables_at_once(database: &TestDatab
     subject.store().check().await.unwrap();
     subject.store().check_setup().await.unwrap();
     let sent = statements.take();
-    assert!(sent.len() <= 15, "{sent:#?}");
+    assert!(sent.len() <= 7, "{sent:#?}");
 }
 
 /// The `Migrator` of a build that doesn't know the outbox.

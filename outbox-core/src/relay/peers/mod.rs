@@ -59,19 +59,32 @@ impl<S: OutboxStore> Peers<S> {
         self.known().plan.clone()
     }
 
-    /// Announces the handlers of this relay to the others.
-    pub(super) async fn announce(&self) -> Result<(), StoreError> {
-        self.announce_for(&self.shared.config.program).await
+    /// Makes the handlers of a relay that starts known to the others. `before` was read just now.
+    pub(super) async fn join(&self, before: &Control) -> Result<(), RelayError> {
+        if self.shares_tables(before) {
+            return Err(RelayError::SharedTables);
+        }
+        // The announcement replaces what is remembered of the program, so that is registered first.
+        self.register(true).await?;
+        self.announce().await?;
+        let control = self.control().await?;
+        // Both have announced themselves when they look, so one of two that start together sees the other.
+        if self.shares_tables(&control) {
+            with_time_limit(STORE_TIMEOUT, self.shared.store.withdraw(&self.shared.name)).await?;
+            return Err(RelayError::SharedTables);
+        }
+        self.apply(control).await?;
+        Ok(())
     }
 
-    /// Without a program, the store remembers nothing when the relay is gone.
-    async fn announce_for(&self, program: &str) -> Result<(), StoreError> {
+    /// Announces the handlers of this relay to the others.
+    pub(super) async fn announce(&self) -> Result<(), StoreError> {
         let handlers = self.shared.router.handler_sets();
         let publications: Vec<_> = self.shared.router.publication_entries().map(|(id, _)| id).collect();
         let announced = self.known().announced;
         let announcement = Announcement {
             relay: &self.shared.name,
-            program,
+            program: &self.shared.config.program,
             handlers: &handlers,
             publications: &publications,
             proceed: self.shared.router.proceed(),
@@ -82,24 +95,18 @@ impl<S: OutboxStore> Peers<S> {
         };
         let asked = Instant::now();
         with_time_limit(STORE_TIMEOUT, self.shared.store.announce(&announcement)).await?;
-        self.known().announced = Some(asked).filter(|_| program == self.shared.config.program);
+        self.known().announced = Some(asked);
         Ok(())
     }
 
-    /// Rejects a consumer on the tables of the service's own events, if both run in this process. Received events would be
+    /// Whether a consumer is on the tables of the service's own events, and both run in this process. Received events would be
     /// published again, and those without a handler would be skipped.
-    pub(super) async fn check_tables(&self) -> Result<(), RelayError> {
-        // Both have announced themselves when they look, so one of two that start together sees the other.
-        self.announce_for("").await?;
+    fn shares_tables(&self, control: &Control) -> bool {
         let receives = |handlers: &HandlerSets| handlers.contains_key(&UNREADABLE_MESSAGE.event_name());
         let ours = receives(&self.shared.router.handler_sets());
         let differs =
             |relay: &LiveRelay| is_of_this_process(&relay.name) && receives(&relay.handlers) != ours;
-        if !self.control().await?.relays.iter().any(differs) {
-            return Ok(());
-        }
-        with_time_limit(STORE_TIMEOUT, self.shared.store.withdraw(&self.shared.name)).await?;
-        Err(RelayError::SharedTables)
+        control.relays.iter().any(differs)
     }
 
     /// Prepares a single pass. It writes only if the registry lacks something, or hasn't seen the handlers lately.

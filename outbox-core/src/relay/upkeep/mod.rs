@@ -45,6 +45,7 @@ impl<S: OutboxStore> Upkeep<S> {
             self.apply_control(stop.clone()),
             self.register(stop.clone()),
             self.check_setup(stop.clone()),
+            self.warn_of_setup(stop.clone()),
             self.retry_waiting(stop.clone()),
             self.finish_catch_ups(stop.clone()),
             self.purge_and_report(stop)
@@ -105,6 +106,19 @@ impl<S: OutboxStore> Upkeep<S> {
     async fn check_setup(&self, mut stop: watch::Receiver<bool>) {
         while sleep_unless_stopped(HEARTBEAT_INTERVAL, &mut stop).await {
             self.attempt(CHECK_SETUP, with_time_limit(LOCK_TIMEOUT, self.shared.store.check_setup())).await;
+        }
+    }
+
+    /// It lets the first claim go first. A stop doesn't wait for it, because it only reads.
+    async fn warn_of_setup(&self, mut stop: watch::Receiver<bool>) {
+        let mut pause = CONTROL_INTERVAL;
+        while sleep_unless_stopped(pause, &mut stop).await {
+            pause = HEARTBEAT_INTERVAL;
+            tokio::select! {
+                biased;
+                _ = stop.wait_for(|stop| *stop) => {}
+                _ = Box::pin(timeout(STORE_TIMEOUT, self.shared.store.warn_of_setup())) => {}
+            }
         }
     }
 
