@@ -100,7 +100,8 @@ async fn call<S: OutboxStore>(
     let outcomes = invoke(shared, handler, &mut ticket, rows).await;
     let took = started.elapsed();
     if entry.gets_first_tries {
-        let is_good = took < SLOW_CALL && outcomes.first().is_some_and(|(_, result)| result.is_ok());
+        let is_quick = first.work.is_first_try || took < SLOW_CALL;
+        let is_good = is_quick && outcomes.first().is_some_and(|(_, result)| result.is_ok());
         if is_good { gate.trouble.note_good_call() } else { gate.trouble.begin() }
     }
     for (owned, result) in outcomes {

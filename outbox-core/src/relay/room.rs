@@ -91,9 +91,14 @@ pub(super) struct Groups {
 
 impl Groups {
     pub(super) fn new(limits: impl Iterator<Item = Limits>, batch: usize) -> Self {
-        let speed = Speed::default;
-        let group =
-            |limits| Group { limits, runs: 0, slow_runs: 0, new_rows: 0, was_crowded: false, speed: speed() };
+        let group = |limits| Group {
+            limits,
+            runs: 0,
+            slow_runs: 0,
+            new_rows: 0,
+            was_crowded: false,
+            speed: Speed::default(),
+        };
         Self { all: limits.map(group).collect(), batch, may_grow: false }
     }
 

@@ -259,6 +259,24 @@ async fn a_first_try_overtakes_no_hand_over_of_its_run() {
     }
 }
 
+/// The second event is retried, and waits with the third for the first try of the first.
+#[tokio::test(start_paused = true)]
+async fn a_row_without_a_first_try_ends_the_tries_of_its_run() {
+    let ledger = Ledger::new(|_, _| Fate::Succeeds);
+    ledger.append(0..3, 1);
+    let request = ClaimRequest { routes: &[steps(0..1, 1)[0].event_name()], ..request(2, None) };
+    let claimed = ledger.store.claim_ordered(&request, BESIDE).await.unwrap();
+    let retry = Transition::Retry { delay: Duration::ZERO, outcome: <_>::default() };
+    for (row, transition) in claimed.rows.iter().zip([Transition::Release, retry]) {
+        let mark = Mark { id: row.id, token: request.token, transition, is_replay: false };
+        ledger.store.mark(&[mark], None).await.unwrap();
+    }
+    let relay = ledger.run(Router::builder()).await;
+    ledger.assert_booked(0..3, 1).await;
+    relay.stop().await;
+    assert_eq!(ledger.tries(), [[0]]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_commit_without_an_answer_counts_once_before_and_after_the_hand_over() {
     let (soon, late) = (Duration::ZERO, Duration::from_secs(5));
@@ -328,6 +346,19 @@ async fn a_slow_handler_is_cancelled_once_and_gets_first_tries_again_when_it_is_
     }
     relay.stop().await;
     assert_eq!(ledger.tries(), [[0], [4]]);
+}
+
+/// A call can need most of its second only because it has waited for a connection.
+#[tokio::test(start_paused = true)]
+async fn first_tries_go_on_as_long_as_they_succeed() {
+    let ledger = Ledger::new(|_, _| Fate::Takes(Duration::from_millis(900)));
+    let relay = ledger.run(Router::builder()).await;
+    for number in 0..3 {
+        ledger.append(number..number + 1, 1);
+        ledger.assert_booked(0..number + 1, 1).await;
+    }
+    relay.stop().await;
+    assert_eq!(ledger.tries(), [[0], [1], [2]]);
 }
 
 #[tokio::test(start_paused = true)]

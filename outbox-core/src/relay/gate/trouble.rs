@@ -1,4 +1,4 @@
-//! Remembers that calls of a handler have failed or were slow lately. Such a handler gets no first tries.
+//! Remembers that calls of a handler have failed lately, or that its deliveries were slow. Such a handler gets no first tries.
 
 use crate::tuning::TROUBLE_LASTS;
 use std::sync::{Mutex, MutexGuard, PoisonError};
