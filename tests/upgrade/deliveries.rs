@@ -1,12 +1,24 @@
 //! Deliveries and recorded effects, for every release from table format 4 on. `tests/releases/service/deliveries.rs` writes them.
 
 use super::service::{CURRENT, Site, releases};
-use outbox_core::{OutboxOperator, RowId, operate::CatchUp};
-use outbox_tests::{database::TestDatabase, for_each_empty_database, wait::until};
+use outbox_core::{
+    Envelope, MessageId, OutboxOperator, OutboxStore, RowId,
+    operate::CatchUp,
+    spi::{ClaimRequest, Mark, Transition},
+};
+use outbox_seaorm::Outbox;
+use outbox_tests::{
+    conformance::{BESIDE, request},
+    database::TestDatabase,
+    for_each_empty_database,
+    wait::until,
+};
+use sea_orm::TransactionTrait;
 
 for_each_empty_database! {
     the_committed_data_of_deliveries_keeps_its_meaning,
     a_release_hands_over_beside_the_current_build,
+    a_release_runs_batches_beside_first_tries_and_after_a_rollback,
 }
 
 const FOLDER: &str = "data/deliveries";
@@ -27,6 +39,23 @@ impl Site<'_> {
         self.until_live(0).await;
         until("the deliveries end", async || self.deliveries("finished_at IS NULL").await.len() <= count)
             .await;
+    }
+
+    /// Copies an event, and writes the mark of a relay that stops right after an uncertain first try of it.
+    async fn store_uncertain_first_try(self) {
+        let payloads = self.texts(&format!("SELECT concat(payload) FROM {}", self.table("outbox"))).await;
+        let event = Envelope::stored(MessageId::new(), "shop.step".to_owned(), 1, payloads[0].clone());
+        let (routes, event) = ([event.event_name()], event.with_ordering_key("uncertain"));
+        let tx = self.database.db.begin().await.unwrap();
+        Outbox::with_tables(self.tables()).append_envelopes(&tx, &[event]).await.unwrap();
+        tx.commit().await.unwrap();
+        let (store, request) = (self.store(), ClaimRequest { routes: &routes, ..request(1, None) });
+        let id = store.claim_ordered(&request, BESIDE).await.unwrap().rows[0].id;
+        let (handler, error) = ("shop.ledger".to_owned(), "no answer".to_owned());
+        let handlers = vec![handler.clone()];
+        let then = Box::new(Transition::Uncertain { handler, error, then: Box::new(Transition::Dispatched) });
+        let transition = Transition::HandOver { handlers, then };
+        store.mark(&[Mark { id, token: request.token, transition, is_replay: false }], None).await.unwrap();
     }
 
     /// The labels that a handler was called with, in the order of each key.
@@ -102,6 +131,41 @@ async fn a_release_hands_over_beside_the_current_build(database: &TestDatabase) 
         let labels: Vec<_> =
             keys.iter().flat_map(|key| (0..saved).map(move |n| format!("{key}/{n}"))).collect();
         for handler in ["book", "mail", "pay"] {
+            assert_eq!(site.calls_of(handler).await, labels, "{release}: {handler}");
+        }
+    }
+}
+
+async fn a_release_runs_batches_beside_first_tries_and_after_a_rollback(database: &TestDatabase) {
+    for release in releases_with_deliveries() {
+        let site = Site::new(database, &format!("r{release}_")).await;
+        site.run(release, "migrate").await.success();
+        let mut old = site.start(release, "serve-batches");
+        site.migrate().await;
+        let mut new = site.start(CURRENT, "serve-batches");
+        let (keys, mut saved) = (["a", "b", "c"], 0);
+        let kinds = format!(
+            "(SELECT DISTINCT handler FROM calls WHERE handler = 'first-try' OR (handler = 'ledger' AND relay = '{release}')) AS kinds"
+        );
+        while saved < 12 || database.count(&kinds).await < 2 {
+            assert!(saved < 2_000, "there is no first try, or the release handles nothing");
+            for key in keys {
+                if saved % 2 == 0 { &mut old } else { &mut new }.save(&format!("{key}/{saved}")).await;
+            }
+            saved += 1;
+        }
+        // The release finishes what is left.
+        new.stop().await;
+        site.until_deliveries_wait(0).await;
+        old.stop().await;
+        site.store_uncertain_first_try().await;
+        let old = site.start(release, "serve-batches");
+        site.until_deliveries_wait(0).await;
+        old.stop().await;
+        assert_eq!(site.deliveries("status = 'dead' AND error_class = 'uncertain'").await.len(), 1);
+        let labels: Vec<_> =
+            keys.iter().flat_map(|key| (0..saved).map(move |n| format!("{key}/{n}"))).collect();
+        for handler in ["book", "ledger"] {
             assert_eq!(site.calls_of(handler).await, labels, "{release}: {handler}");
         }
     }

@@ -3,8 +3,8 @@
 //! Here `shop.mail` is independent, and `shop.pay` is called at most once.
 
 use crate::{Failure, Mail, Service, Step};
-use outbox_core::{AtMostOnce, HandlerError, Relay, ResultExt, RowId, State};
-use outbox_seaorm::SeaOrmStore;
+use outbox_core::{AtMostOnce, Batch, HandlerError, Relay, ResultExt, RowId, State};
+use outbox_seaorm::{SeaOrmStore, Tx};
 use sea_orm::{ConnectionTrait, Statement};
 
 async fn pay(step: Step, once: AtMostOnce, State(service): State<Service>) -> Result<(), HandlerError> {
@@ -20,6 +20,24 @@ pub(crate) fn relay(service: &Service, mail: Mail) -> Result<Relay<SeaOrmStore>,
     service.relay_with(mail, |router| {
         router.on("shop.pay", pay).independent("shop.mail").independent("shop.pay")
     })
+}
+
+/// Only a first try has the token 1. Some of them fail, so that deliveries come between them.
+async fn ledger(batch: Batch<Step>, tx: Tx, State(service): State<Service>) -> Result<(), HandlerError> {
+    for (step, message) in batch.iter() {
+        service.record(tx.begin().await?, "ledger", &step.label).await?;
+        if message.fencing_token() == 1 {
+            service.record(tx.begin().await?, "first-try", &step.label).await?;
+            if step.label.ends_with('9') {
+                return Err(HandlerError::transient("on purpose"));
+            }
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn relay_with_batches(service: &Service) -> Result<Relay<SeaOrmStore>, Failure> {
+    service.relay_with(Mail::Send, |router| router.on_batch("shop.ledger", 3, ledger))
 }
 
 pub(crate) async fn write(service: &Service) -> Result<(), Failure> {

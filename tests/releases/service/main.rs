@@ -219,6 +219,8 @@ async fn main() -> Result<(), Failure> {
         "history-of-deliveries" => deliveries::write(&service).await?,
         #[cfg(feature = "deliveries")]
         "serve-deliveries" => service.serve(deliveries::relay(&service, Mail::Send)?).await?,
+        #[cfg(feature = "deliveries")]
+        "serve-batches" => service.serve(deliveries::relay_with_batches(&service)?).await?,
         _ => return Err(format!("unknown command {command}").into()),
     }
     Ok(())

@@ -1,14 +1,15 @@
 use outbox_core::{Batch, HandlerError, MessageContext, Relay, Router, RouterBuilder, State};
 use outbox_seaorm::{HandlerPool, SeaOrmStore, Tx};
 use outbox_tests::{
-    database::TestDatabase,
+    database::{TestDatabase, connect},
     events::{OrderPlaced, placed},
-    for_each_database,
+    for_each_database, for_each_server,
+    proxy::Proxy,
     running::Running,
     subject::append,
     wait::until,
 };
-use sea_orm::ConnectionTrait;
+use sea_orm::{ConnectionTrait, DatabaseConnection};
 use std::future::pending;
 
 for_each_database! {
@@ -18,6 +19,8 @@ for_each_database! {
     a_first_try_that_has_committed_by_itself_is_not_repeated,
     a_first_try_is_rolled_back_if_one_of_its_rows_has_lost_its_lease,
 }
+
+for_each_server!(a_first_try_whose_commit_has_no_answer_counts_once);
 
 #[derive(Clone, Copy)]
 enum Mistake {
@@ -52,6 +55,16 @@ async fn book(batch: Batch<OrderPlaced>, State(mistake): State<Mistake>, tx: Tx)
 
 /// Runs a new relay until the events are dispatched, and no delivery can be called.
 async fn deliver(database: &TestDatabase, orders: &[i32], mistake: Mistake, router: RouterBuilder) {
+    deliver_on(database, &database.db, orders, router.state(mistake)).await;
+}
+
+/// The same with another pool for the handler.
+async fn deliver_on(
+    database: &TestDatabase,
+    pool: &DatabaseConnection,
+    orders: &[i32],
+    router: RouterBuilder,
+) {
     for sql in [
         "CREATE TABLE IF NOT EXISTS booked (number INT, token INT)",
         "DELETE FROM booked",
@@ -64,7 +77,7 @@ async fn deliver(database: &TestDatabase, orders: &[i32], mistake: Mistake, rout
         &orders.iter().map(|order| placed(*order).with_ordering_key("one")).collect::<Vec<_>>(),
     )
     .await;
-    let router = router.state(HandlerPool::new(database.db.clone())).state(mistake);
+    let router = router.state(HandlerPool::new(pool.clone()));
     let router = router.on_batch("ledger.book", 10, book).build().unwrap();
     let running = Running::start(Relay::new(SeaOrmStore::new(database.db.clone()), router));
     until("all are dispatched", async || database.count("outbox WHERE status <> 'dispatched'").await == 0)
@@ -131,4 +144,24 @@ async fn a_first_try_is_rolled_back_if_one_of_its_rows_has_lost_its_lease(databa
     deliver(database, &[1, 20, 30], Mistake::LosesLease, Router::builder()).await;
     assert_booked_once(database, 3).await;
     assert_eq!(database.count("booked WHERE token = 1").await, 0);
+}
+
+/// Only the handler's pool goes through the proxy, so its first COMMIT is that of the first try, unless that was too slow.
+async fn a_first_try_whose_commit_has_no_answer_counts_once(database: &TestDatabase) {
+    let proxy = Proxy::before(&database.url).await;
+    let pool = connect(&proxy.url, 2).await;
+    let accept = async |_: OrderPlaced| Ok::<_, HandlerError>(());
+    // The commit is the mark, or stores only the progress.
+    let routers: [&dyn Fn() -> RouterBuilder; 2] =
+        [&Router::builder, &|| Router::builder().on("mail.send", accept).independent("mail.send")];
+    for router in routers {
+        let has_hit_a_first_try = async || {
+            proxy.lose_the_next_commits_answer();
+            deliver_on(database, &pool, &Vec::from_iter(0..15), router().state(Mistake::None)).await;
+            assert_booked_once(database, 15).await;
+            database.count("booked WHERE token = 1").await > 0
+        };
+        until("a first try has lost its answer", has_hit_a_first_try).await;
+        assert!(database.count("booked WHERE token = 1").await < 15, "the rest is handed over");
+    }
 }

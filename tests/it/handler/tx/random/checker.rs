@@ -40,9 +40,9 @@ impl Stored {
             orders.entry(owner).or_default().entry(call).or_default().insert(step);
         }
         let payload = if database.backend == Backend::Postgres { "CAST(payload AS text)" } else { "payload" };
-        let dead =
-            rows(&format!("SELECT {payload}, error_class, last_error FROM outbox WHERE status = 'dead'"))
-                .await;
+        let dead_of =
+            |table| format!("SELECT {payload}, error_class, last_error FROM {table} WHERE status = 'dead'");
+        let dead = rows(&["outbox", "outbox_deliveries"].map(dead_of).join(" UNION ALL ")).await;
         let events = rows("SELECT aggregate_id FROM outbox WHERE aggregate_type = 'order'").await;
         let plain = rows("SELECT order_id FROM effects").await;
         Self {

@@ -9,11 +9,11 @@ mod run;
 
 use super::{Effects, Fine, impatient};
 use outbox_core::{
-    Envelope, HandlerError, Relay, RelayConfig, RetryPolicy, Router, State, router::CircuitPolicy,
+    Batch, Envelope, HandlerError, Relay, RelayConfig, RetryPolicy, Router, State, router::CircuitPolicy,
 };
 use outbox_seaorm::{HandlerPool, SeaOrmStore, Tx};
 use outbox_tests::{
-    database::{Backend, TestDatabase, connect},
+    database::{TestDatabase, connect},
     events::{NoteTaken, OrderNumbered, OrderPlaced},
     for_each_database,
     running::Running,
@@ -23,25 +23,52 @@ use outbox_tests::{
 use program::Program;
 use run::{Calls, Written};
 use sea_orm::{ConnectionTrait, DatabaseConnection, TransactionTrait};
-use std::{collections::BTreeSet, ops::Range, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    ops::Range,
+    sync::{Arc, atomic::Ordering::SeqCst},
+    time::Duration,
+};
 use tokio::time::sleep;
 
-for_each_database!(random_handlers_harm_nothing_else);
+for_each_database!(random_handlers_harm_nothing_else, random_handlers_harm_nothing_else_in_first_tries);
 
-const SEEDS: u32 = 60;
-/// The seeds that share a relay and a pool.
-const ROUND: usize = 100;
 const GOOD_EVENTS_PER_SEED: u32 = 2;
 const POOL: u32 = 8;
 const TIME_LIMIT: Duration = Duration::from_millis(700);
 
-fn seeds() -> Range<u32> {
-    let Ok(seeds) = std::env::var("OUTBOX_TEST_TX_SEEDS") else { return 0..SEEDS };
-    let (first, end) = seeds.split_once("..").unwrap_or(("0", &seeds));
-    first.parse().unwrap()..end.parse().unwrap()
+/// How the handlers are registered.
+#[derive(Clone, Copy, PartialEq)]
+enum Kind {
+    Single,
+    /// A random handler gets batches of one event, so that each seed still has its own transaction.
+    Batches,
+}
+
+impl Kind {
+    fn seeds(self) -> Range<u32> {
+        let usual = if self == Self::Single { 0..60 } else { 60..80 };
+        let Ok(seeds) = std::env::var("OUTBOX_TEST_TX_SEEDS") else { return usual };
+        let (first, end) = seeds.split_once("..").unwrap_or(("0", &seeds));
+        first.parse().unwrap()..end.parse().unwrap()
+    }
+
+    /// The seeds that share a relay and a pool. After a first try has failed, its relay makes none for a while.
+    fn seeds_of_a_round(self) -> u32 {
+        if self == Self::Single { 100 } else { 5 }
+    }
 }
 
 async fn random_handlers_harm_nothing_else(database: &TestDatabase) {
+    assert_eq!(run_seeds(database, Kind::Single).await, 0);
+}
+
+async fn random_handlers_harm_nothing_else_in_first_tries(database: &TestDatabase) {
+    assert_ne!(run_seeds(database, Kind::Batches).await, 0);
+}
+
+/// Returns how many seeds had a first try.
+async fn run_seeds(database: &TestDatabase, kind: Kind) -> u32 {
     Effects::new(database).await.pool.close().await.unwrap();
     for sql in [
         "CREATE TABLE scratch (n INT)",
@@ -55,19 +82,23 @@ async fn random_handlers_harm_nothing_else(database: &TestDatabase) {
     if database.backend.has_concurrent_writers() {
         holder.execute_unprepared("UPDATE counters SET n = 1 WHERE id = 0").await.unwrap();
     }
-    for first in seeds().step_by(ROUND) {
-        let seeds = first..seeds().end.min(first + u32::try_from(ROUND).unwrap());
-        let violations = round(database, seeds).await;
+    let (all, mut first_tries) = (kind.seeds(), 0);
+    for first in all.clone().step_by(kind.seeds_of_a_round() as usize) {
+        let calls = Arc::new(Calls::new(database.backend));
+        let violations =
+            round(database, kind, first..all.end.min(first + kind.seeds_of_a_round()), &calls).await;
         assert!(violations.is_empty(), "{}", violations.join("\n"));
-        for table in ["effects", "orders", "outbox"] {
+        first_tries += calls.first_tries.load(SeqCst);
+        for table in ["effects", "orders", "outbox", "outbox_deliveries"] {
             database.db.execute_unprepared(&format!("DELETE FROM {table}")).await.unwrap();
         }
     }
     holder.rollback().await.unwrap();
+    first_tries
 }
 
 /// Returns the broken promises.
-async fn round(database: &TestDatabase, seeds: Range<u32>) -> Vec<String> {
+async fn round(database: &TestDatabase, kind: Kind, seeds: Range<u32>, calls: &Arc<Calls>) -> Vec<String> {
     let good = |seed| (seed * GOOD_EVENTS_PER_SEED..).take(GOOD_EVENTS_PER_SEED as usize);
     let events = seeds.clone().flat_map(|seed| {
         let good = good(seed).map(|number| Envelope::new(&NoteTaken { text: number.to_string() }).unwrap());
@@ -77,8 +108,8 @@ async fn round(database: &TestDatabase, seeds: Range<u32>) -> Vec<String> {
     });
     append(&database.db, &events.collect::<Vec<_>>()).await;
 
-    let (pool, calls) = (connect(&database.url, POOL).await, Arc::new(Calls::new(database.backend)));
-    let running = Running::start(relay(database.backend, &pool, &calls));
+    let pool = connect(&database.url, POOL).await;
+    let running = Running::start(relay(kind, &pool, calls));
     let (mut inserted, mut violations) = (BTreeSet::new(), Vec::new());
     tokio::select! {
         () = until_finished(database) => {}
@@ -90,7 +121,7 @@ async fn round(database: &TestDatabase, seeds: Range<u32>) -> Vec<String> {
     let stored = checker::Stored::read(database).await;
     violations.extend(stored.lost_writes(&inserted));
     violations.extend(seeds.clone().flat_map(good).filter_map(|number| stored.check_good(number)));
-    violations.extend(seeds.filter_map(|seed| stored.check_random(seed, &calls)));
+    violations.extend(seeds.filter_map(|seed| stored.check_random(seed, calls)));
     if violations.is_empty() {
         checker::until_no_session_is_left(database).await;
         pool.close().await.unwrap();
@@ -99,7 +130,9 @@ async fn round(database: &TestDatabase, seeds: Range<u32>) -> Vec<String> {
 }
 
 async fn until_finished(database: &TestDatabase) {
-    let unfinished = async || database.count("outbox WHERE finished_at IS NULL").await;
+    let both =
+        "(SELECT finished_at FROM outbox UNION ALL SELECT finished_at FROM outbox_deliveries) AS both_tables";
+    let unfinished = async || database.count(&format!("{both} WHERE finished_at IS NULL")).await;
     loop {
         let before = unfinished().await;
         if before == 0 {
@@ -109,17 +142,19 @@ async fn until_finished(database: &TestDatabase) {
     }
 }
 
-fn relay(backend: Backend, pool: &DatabaseConnection, calls: &Arc<Calls>) -> Relay<SeaOrmStore> {
-    let router = Router::builder()
-        .state(HandlerPool::new(pool.clone()))
-        .state(calls.clone())
-        .on("tests.random", random)
-        .timeout("tests.random", TIME_LIMIT)
-        .on("tests.good", good)
-        .on("tests.saved", async |_: OrderPlaced| Fine::Ok(()));
+fn relay(kind: Kind, pool: &DatabaseConnection, calls: &Arc<Calls>) -> Relay<SeaOrmStore> {
+    let router = Router::builder().state(HandlerPool::new(pool.clone())).state(calls.clone());
+    let router = match kind {
+        Kind::Single => router.on("tests.random", random).on("tests.good", good),
+        Kind::Batches => {
+            router.on_batch("tests.random", 1, random_batch).on_batch("tests.good", 10, good_batch)
+        }
+    };
+    let router =
+        router.timeout("tests.random", TIME_LIMIT).on("tests.saved", async |_: OrderPlaced| Fine::Ok(()));
     let config = RelayConfig {
         // Handlers that wait for SQLite's only writer would run out of time before their program begins.
-        concurrency: if backend.has_concurrent_writers() { 6 } else { 1 },
+        concurrency: if calls.backend.has_concurrent_writers() { 6 } else { 1 },
         retry: RetryPolicy { max_attempts: 1_000, ..impatient().retry },
         circuit: CircuitPolicy { failures: 1_000, ..CircuitPolicy::default() },
         ..impatient()
@@ -128,8 +163,26 @@ fn relay(backend: Backend, pool: &DatabaseConnection, calls: &Arc<Calls>) -> Rel
 }
 
 async fn good(event: NoteTaken, tx: Tx, State(calls): State<Arc<Calls>>) -> Fine {
+    behave(&event, &tx, &calls).await
+}
+
+async fn good_batch(batch: Batch<NoteTaken>, tx: Tx, State(calls): State<Arc<Calls>>) -> Fine {
+    for (event, _) in batch.iter() {
+        behave(event, &tx, &calls).await?;
+    }
+    Ok(())
+}
+
+async fn behave(event: &NoteTaken, tx: &Tx, calls: &Calls) -> Fine {
     let name = Written { owner: format!("good{}", event.text), call: calls.next(), step: 0 };
     run::behave(tx.begin().await?, name).await.map(drop).map_err(HandlerError::from)
+}
+
+async fn random_batch(batch: Batch<OrderNumbered>, tx: Tx, State(calls): State<Arc<Calls>>) -> Fine {
+    let (event, message) = &batch[0];
+    // A delivery goes on with the tokens of its event.
+    calls.first_tries.fetch_add(u32::from(message.fencing_token() == 1), SeqCst);
+    calls.call(event.number, &tx).await
 }
 
 async fn random(event: OrderNumbered, tx: Tx, State(calls): State<Arc<Calls>>) -> Fine {

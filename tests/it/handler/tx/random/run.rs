@@ -48,6 +48,7 @@ pub(super) struct Writes {
 pub(super) struct Calls {
     pub(super) backend: Backend,
     count: AtomicU32,
+    pub(super) first_tries: AtomicU32,
     /// The seeds whose program has begun.
     begun: Mutex<BTreeSet<u32>>,
     /// The calls that have returned `Ok`, with their seeds.
@@ -56,7 +57,13 @@ pub(super) struct Calls {
 
 impl Calls {
     pub(super) fn new(backend: Backend) -> Self {
-        Self { backend, count: 0.into(), begun: Mutex::default(), succeeded: Mutex::default() }
+        Self {
+            backend,
+            count: 0.into(),
+            first_tries: 0.into(),
+            begun: Mutex::default(),
+            succeeded: Mutex::default(),
+        }
     }
 
     pub(super) fn next(&self) -> u32 {
