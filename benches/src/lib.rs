@@ -3,6 +3,7 @@
 // Benchmarks may panic.
 #![allow(clippy::missing_panics_doc)]
 
+pub mod bare;
 pub mod own;
 pub mod peers;
 pub mod proxy;

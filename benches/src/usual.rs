@@ -10,8 +10,8 @@ use outbox_seaorm::{
 };
 use schemars::JsonSchema;
 use sea_orm::{
-    ConnectOptions, ConnectionTrait, Database, DatabaseConnection, DbBackend, EntityTrait, PaginatorTrait,
-    Schema, Statement, TransactionTrait,
+    ConnectOptions, ConnectionTrait, Database, DatabaseConnection, DbBackend, DbErr, EntityTrait,
+    PaginatorTrait, Schema, Statement, TransactionTrait,
 };
 use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
@@ -36,8 +36,8 @@ mod effect {
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
 #[outbox(name = "bench.order-changed", version = 1, ordering = none)]
-struct OrderChanged {
-    order_id: i64,
+pub(crate) struct OrderChanged {
+    pub(crate) order_id: i64,
     note: String,
 }
 
@@ -66,7 +66,7 @@ pub async fn run(url: &str, usual: Usual, is_shared: bool) {
     }
 }
 
-async fn store_backlog(db: &DatabaseConnection, usual: Usual) {
+pub(crate) async fn store_backlog(db: &DatabaseConnection, usual: Usual) {
     let backend = db.get_database_backend();
     if backend == DbBackend::Sqlite {
         db.execute_unprepared("PRAGMA journal_mode = WAL").await.expect("a write-ahead log");
@@ -87,14 +87,17 @@ async fn store_backlog(db: &DatabaseConnection, usual: Usual) {
 
 /// Sends the same statements as the handlers of the other libraries.
 #[derive(Clone)]
-struct Writer {
-    sink: Arc<Sink>,
-    calls: Calls,
+pub(crate) struct Writer {
+    pub(crate) sink: Arc<Sink>,
+    pub(crate) calls: Calls,
 }
 
 impl Writer {
     async fn write(self, tx: Tx, orders: Vec<i64>) -> Result<(), HandlerError> {
-        let tx = tx.begin().await?;
+        Ok(self.insert(tx.begin().await?, &orders).await?)
+    }
+
+    pub(crate) async fn insert(&self, tx: &impl ConnectionTrait, orders: &[i64]) -> Result<(), DbErr> {
         let backend = tx.get_database_backend();
         for part in orders.chunks(self.calls.of_an_insert()) {
             let sql = match backend {

@@ -1,7 +1,7 @@
 //! Runs this library or the raw statements as a compared program.
 
 use outbox_benches::{
-    Backlog, connect, drain, fill_plainly,
+    Backlog, bare, connect, drain, fill_plainly,
     own::{self, Saved},
     peers::{
         ATTEMPTS, BACKOFF, Command, LEASE, Load, POOL, PRODUCERS, Sink, Times, Trouble, answer, command,
@@ -30,6 +30,7 @@ pub(crate) async fn run(subject: &str, url: &str, arguments: &[String]) {
     let command = command(arguments);
     let rows = usize::try_from(command.events()).expect("a number of rows");
     match command {
+        Command::Usual(work) if subject == "raw" => bare::run(&db, work).await,
         Command::Usual(work) => usual::run(url, work, subject != "apart").await,
         Command::Enqueue(n, events) if subject == "unchecked" => {
             let mut options = ConnectOptions::new(url);

@@ -149,13 +149,14 @@ impl Subject {
             subject.with_arguments(&arguments, rows, more)
         };
         let (own, release) = (Self::own("this library", "ours", &[], 0), Self::release());
+        let raw = Self::own("raw statements", "raw", &[], 0);
         let few = rows / if keys == 1 { 30 } else { 8 };
-        let mut all = vec![with(&release, "single", few), with(&own, "single", few)];
+        let mut all = [&raw, &release, &own].map(|subject| with(subject, "single", few)).to_vec();
         for peer in peers {
             all.push(with(peer, "single", if peer.name.starts_with("obix") { rows / 100 } else { few }));
         }
         for (calls, rows) in [("loop", few * 2), ("batch", rows)] {
-            let subjects = [&release, &own].into_iter().chain(peers.last());
+            let subjects = [&raw, &release, &own].into_iter().chain(peers.last());
             all.extend(subjects.map(|subject| with(subject, calls, rows)));
         }
         all.push(with(&Self::own("this library, two pools", "apart", &[], 0), "batch", rows));
