@@ -122,8 +122,8 @@ pub(crate) const COSTLY_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 pub(crate) const FIRST_TRY: Duration = SECOND;
 /// How many rounds of first tries run at once. Further rows wait, which makes their batches larger.
 pub(crate) const MAX_ROUNDS: usize = 4;
-/// After a call that has failed, the handler gets deliveries instead of first tries, until none of them has failed or taken this
-/// long for [`TROUBLE_LASTS`].
+/// After a call that has failed or taken this long, the handler gets deliveries instead, at least for [`TROUBLE_LASTS`]. A first try
+/// of events without another handler can take longer.
 pub(crate) const SLOW_CALL: Duration = Duration::from_millis(500);
 pub(crate) const TROUBLE_LASTS: Duration = Duration::from_secs(10);
 /// So many claimed rows of a key are published at once, at least, if the broker keeps their order.

@@ -14,7 +14,7 @@ use crate::{
     raise::trace,
     router::{Entry, patience::PatienceLeft},
     row::{ClaimedRow, ErrorClass, Failure},
-    store::OutboxStore,
+    store::{OutboxStore, delivery::Table},
     tuning::SLOW_CALL,
 };
 use std::{
@@ -100,9 +100,9 @@ async fn call<S: OutboxStore>(
     let outcomes = invoke(shared, handler, &mut ticket, rows).await;
     let took = started.elapsed();
     if entry.gets_first_tries {
-        let is_quick = first.work.is_first_try || took < SLOW_CALL;
+        let is_quick = took < SLOW_CALL || (first.work.is_first_try && has_one_reader(shared, &first));
         let is_good = is_quick && outcomes.first().is_some_and(|(_, result)| result.is_ok());
-        if is_good { gate.trouble.note_good_call() } else { gate.trouble.begin() }
+        if is_good { gate.trouble.note_good_call() } else { gate.trouble.begin(&entry.id) }
     }
     for (owned, result) in outcomes {
         let (class, row) =
@@ -111,6 +111,13 @@ async fn call<S: OutboxStore>(
         report(shared, handler, &ticket, owned, result);
     }
     Some(())
+}
+
+/// Whether no other handler waits for the keys of such rows. Then a first try may take its whole time, as it does if it has to wait
+/// for a connection.
+fn has_one_reader<S>(shared: &Shared<S>, row: &Row) -> bool {
+    let routes = shared.router.routes_in(Table::Outbox);
+    routes.of_message(&row.work.claimed.envelope).is_some_and(|route| routes.readers(route).len() == 1)
 }
 
 /// Whether a failure of the call can't be blamed on one row.

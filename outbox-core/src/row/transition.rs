@@ -215,9 +215,12 @@ impl AttemptOutcome {
         self.last_error.as_ref().is_some_and(|(class, _)| *class != ErrorClass::Paused)
     }
 
-    /// The reason for logs and observers. An attempt without an error belongs to a row that was rejected earlier.
+    /// The reason for logs and observers. An attempt without an error belongs to a row that was rejected earlier, or whose first try
+    /// was uncertain.
     pub(crate) fn why(&self) -> (Option<ErrorClass>, &str) {
-        let earlier = (None, "rejected in an earlier attempt");
+        let uncertain = self.failed.iter().find(|failed| failed.class == ErrorClass::Uncertain);
+        let earlier = uncertain
+            .map_or((None, "rejected in an earlier attempt"), |failed| (Some(failed.class), &*failed.error));
         self.last_error.as_ref().map_or(earlier, |(class, error)| (Some(*class), error))
     }
 }
@@ -256,9 +259,23 @@ pub fn decide(row: &ClaimedRow, reports: &[HandlerReport], policy: &RetryPolicy,
         Transition::Wait { delay: in_time(delay), outcome }
     } else if all_done {
         Transition::Dispatched
+    } else if reports.is_empty() && row.id.is_delivery() {
+        Transition::Dead(after_uncertain_try(outcome, row))
     } else {
         Transition::Dead(outcome)
     }
+}
+
+/// Only an [uncertain](Transition::Uncertain) first try leaves a delivery that is refused before its first call. This adds it to the
+/// history. The row keeps its last error, which is that of the handler.
+fn after_uncertain_try(outcome: AttemptOutcome, row: &ClaimedRow) -> AttemptOutcome {
+    let refused = row.progress.iter().filter(|(_, state)| **state == HandlerState::Refused);
+    let failed = refused.map(|(handler, _)| FailedAttempt {
+        handler: Some(handler.clone()),
+        class: ErrorClass::Uncertain,
+        error: "the first try may have had its effect; the dead letter has its error".to_owned(),
+    });
+    AttemptOutcome { failed: failed.collect(), ..outcome }
 }
 
 /// Decides the end of a row that was running in too many crashes. `unfinished` are its calls that mustn't repeat.

@@ -128,11 +128,7 @@ pub(super) async fn announce(store: &SeaOrmStore, announcement: &Announcement<'_
         } else {
             entries.write(&store.db).await?;
         }
-        // No one reads expired announcements, so a start doesn't wait for this.
-        if !announcement.is_new {
-            store.write(FORGET, &store.now(), false).await?;
-        }
-        Ok(())
+        store.write(FORGET, &store.now(), false).await.map(drop)
     };
     written.await.map_err(|error| store_error("announce the relay", error))
 }

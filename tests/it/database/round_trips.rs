@@ -133,7 +133,7 @@ async fn a_start_needs_few_requests_besides_pings_on_postgres() {
     let pings = wire.pings();
     let (requests, ()) = requests_of(&wire, &db, start_and_stop()).await;
     let (pings, of_the_stop) = (wire.pings() - pings, 1);
-    assert_eq!(requests - pings - of_the_stop, 18, "{requests} requests, of which {pings} are pings");
+    assert_eq!(requests - pings - of_the_stop, 19, "{requests} requests, of which {pings} are pings");
     assert_eq!(database.count("outbox_control WHERE kind IN ('registry', 'queue')").await, 2);
     database.drop().await;
 }

@@ -21,7 +21,10 @@ use std::{
     },
     time::Duration,
 };
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::mpsc::unbounded_channel,
+    time::{Instant, sleep, timeout},
+};
 
 const BOOK: &str = "ledger.book";
 const INDEX: &str = "search.index";
@@ -313,6 +316,20 @@ async fn an_uncertain_first_try_is_not_repeated_and_blocks_only_its_handler() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_dead_letter_of_an_uncertain_first_try_is_reported_with_its_class_and_handler() {
+    let (ledger, (sender, mut letters)) = (Ledger::whose_try(Fate::IsUncertain), unbounded_channel());
+    ledger.append(0..1, 1);
+    let relay = relay(&ledger.store, "shop", ledger.add_to(Router::builder()))
+        .on_dead_letter(move |letter| sender.send((letter.class, letter.handler.clone())).unwrap());
+    let relay = Running::start(relay);
+    let letter = timeout(Duration::from_mins(1), letters.recv()).await.unwrap().unwrap();
+    relay.stop().await;
+    assert_eq!((letter.0, letter.1.as_deref()), (ErrorClass::Uncertain, Some(BOOK)));
+    let (class, error) = ledger.store.deliveries()[0].last_error.clone().unwrap();
+    assert!(class == ErrorClass::Uncertain && error.contains("no answer of the bank"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_batch_commits_once_while_another_handler_retries_and_is_replayed() {
     let (ledger, log) = (Ledger::new(|_, _| Fate::Succeeds), Log::default());
     log.set(INDEX, Behaviour::Fail);
@@ -350,15 +367,17 @@ async fn a_slow_handler_is_cancelled_once_and_gets_first_tries_again_when_it_is_
 
 /// A call can need most of its second only because it has waited for a connection.
 #[tokio::test(start_paused = true)]
-async fn first_tries_go_on_as_long_as_they_succeed() {
-    let ledger = Ledger::new(|_, _| Fate::Takes(Duration::from_millis(900)));
-    let relay = ledger.run(Router::builder()).await;
-    for number in 0..3 {
-        ledger.append(number..number + 1, 1);
-        ledger.assert_booked(0..number + 1, 1).await;
+async fn slow_first_tries_go_on_unless_another_handler_waits_for_them() {
+    for (others, tries) in [(&[][..], 3), (&[INDEX], 1)] {
+        let ledger = Ledger::new(|_, _| Fate::Takes(Duration::from_millis(900)));
+        let relay = ledger.run(Log::default().router(others)).await;
+        for number in 0..3 {
+            ledger.append(number..number + 1, 1);
+            ledger.assert_booked(0..number + 1, 1).await;
+        }
+        relay.stop().await;
+        assert_eq!(ledger.tries().len(), tries, "{others:?}");
     }
-    relay.stop().await;
-    assert_eq!(ledger.tries(), [[0], [1], [2]]);
 }
 
 #[tokio::test(start_paused = true)]

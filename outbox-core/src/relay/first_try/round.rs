@@ -150,7 +150,7 @@ impl<S: OutboxStore> Round<S> {
             _ => Tried::Failed { may_be_marked: results.dispatch.is_some() },
         };
         if matches!(tried, Tried::Uncertain(_) | Tried::Failed { .. }) {
-            self.shared.gates.get(*handler).trouble.begin();
+            self.shared.gates.get(*handler).trouble.begin(&self.shared.router.entry(*handler).id);
         }
         Outcome { place: *place, handler: *handler, tried }
     }

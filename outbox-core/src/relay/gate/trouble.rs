@@ -1,4 +1,4 @@
-//! Remembers that calls of a handler have failed lately, or that its deliveries were slow. Such a handler gets no first tries.
+//! Remembers that calls of a handler have failed or were slow lately. Such a handler gets no first tries.
 
 use crate::tuning::TROUBLE_LASTS;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -17,8 +17,14 @@ impl Trouble {
         self.lock().is_some()
     }
 
-    pub(in crate::relay) fn begin(&self) {
-        *self.lock() = Some(Instant::now());
+    pub(in crate::relay) fn begin(&self, handler: &str) {
+        let is_new = self.lock().replace(Instant::now()).is_none();
+        if is_new {
+            tracing::info!(
+                handler,
+                "a call has failed, was slow or couldn't begin in time, so the handler gets deliveries instead of first tries"
+            );
+        }
     }
 
     /// Only a good call ends it. If time alone did, a slow handler with few events would be cancelled for each of them.
