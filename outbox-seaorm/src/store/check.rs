@@ -55,7 +55,7 @@ async fn name_the_table(store: &SeaOrmStore) -> Result<(), StoreError> {
 pub(super) struct SetupState {
     /// A relay could start, so the slow checks are done.
     has_passed: AtomicBool,
-    has_warned: AtomicBool,
+    are_risks_logged: AtomicBool,
     has_wrong_ids: AtomicBool,
 }
 
@@ -91,7 +91,7 @@ pub(super) async fn check_setup(store: &SeaOrmStore) -> Result<(), StoreError> {
 
 /// Runs the checks that can't keep a relay from starting, unless they have run.
 pub(super) async fn warn_of_setup(store: &SeaOrmStore) {
-    if store.setup.has_warned.load(Ordering::Relaxed) {
+    if store.setup.are_risks_logged.load(Ordering::Relaxed) {
         return;
     }
     let site = store.site();
@@ -103,7 +103,7 @@ pub(super) async fn warn_of_setup(store: &SeaOrmStore) {
     ];
     // Claims report a database that can't be reached.
     if let Ok(problems) = found(results)
-        && !store.setup.has_warned.swap(true, Ordering::Relaxed)
+        && !store.setup.are_risks_logged.swap(true, Ordering::Relaxed)
     {
         log_risks(&problems);
     }

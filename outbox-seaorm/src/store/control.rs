@@ -91,12 +91,13 @@ impl<'a> Entries<'a> {
         self.add("version", "relays", &json!(MessageId::new().as_uuid().as_u64_pair().1 % 1_000_000_000));
     }
 
-    pub(super) async fn write(self, db: &impl ConnectionTrait) -> Result<(), DbErr> {
+    /// `None` if there is no row.
+    pub(super) fn statement(self) -> Option<Statement> {
         if self.rows.is_empty() {
-            return Ok(());
+            return None;
         }
         let entries = Param::Each("(:kind, :name, {json :value}, :now, :expires_at)", self.rows);
-        self.store.execute(db, WRITE, &Params::default().with("entries", entries)).await.map(drop)
+        Some(self.store.statement(WRITE, &Params::default().with("entries", entries)))
     }
 }
 
@@ -119,18 +120,21 @@ pub(super) async fn announce(store: &SeaOrmStore, announcement: &Announcement<'_
         }
     }
     entries.add_expiring("relay", announcement.relay, &value, store.later(announcement.lasts));
-    let written = async {
-        // Not a brief transaction, because a start has to outwait a relay that has vanished while it changed the registry.
-        if store.needs_transactions() {
-            let tx = store.begin().await?;
-            entries.write(&tx).await?;
-            tx.commit().await?;
-        } else {
-            entries.write(&store.db).await?;
-        }
-        store.write(FORGET, &store.now(), false).await.map(drop)
-    };
-    written.await.map_err(|error| store_error("announce the relay", error))
+    // Apart, because two relays that have locked their own rows would wait for each other's.
+    for statement in entries.statement().into_iter().chain([store.statement(FORGET, &store.now())]) {
+        write_patiently(store, statement).await.map_err(|error| store_error("announce the relay", error))?;
+    }
+    Ok(())
+}
+
+/// Commits one statement. It waits for locks, because a start has to outwait a relay that has vanished in a transaction.
+async fn write_patiently(store: &SeaOrmStore, statement: Statement) -> Result<(), DbErr> {
+    if !store.needs_transactions() {
+        return store.db.execute_raw(statement).await.map(drop);
+    }
+    let tx = store.begin().await?;
+    tx.execute_raw(statement).await?;
+    tx.commit().await
 }
 
 pub(super) async fn read(store: &SeaOrmStore) -> Result<Control, StoreError> {

@@ -79,7 +79,10 @@ async fn write(
     if has_moved || control.queues != stored.queues || !control.registry.has_rules_of(&stored.registry) {
         entries.add_version();
     }
-    entries.write(tx).await
+    if let Some(statement) = entries.statement() {
+        tx.execute_raw(statement).await?;
+    }
+    Ok(())
 }
 
 /// Returns up to `limit` unfinished deliveries and as many dead ones, with their keys.

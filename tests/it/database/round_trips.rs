@@ -129,9 +129,9 @@ async fn a_start_needs_few_requests_besides_pings_on_postgres() {
         let relay = Relay::new(SeaOrmStore::new(db.clone()), router.build().unwrap());
         relay.with_config(config).run(async {}).await.unwrap();
     };
-    requests_of(&wire, &db, start_and_stop()).await;
+    requests_of(&wire, &db, Box::pin(start_and_stop())).await;
     let pings = wire.pings();
-    let (requests, ()) = requests_of(&wire, &db, start_and_stop()).await;
+    let (requests, ()) = requests_of(&wire, &db, Box::pin(start_and_stop())).await;
     let (pings, of_the_stop) = (wire.pings() - pings, 1);
     assert_eq!(requests - pings - of_the_stop, 19, "{requests} requests, of which {pings} are pings");
     assert_eq!(database.count("outbox_control WHERE kind IN ('registry', 'queue')").await, 2);

@@ -24,7 +24,7 @@ pub(crate) fn relay(service: &Service, mail: Mail) -> Result<Relay<SeaOrmStore>,
 
 /// Only a first try has the token 1. Some of them fail, so that deliveries come between them.
 async fn ledger(batch: Batch<Step>, tx: Tx, State(service): State<Service>) -> Result<(), HandlerError> {
-    for (step, message) in batch.iter() {
+    for (step, message) in &batch {
         service.record(tx.begin().await?, "ledger", &step.label).await?;
         if message.fencing_token() == 1 {
             service.record(tx.begin().await?, "first-try", &step.label).await?;

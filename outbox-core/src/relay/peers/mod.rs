@@ -59,7 +59,7 @@ impl<S: OutboxStore> Peers<S> {
         self.known().plan.clone()
     }
 
-    /// Makes the handlers of a relay that starts known to the others. `before` was read just now.
+    /// Makes the handlers of a relay that starts known to the others. `before` is from the checks of its start.
     pub(super) async fn join(&self, before: &Control) -> Result<(), RelayError> {
         if self.shares_tables(before) {
             return Err(RelayError::SharedTables);

@@ -159,7 +159,7 @@ async fn a_first_try_whose_commit_has_no_answer_counts_once(database: &TestDatab
     for router in routers {
         let has_hit_a_first_try = async || {
             proxy.lose_the_next_commits_answer();
-            deliver_on(database, &pool, &Vec::from_iter(0..15), router().state(Mistake::None)).await;
+            deliver_on(database, &pool, &(0..15).collect::<Vec<_>>(), router().state(Mistake::None)).await;
             assert_booked_once(database, 15).await;
             database.count("booked WHERE token = 1").await > 0
         };

@@ -167,7 +167,7 @@ async fn good(event: NoteTaken, tx: Tx, State(calls): State<Arc<Calls>>) -> Fine
 }
 
 async fn good_batch(batch: Batch<NoteTaken>, tx: Tx, State(calls): State<Arc<Calls>>) -> Fine {
-    for (event, _) in batch.iter() {
+    for (event, _) in &batch {
         behave(event, &tx, &calls).await?;
     }
     Ok(())
