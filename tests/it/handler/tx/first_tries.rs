@@ -137,7 +137,7 @@ async fn a_first_try_that_has_committed_by_itself_is_not_repeated(database: &Tes
         database.count("outbox_deliveries WHERE status = 'dead' AND error_class = 'uncertain'").await,
         1
     );
-    let history = "outbox_delivery_attempts WHERE error_class = 'uncertain' AND handler = 'ledger.book'";
+    let history = "outbox_delivery_attempts WHERE error_class = 'uncertain' AND handler_id = 'ledger.book'";
     assert_eq!(database.count(history).await, 1);
 }
 
