@@ -69,7 +69,10 @@ async fn a_consumer_does_not_start_on_the_tables_of_its_own_service() {
     let relay = Running::start(Relay::new(store.clone(), router()).with_config(fast()));
     until("the relay runs", || async { !store.control(None).await.unwrap().relays.is_empty() }).await;
     let other = Router::builder().on("tests.other", ignore).build().unwrap();
-    let consumer = Consumer::new(broker.subscribe("mail", "orders"), store.clone(), other);
+    // Without a program, it would register nothing anyway.
+    let config = outbox_core::RelayConfig { program: "shop".to_owned(), ..fast() };
+    let consumer = Consumer::new(broker.subscribe("mail", "orders"), store.clone(), other)
+        .relay(|relay| relay.with_config(config));
     let run = timeout(TIMEOUT, consumer.run(std::future::pending())).await.expect("it doesn't start");
     let error = run.unwrap_err().to_string();
     assert!(error.contains("on the same tables") && error.contains("in_"), "{error}");
