@@ -1,4 +1,4 @@
-//! The usual workload with only the statements that it needs on PostgreSQL. Its rate is the limit for a relay with these tables.
+//! The usual workload with only the statements that it needs on PostgreSQL. Its rate shows roughly what a relay could reach.
 //!
 //! It sends the store's claim, and for each commit the handler's INSERTs and the mark. It has no start, no time limits, no
 //! protection of the handler's transaction, and no look at deliveries.
@@ -16,7 +16,7 @@ use sea_orm::{ConnectionTrait, DatabaseConnection, TransactionTrait};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, task::JoinSet};
 
-/// Half of the keys, so that the next claim runs beside the calls. Half or twice as many rows give the same rate.
+/// The rows of a claim. They cover half of the 1,000 keys, so the next claim can run while these rows are handled.
 const CLAIM: u32 = 500;
 
 /// Stores a backlog, and measures how long the statements need for it.

@@ -266,8 +266,8 @@ pub fn decide(row: &ClaimedRow, reports: &[HandlerReport], policy: &RetryPolicy,
     }
 }
 
-/// Only an [uncertain](Transition::Uncertain) first try leaves a delivery that is refused before its first call. This adds it to the
-/// history. The row keeps its last error, which is that of the handler.
+/// Only an [uncertain](Transition::Uncertain) first try leaves a delivery that is refused before its first call. This adds that try to
+/// the history. The row's last error stays, because it has the handler's own text.
 fn after_uncertain_try(outcome: AttemptOutcome, row: &ClaimedRow) -> AttemptOutcome {
     let refused = row.progress.iter().filter(|(_, state)| **state == HandlerState::Refused);
     let failed = refused.map(|(handler, _)| FailedAttempt {

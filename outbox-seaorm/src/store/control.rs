@@ -91,7 +91,7 @@ impl<'a> Entries<'a> {
         self.add("version", "relays", &json!(MessageId::new().as_uuid().as_u64_pair().1 % 1_000_000_000));
     }
 
-    /// `None` if there is no row.
+    /// Returns the statement that writes the rows, or `None` if no row was added.
     pub(super) fn statement(self) -> Option<Statement> {
         if self.rows.is_empty() {
             return None;

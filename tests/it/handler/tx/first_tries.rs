@@ -148,7 +148,8 @@ async fn a_first_try_is_rolled_back_if_one_of_its_rows_has_lost_its_lease(databa
     assert_eq!(database.count("booked WHERE token = 1").await, 0);
 }
 
-/// Only the handler's pool goes through the proxy, so its first COMMIT is that of the first try, unless that was too slow.
+/// Only the handler's pool goes through the proxy, so the first COMMIT there belongs to a first try. On a slow machine that try can
+/// run out of time, and then the test repeats it with new events.
 async fn a_first_try_whose_commit_has_no_answer_counts_once(database: &TestDatabase) {
     let proxy = Proxy::before(&database.url).await;
     let pool = connect(&proxy.url, 2).await;
