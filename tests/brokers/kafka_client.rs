@@ -29,8 +29,11 @@ async fn grow(broker: &KafkaBroker, topic: &str) {
     broker.admin().create_partitions(&more, &AdminOptions::new()).await.unwrap().remove(0).unwrap();
     let client: BaseConsumer =
         ClientConfig::new().set("bootstrap.servers", KafkaBroker::url()).create().unwrap();
-    let is_served =
-        async || (0..12).all(|partition| client.fetch_watermarks(topic, partition, TIMEOUT).is_ok());
+    // The broker can name the old partitions for a moment, and `fetch_watermarks` would keep that answer for minutes.
+    let is_served = async || {
+        client.fetch_metadata(Some(topic), TIMEOUT).is_ok()
+            && (0..12).all(|partition| client.fetch_watermarks(topic, partition, TIMEOUT).is_ok())
+    };
     until("the broker serves the new partitions", is_served).await;
 }
 

@@ -39,7 +39,12 @@ impl KafkaBroker {
         })
         .await;
         let client: BaseConsumer = self.config.create().unwrap();
-        let is_served = async || client.fetch_watermarks(topic.name, 0, Duration::from_secs(2)).is_ok();
+        // `fetch_watermarks` alone would keep the metadata from before the broker knew the topic.
+        let is_served = async || {
+            client.fetch_metadata(Some(topic.name), TIMEOUT).is_ok()
+                && (0..partitions)
+                    .all(|each| client.fetch_watermarks(topic.name, each, Duration::from_secs(2)).is_ok())
+        };
         until("the broker serves the topic", is_served).await;
     }
 }
