@@ -25,6 +25,12 @@ fn a_search_tries_the_deliveries_of_the_newest_events_first() {
     assert_promises(3_888..3_889);
 }
 
+/// One relay makes the rows of a tenant due twice within a second. Both times, a relay whose circuit is still open claims them.
+#[test]
+fn rows_that_are_made_due_during_a_plan_of_comebacks_get_a_new_plan() {
+    assert_promises(71_987..71_988);
+}
+
 fn assert_promises(seeds: Range<u64>) {
     for seed in seeds {
         if let Some(scenario) = shrink(seed) {

@@ -5,7 +5,7 @@
 
 use crate::{
     router::CircuitPolicy,
-    row::ClaimedRow,
+    row::{ClaimedRow, RowId},
     tuning::{MAX_CIRCUIT_WAIT, PATIENCE},
 };
 use std::{
@@ -53,8 +53,17 @@ pub(super) struct Circuit {
 #[derive(Debug)]
 struct Comebacks {
     planned_at: Instant,
+    /// The row that is to come back for the next probe.
+    first: RowId,
     last: Instant,
     step: Duration,
+}
+
+impl Comebacks {
+    /// If the first row is here again, the others may have been made due too, and none is left for the next probe.
+    fn holds_for(&self, row: RowId) -> bool {
+        self.planned_at.elapsed() < PATIENCE && row != self.first
+    }
 }
 
 impl Circuit {
@@ -117,12 +126,13 @@ impl Circuit {
     /// Chooses how long a row waits.
     pub(super) fn comeback(&mut self, row: &ClaimedRow) -> Duration {
         let (now, until_due) = (Instant::now(), self.until_due());
-        if let Some(plan) = self.comebacks.as_mut().filter(|plan| plan.planned_at.elapsed() < PATIENCE) {
+        if let Some(plan) = self.comebacks.as_mut().filter(|plan| plan.holds_for(row.id)) {
             plan.step = plan.step.saturating_mul(2).min(self.policy.cap);
             plan.last = (plan.last + shortest(plan.step)).min(now + MAX_CIRCUIT_WAIT);
             return plan.last.saturating_duration_since(now).max(until_due);
         }
-        self.comebacks = Some(Comebacks { planned_at: now, last: now + until_due, step: self.pause });
+        self.comebacks =
+            Some(Comebacks { planned_at: now, first: row.id, last: now + until_due, step: self.pause });
         // Of the rows that come back for a probe, a random one is first, so that a row which always fails isn't every probe.
         // Rows that have used attempts can be the reason themselves, and come after the others.
         let lateness = fastrand::f64() + if row.attempts > 1 { 1.0 } else { 0.0 };

@@ -387,7 +387,7 @@ impl Gate {
                 if breaker.succeeded(&call) {
                     retries.request(earlier);
                 } else if has_come_back(row) {
-                    retries.guess(|| tenants.is_any_down());
+                    retries.has_hint = true;
                 }
             }
             Err(failure) => {
@@ -458,7 +458,8 @@ impl Gate {
     /// Whether rows wait for the handler, and are to be made due now.
     pub(super) fn has_early_retry(&self) -> bool {
         let is_callable = self.is_callable();
-        let State { retries, tenants, paused_headers, .. } = &*self.lock();
+        let State { retries, tenants, paused_headers, .. } = &mut *self.lock();
+        retries.guess(|| tenants.is_any_down());
         let is_costly =
             || retries.in_vain >= self.policy.failures || tenants.is_any_down() || !paused_headers.is_empty();
         is_callable && retries.is_due(is_costly)

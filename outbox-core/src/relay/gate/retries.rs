@@ -15,6 +15,9 @@ pub(in crate::relay) struct EarlyRetry {
 pub(super) struct EarlyRetries {
     requested: Option<EarlyRetry>,
     made_at: Option<Instant>,
+    /// Whether a row that had come back has succeeded since the last one. Others may wait for the same reason, also if another
+    /// relay has turned them away.
+    pub(super) has_hint: bool,
     guessed_at: Option<Instant>,
     /// The rows that have come back since the last one and have failed again, although the handler worked.
     pub(super) in_vain: u32,
@@ -31,10 +34,11 @@ impl EarlyRetries {
         self.request(Some(Instant::now()));
     }
 
-    /// A row that had come back has succeeded. Others may wait for the same reason, also if another relay has turned them away.
+    /// Makes a request of a hint, but seldom. A hint that comes too early is kept, because its row may have been the only one that
+    /// was to come back soon.
     pub(super) fn guess(&mut self, is_any_tenant_down: impl FnOnce() -> bool) {
         let elapsed = self.guessed_at.map_or(Duration::MAX, |at| at.elapsed());
-        if elapsed >= LINGER || (elapsed >= DESTINATION_WAIT && !is_any_tenant_down()) {
+        if self.has_hint && (elapsed >= LINGER || (elapsed >= DESTINATION_WAIT && !is_any_tenant_down())) {
             self.guessed_at = Some(Instant::now());
             self.request(Some(Instant::now()));
         }
@@ -47,7 +51,29 @@ impl EarlyRetries {
     }
 
     pub(super) fn take(&mut self) -> Option<EarlyRetry> {
-        (self.made_at, self.in_vain) = (Some(Instant::now()), 0);
+        (self.made_at, self.in_vain, self.has_hint) = (Some(Instant::now()), 0, false);
         self.requested.take()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn guesses(retries: &mut EarlyRetries) -> bool {
+        retries.guess(|| false);
+        retries.is_due(|| false) && retries.take().is_some()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_hint_that_comes_too_early_is_followed_later_and_once() {
+        let mut retries = EarlyRetries { has_hint: true, ..EarlyRetries::default() };
+        assert!(guesses(&mut retries));
+        retries.has_hint = true;
+        assert!(!guesses(&mut retries));
+        tokio::time::advance(DESTINATION_WAIT).await;
+        assert!(guesses(&mut retries));
+        tokio::time::advance(LINGER).await;
+        assert!(!guesses(&mut retries));
     }
 }
