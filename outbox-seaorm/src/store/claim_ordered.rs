@@ -16,7 +16,7 @@
 //!
 //! No step waits for a row, and step 2 waits at most a second for the function of another relay. Skipping only the locked row in
 //! step 4 would break the order, and so would choosing the next row from what was read before the lanes
-//! were locked. `ARCHITECTURE.md` explains how this is tested.
+//! were locked. `docs/rows.md` explains how this is tested.
 
 use super::{
     SeaOrmStore,

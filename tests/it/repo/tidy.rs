@@ -362,7 +362,7 @@ fn paths_in_contributor_docs_exist() {
         None => root().join(named).exists() || all.iter().any(|path| path.ends_with(&format!("/{named}"))),
     };
     let mut missing = Vec::new();
-    for page in ["ARCHITECTURE.md", "CONTRIBUTING.md", "DECISIONS.md", "tests/GUARDS.md"] {
+    for page in ["ARCHITECTURE.md", "CONTRIBUTING.md", "DECISIONS.md", "docs/rows.md", "tests/GUARDS.md"] {
         let text = fs::read_to_string(root().join(page)).unwrap_or_else(|error| panic!("{page}: {error}"));
         assert!(paths_named(&text).next().is_some(), "{page} names no file at all");
         let gone = paths_named(&text).filter(|named| !exists(named));
