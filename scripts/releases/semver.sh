@@ -15,12 +15,19 @@ scripts/releases/source.sh "$release" "$work/source"
 scripts/releases/api.sh json "$work/source" "$work/released"
 scripts/releases/api.sh json "$PWD" "$work/current"
 
+# change_items JSON FILTER. Not with `map_values`, which takes minutes in jq 1.6.
+change_items() {
+  jq --compact-output 'def is_hidden: tostring | contains("doc(hidden)");'" .index |= with_entries(.value |= ($2))" "$1" >"$work/part"
+  mv "$work/part" "$1"
+}
+
 # cargo-semver-checks takes a trait for sealed if a hidden module also exports it, and then accepts new required methods.
 for json in "$work"/{released,current}/*.json; do
-  jq --compact-output '.index |= map_values(
-    if .inner.module and (.attrs | tostring | contains("doc(hidden)")) then .inner.module.items = [] else . end
-  )' "$json" >"$work/part"
-  mv "$work/part" "$json"
+  change_items "$json" 'if .inner.module and (.attrs | is_hidden) then .inner.module.items = [] else . end'
+done
+# A release may hide a path, as long as that keeps working. So hidden re-exports are compared like the others.
+for json in "$work"/current/*.json; do
+  change_items "$json" 'if .inner.use then .attrs |= map(select(is_hidden | not)) else . end'
 done
 
 code=0
