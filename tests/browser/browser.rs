@@ -37,6 +37,9 @@ impl Browser {
             "--disable-dev-shm-usage",
             "--hide-scrollbars",
             "--window-size=1280,960",
+            // An emulated GPU and the hidden pages of the address bar take a third of the time of a start.
+            "--disable-gpu",
+            "--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup",
         ];
         let capabilities = json!({
             "goog:chromeOptions": { "args": arguments },
