@@ -96,6 +96,11 @@ features() {
   for directory in "$@"; do
     # Its one feature only chooses a driver, and each check would build Loco again.
     [ "$directory" != outbox-loco/ ] || continue
+    # Without its default feature, the application chooses those of the driver.
+    if [ "$directory" = outbox-mongodb/ ]; then
+      cargo check --quiet --locked --manifest-path "$directory/Cargo.toml" --no-default-features --features mongodb/default
+      continue
+    fi
     for feature in '' $(awk '/^\[/ { in_features = /^\[features\]/ } in_features && / = / { print $1 }' "$directory/Cargo.toml"); do
       [ "$feature" != default ] || continue # Its features are checked anyway.
       printf '%s: %s\n' "${directory%/}" "${feature:-no feature}"

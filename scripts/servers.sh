@@ -13,7 +13,7 @@
 #   1. the URL in the server's variable;
 #   2. the version that you ask for, as an image or as a directory;
 #   3. for databases: a server on the usual port of 127.0.0.1 that lets a usual login create databases;
-#   4. an installed server, started in a temporary directory on a free port;
+#   4. an installed server, started in a temporary directory on a free port. micromamba, mamba or conda installs MongoDB;
 #   5. a container, with docker or podman;
 #   6. as root on Debian and its relatives: packages, then as in 4.
 #
@@ -30,11 +30,13 @@
 #   OUTBOX_TEST_KAFKA_URL        host:port
 #   OUTBOX_TEST_ELASTICMQ_URL    http://127.0.0.1:port of this emulator of SQS
 #   OUTBOX_TEST_MOTO_URL         the same for the emulator of SNS and EventBridge
+#   OUTBOX_TEST_MONGODB_URL      mongodb://host:port, of a replica set
 #   OUTBOX_TEST_CHROMIUM_URL     http://host:port of chromedriver
 #   OUTBOX_TEST_…_IMAGE          run this image, for example OUTBOX_TEST_MYSQL_IMAGE=mysql:8.4
 #   OUTBOX_TEST_POSTGRES_HOME    run the PostgreSQL that was unpacked here, for example /opt/postgresql-18
 #   OUTBOX_TEST_MYSQL_HOME       the same for MySQL or MariaDB
 #   OUTBOX_TEST_RABBITMQ_HOME    the same for RabbitMQ with its Erlang, and OUTBOX_TEST_NATS_HOME for NATS
+#   OUTBOX_TEST_MONGODB_HOME     the same for MongoDB
 #   OUTBOX_TEST_IGNORE_RUNNING   1: leave out step 3
 #
 # Each test creates its own databases, topics, queues and streams, so the logins must be allowed to do that.
@@ -42,7 +44,7 @@
 set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-known=(postgres pgbouncer mysql nats rabbitmq kafka elasticmq moto chromium)
+known=(postgres pgbouncer mysql nats rabbitmq kafka elasticmq moto mongodb chromium)
 read -ra servers <<<"${OUTBOX_TEST_SERVERS:-${known[*]}}"
 
 temporary=    # the directory of the private servers
@@ -91,7 +93,7 @@ find_server() {
     way=private from="a private server"
   elif "$1_image" >/dev/null && find_engine; then
     way=container from="a container of $("$1_image"), with $engine"
-  elif [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
+  elif [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null && declare -F "$1_packages" >/dev/null; then
     way=packages from="a private server, after apt-get has installed $("$1_packages")"
   else
     say "no $("$1_title") for the tests: install it$("$1_image" >/dev/null && echo ' or Docker'), or set $given"

@@ -5,6 +5,7 @@
 #   scripts/test.sh quick       for daily work: unit tests, 300 seeds, and the fast tests on SQLite and PostgreSQL
 #   scripts/test.sh databases   saves, relays, stores and commands on all databases, with kills and failovers
 #   scripts/test.sh brokers     Kafka, NATS, RabbitMQ, AWS, Debezium and webhooks
+#   scripts/test.sh mongodb     the store on MongoDB
 #   scripts/test.sh browser     the console
 #   scripts/test.sh upgrade     the data of each release, and its relay beside the current one
 #
@@ -26,11 +27,12 @@ case $area in
   all) servers='' targets=(--tests) ;;
   quick)
     servers=postgres profile=quick targets=(--lib --test it --test log)
-    # The last two have no library, so nothing of them is built. They only add the features.
-    packages=(--package=outbox-{seaorm-core,seaorm,derive,contracts,web,cli,simulation,tests,broker-tests,release-tests})
+    # The last three have no library, so nothing of them is built. They only add the features.
+    packages=(--package=outbox-{seaorm-core,seaorm,derive,contracts,web,cli,simulation,tests,broker-tests,mongodb-tests,release-tests})
     ;;
   databases) servers='postgres pgbouncer mysql' targets=(--test it --test log) ;;
   brokers) servers='postgres mysql nats rabbitmq kafka elasticmq moto' targets=(--test brokers) ;;
+  mongodb) servers=mongodb targets=(--test mongodb --test log) ;;
   browser) servers='postgres mysql chromium' targets=(--test browser) ;;
   upgrade) servers='postgres mysql' targets=(--test upgrade) ;;
   *)

@@ -1,6 +1,7 @@
 //! JSON output. 64-bit numbers are strings, because many parsers lose precision beyond 2^53. Times are RFC 3339 in UTC.
 
 use chrono::{DateTime, SecondsFormat, Utc};
+use outbox_core::doctor::Diagnosis;
 use outbox_core::{
     RowId,
     operate::{
@@ -8,7 +9,6 @@ use outbox_core::{
         ListedRow, Pause, PauseEntry, RowDetails, Signals,
     },
 };
-use outbox_seaorm::doctor::Diagnosis;
 use serde_json::{Map, Value, json};
 
 pub(crate) fn time(at: DateTime<Utc>) -> String {

@@ -1,6 +1,6 @@
-//! Command line for a transactional outbox on PostgreSQL, MySQL/MariaDB or SQLite. `docs/cli.md` describes it.
+//! Command line for a transactional outbox on PostgreSQL, MySQL/MariaDB, SQLite or MongoDB. `docs/cli.md` describes it.
 //!
-//! It is a thin layer over [`OutboxOperator`](outbox_core::OutboxOperator) and [`doctor`](outbox_seaorm::doctor). You can
+//! It is a thin layer over [`OutboxTools`](outbox_core::OutboxTools). You can
 //! embed it in your own program:
 //!
 //! ```no_run

@@ -65,18 +65,22 @@ pub mod testing;
 pub mod spi;
 
 mod address;
+mod archive;
 mod clock;
 mod compat;
 mod panics;
 mod printed;
 mod stop_signal;
+mod tools;
 mod tuning;
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod wake;
+mod whole_rows;
 
 #[doc(hidden)]
 pub mod __private;
 
+pub use archive::Archive;
 #[doc(hidden)]
 #[allow(deprecated)]
 pub use compat::{
@@ -109,6 +113,7 @@ pub use router::{CircuitPolicy, CodeLocation, Router, RouterBuilder, RouterError
 pub use row::{DeadLetter, ErrorClass, OutboxRow, RetryPolicy, RowId, Status, UnknownValue};
 pub use stop_signal::stop_signal;
 pub use store::{OutboxStore, StoreError, StoreErrorKind};
+pub use tools::{AnyStore, OutboxTools, doctor};
 pub use wake::wake_relays;
 
 /// Makes a struct or an enum an event: with a stable name and version, an ordering policy, payload schemas and an entry

@@ -31,6 +31,12 @@ pub use crate::{
         Selection, StoreError, StoreErrorKind, WITHOUT_TURN, catch_up, delivery, shown_as_uncertain,
         with_time_limit,
     },
+    tools::{command_line, forget_handlers},
     tuning::{MAX_LOOKS, MAX_RUN, MAX_WINDOW, STORE_TIMEOUT},
     wake::{LocalCommits, wake_local_relays},
 };
+
+/// For stores that read a whole row, change it and write it back.
+pub mod whole_rows {
+    pub use crate::whole_rows::*;
+}

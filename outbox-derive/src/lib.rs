@@ -9,8 +9,8 @@
 //! several settings, and `expand` generates the code and can't fail. After a mistake, the macro still generates enough
 //! code to avoid follow-up errors, so users see only their actual mistakes.
 //!
-//! Three macros exist twice, because the generated code must name a crate that the user depends on: `outbox_core` or
-//! `outbox_seaorm`.
+//! Three macros exist once for each crate that exports them, because the generated code must name a crate that the user depends on:
+//! `outbox_core`, `outbox_seaorm` or `outbox_mongodb`.
 
 use proc_macro::TokenStream;
 use syn::{DeriveInput, parse_macro_input, parse_quote};
@@ -70,4 +70,22 @@ pub fn derive_seaorm_event_set(input: TokenStream) -> TokenStream {
 #[proc_macro_attribute]
 pub fn on_save(arguments: TokenStream, item: TokenStream) -> TokenStream {
     on_save::attribute(arguments.into(), &item.into()).into()
+}
+
+/// `OutboxEvent` for users of `outbox-mongodb`.
+#[proc_macro_derive(MongoOutboxEvent, attributes(outbox))]
+pub fn derive_mongo_outbox_event(input: TokenStream) -> TokenStream {
+    event::derive(&parse_macro_input!(input as DeriveInput), parse_quote!(::outbox_mongodb)).into()
+}
+
+/// `handler` for users of `outbox-mongodb`.
+#[proc_macro_attribute]
+pub fn mongo_handler(arguments: TokenStream, item: TokenStream) -> TokenStream {
+    handler::attribute(arguments.into(), &item.into(), parse_quote!(::outbox_mongodb)).into()
+}
+
+/// `EventSet` for users of `outbox-mongodb`.
+#[proc_macro_derive(MongoEventSet)]
+pub fn derive_mongo_event_set(input: TokenStream) -> TokenStream {
+    event_set::derive(&parse_macro_input!(input as DeriveInput), &parse_quote!(::outbox_mongodb)).into()
 }

@@ -4,6 +4,6 @@ pub use crate::save::{OnSaveEntity, Transaction};
 #[cfg(feature = "tower")]
 pub use outbox_core::HandlerService;
 pub use outbox_core::{
-    BatchArgument, EventDescriptor, HandlerFn, OrderingPolicy, Payload, PayloadSchemas, Raisable,
-    Requirement, Unordered, registered_events,
+    Archive, BatchArgument, EventDescriptor, HandlerFn, OrderingPolicy, OutboxTools, Payload, PayloadSchemas,
+    Raisable, Requirement, Unordered, registered_events,
 };

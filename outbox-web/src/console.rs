@@ -15,23 +15,27 @@ use axum::{
     response::Redirect,
     routing::get,
 };
-use outbox_core::{operate::Signals, spi::without_login};
-use outbox_seaorm::SeaOrmStore;
+use outbox_core::{AnyStore, OutboxTools, operate::Signals, spi::without_login};
 use std::{fmt, sync::Arc};
 
 /// The operator's console. See the [crate's documentation](crate) for how to mount it.
 #[derive(Clone)]
 pub struct Console {
-    store: SeaOrmStore,
-    received: Option<SeaOrmStore>,
+    store: AnyStore,
+    received: Option<AnyStore>,
     settings: Settings,
     history: Arc<History>,
 }
 
 impl Console {
     /// A console for one set of outbox tables.
-    pub fn new(store: SeaOrmStore) -> Self {
-        Self { store, received: None, settings: Settings::default(), history: Arc::default() }
+    pub fn new(store: impl OutboxTools) -> Self {
+        Self {
+            store: AnyStore::new(store),
+            received: None,
+            settings: Settings::default(),
+            history: Arc::default(),
+        }
     }
 
     /// Shows the application and its environment on every page and in the title.
@@ -56,8 +60,8 @@ impl Console {
 
     /// Adds a second set of tables, those of received events, with a switch between both.
     #[must_use]
-    pub fn received(mut self, store: SeaOrmStore) -> Self {
-        (self.received, self.settings.has_received) = (Some(store), true);
+    pub fn received(mut self, store: impl OutboxTools) -> Self {
+        (self.received, self.settings.has_received) = (Some(AnyStore::new(store)), true);
         self
     }
 

@@ -3,13 +3,12 @@
 use crate::{access::Action, failure::Failure, history::History};
 use chrono::{DateTime, TimeDelta, Utc};
 use outbox_core::{
-    MessageId, OutboxOperator,
+    AnyStore, MessageId, OutboxOperator, OutboxTools,
     operate::{
         BlockedKey, EventSignals, HandlerSignals, ListFilter, ListPage, ListRequest, ListedRow, Pause,
         Signals,
     },
 };
-use outbox_seaorm::SeaOrmStore;
 use std::{
     fmt,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -58,7 +57,7 @@ pub(crate) struct Settings {
 }
 
 pub(crate) struct Shared {
-    pub(crate) store: SeaOrmStore,
+    pub(crate) store: AnyStore,
     pub(crate) settings: Settings,
     pub(crate) history: Arc<History>,
     /// Whether these are the tables of received events.
@@ -134,7 +133,7 @@ pub(crate) struct Seen {
 
 impl Shared {
     pub(crate) fn new(
-        store: SeaOrmStore,
+        store: AnyStore,
         settings: Settings,
         history: Arc<History>,
         is_received: bool,
@@ -145,7 +144,7 @@ impl Shared {
 
     /// Runs a query within the limits. It has its own task, which keeps a slot until the database has answered: a dropped
     /// query would go on in the server, and break its connection on MySQL.
-    pub(crate) async fn ask<T, E, F>(&self, query: impl FnOnce(SeaOrmStore) -> F) -> Result<T, Failure>
+    pub(crate) async fn ask<T, E, F>(&self, query: impl FnOnce(AnyStore) -> F) -> Result<T, Failure>
     where
         T: Send + 'static,
         E: Into<Failure> + Send + 'static,
@@ -238,7 +237,7 @@ impl Shared {
     /// Returns a new snapshot, and how long the database needed for it.
     async fn snapshot(&self) -> Result<(Snapshot, Duration), Failure> {
         // Waits for a connection. After an outage, that time doesn't count. The next query reports an error.
-        drop(self.store.connection().ping().await);
+        drop(self.store.clock().await);
         let started = Instant::now();
         let signals = self.store.signals().await?;
         self.history.record(&signals);

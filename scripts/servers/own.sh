@@ -87,7 +87,7 @@ if "${name}_is_installed"; then
   fi
   case $name in
     # As in a crash.
-    nats | debezium) signal=KILL ;;
+    nats | debezium | mongodb) signal=KILL ;;
     # Doesn't wait for its clients.
     postgres) signal=QUIT ;;
     # After a crash, Kafka waits until its own session expires, and RabbitMQ can lose a queue that is only seconds old.
@@ -112,7 +112,7 @@ elif "${name}_image" >/dev/null && find_engine; then
   "$engine" wait "$container" >>"$home/log" &
   server=$!
 else
-  say "no $("${name}_title") for a test that needs its own: install $("${name}_packages")$("${name}_image" >/dev/null && echo ' or Docker')"
+  say "no $("${name}_title") for a test that needs its own: install $("${name}_packages" 2>/dev/null || echo it)$("${name}_image" >/dev/null && echo ' or Docker')"
   exit 1
 fi
 

@@ -6,5 +6,8 @@
 # `?` converts more errors. The standard library converts each error of the released bound into this box.
 s/^\(impl outbox_core::HandlerError: core::From<E> for HandlerError where\) .*/\1 E: core::Into<alloc::Box<dyn core::Error + core::Send + core::Sync>>/
 
+# The console takes any store, and `SeaOrmStore` is one.
+s/^\(fn outbox_web::Console::\(new\|received\)(.*\)SeaOrmStore)/\1impl OutboxTools)/
+
 # Each `ActiveModelBehavior` has this trait, which only changes the compiler's message.
 s/^\(impl outbox_seaorm::Raise: Raise for A where A:\) sea_orm::ActiveModelBehavior/\1 IsActiveModel/

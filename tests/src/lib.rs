@@ -1,4 +1,4 @@
-//! Harness for the integration tests: databases, sample events and aggregates, and the conformance suite for stores.
+//! Harness for the integration tests: databases, sample events and aggregates, and the conformance suite for brokers.
 //!
 //! Every test gets its own database, on the servers named by `OUTBOX_TEST_POSTGRES_URL` and `OUTBOX_TEST_MYSQL_URL`.
 //! `scripts/test.sh` sets both. Tests fail without them.
@@ -11,7 +11,6 @@ pub mod command;
 pub mod conformance;
 pub mod database;
 pub mod entities;
-pub mod events;
 pub mod foreign;
 pub mod handed_over;
 pub mod interposed;
@@ -27,5 +26,6 @@ pub mod running;
 pub mod statements;
 pub mod subject;
 pub mod troubles;
-pub mod wait;
 pub mod wire;
+
+pub use outbox_conformance::{events, wait};

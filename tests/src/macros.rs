@@ -28,7 +28,7 @@ macro_rules! for_each_server {
     ($($name:ident),+ $(,)?) => { $crate::for_each_database! { $($name on [postgres, mysql]),+ } };
 }
 
-/// Runs each `async fn name(subject: impl Subject)` of the conformance suite on all four stores.
+/// Runs each `async fn name(subject: impl Subject)` of the conformance suite on the SQL stores and in memory.
 #[macro_export]
 macro_rules! for_each_store {
     ($($module:ident :: $name:ident),+ $(,)?) => {

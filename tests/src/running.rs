@@ -1,9 +1,9 @@
 //! Relays that run in the background of a test.
 
+pub use outbox_conformance::run_program;
 use outbox_core::{
-    EventName, OutboxStore, Relay, RelayConfig,
+    OutboxStore, Relay, RelayConfig,
     consume::{Consumer, InboundStore, Source},
-    spi::Announcement,
 };
 use std::{fmt::Debug, future::Future, time::Duration};
 use tokio::{sync::oneshot, task::JoinHandle};
@@ -12,26 +12,6 @@ use tokio::{sync::oneshot, task::JoinHandle};
 pub fn fast() -> RelayConfig {
     let poll = Duration::from_millis(10);
     RelayConfig { poll_min: poll, poll_max: poll, ..RelayConfig::default() }
-}
-
-/// Announces a relay of a program that handles `orders.order-placed.v1`, and has stopped since.
-///
-/// # Panics
-///
-/// If the store fails.
-pub async fn run_program(store: &impl OutboxStore, program: &str, handler: &str) {
-    let handlers = [(EventName::new("orders.order-placed", 1), [handler.to_owned()].into())].into();
-    let announcement = Announcement {
-        relay: program,
-        program,
-        handlers: &handlers,
-        publications: &[],
-        proceed: &[],
-        lasts: Duration::ZERO,
-        is_new: true,
-        now: None,
-    };
-    store.announce(&announcement).await.unwrap();
 }
 
 /// A running relay or consumer.

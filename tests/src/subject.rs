@@ -1,77 +1,14 @@
 //! Stores under test, with access to their rows.
 
 use crate::{database::TestDatabase, statements::Statements};
+pub use outbox_conformance::subject::{Memory, Subject};
 use outbox_core::{
-    Envelope, OutboxOperator, OutboxRow, OutboxStore, RowId,
-    consume::InboundStore,
+    Envelope, OutboxRow, RowId,
     spi::FailedAttempt,
-    testing::{HistoryEntry, Inspect, MemoryStore},
+    testing::{HistoryEntry, Inspect},
 };
 use outbox_seaorm::{Outbox, SeaOrmStore};
 use sea_orm::{ConnectionTrait, DatabaseConnection, Statement, TransactionTrait};
-
-/// A store under test.
-#[allow(async_fn_in_trait)]
-pub trait Subject {
-    /// The store.
-    type Store: OutboxOperator + Inspect + InboundStore + Clone;
-
-    /// The store.
-    fn store(&self) -> &Self::Store;
-
-    /// Stores messages in a committed transaction.
-    async fn append(&self, envelopes: &[Envelope]) -> Vec<RowId>;
-
-    /// All failed attempts, oldest first.
-    async fn history(&self) -> Vec<HistoryEntry>;
-
-    /// Ids of the rows with an ordering key, in order.
-    async fn ids_of_key(&self, key: &str) -> Vec<RowId>;
-
-    /// All rows, sorted by id.
-    async fn rows(&self) -> Vec<OutboxRow>;
-
-    /// The row with this id.
-    async fn row_by_id(&self, id: RowId) -> OutboxRow {
-        let row = self.rows().await.into_iter().find(|row| row.id == id);
-        row.unwrap_or_else(|| panic!("no row {id}"))
-    }
-
-    /// The newest row of a message.
-    async fn row(&self, envelope: &Envelope) -> OutboxRow {
-        let found = self.store().find(envelope.message_id).await.unwrap();
-        found.unwrap_or_else(|| panic!("no row of {envelope:?}"))
-    }
-}
-
-/// The in-memory store.
-#[derive(Debug, Default)]
-pub struct Memory(MemoryStore);
-
-impl Subject for Memory {
-    type Store = MemoryStore;
-
-    fn store(&self) -> &MemoryStore {
-        &self.0
-    }
-
-    async fn append(&self, envelopes: &[Envelope]) -> Vec<RowId> {
-        self.0.append_envelopes(envelopes).unwrap()
-    }
-
-    async fn rows(&self) -> Vec<OutboxRow> {
-        self.0.rows()
-    }
-
-    async fn history(&self) -> Vec<HistoryEntry> {
-        self.0.history()
-    }
-
-    async fn ids_of_key(&self, key: &str) -> Vec<RowId> {
-        let rows = self.0.rows().into_iter();
-        rows.filter(|row| row.envelope.ordering_key.as_deref() == Some(key)).map(|row| row.id).collect()
-    }
-}
 
 /// A store in a test database.
 #[derive(Debug)]

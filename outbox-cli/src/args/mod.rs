@@ -34,7 +34,7 @@ pub(crate) struct Cli {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Global options")]
 pub(crate) struct GlobalArgs {
-    /// postgres://, mysql:// or sqlite:// URL; other users can see a password here, but not in the environment
+    /// postgres://, mysql://, sqlite:// or mongodb:// URL; other users can see a password here, but not in the environment
     #[arg(long, global = true, env = "DATABASE_URL", hide_env_values = true, value_name = "URL")]
     pub(crate) database_url: Option<String>,
     /// Schema of the outbox tables; on MySQL the database [default: that of the connection]

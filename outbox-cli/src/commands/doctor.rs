@@ -7,7 +7,10 @@ use crate::{
     json,
     table::{cell, count, short},
 };
-use outbox_seaorm::doctor::{Diagnosis, DoctorOptions, Finding, examine};
+use outbox_core::{
+    OutboxTools,
+    doctor::{Diagnosis, DoctorOptions, Finding},
+};
 
 /// With more findings than this, those of one kind are printed together.
 const FEW: usize = 5;
@@ -20,7 +23,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &Doctor) -> Result<Exit
     options.retention = args.retention.0;
     options.long_transaction = args.long_transaction.0;
     options.late = args.late.0;
-    let diagnosis = examine(&context.target.store, &options).await?;
+    let diagnosis = context.target.store.examine(&options).await?;
     context.print(|| text(&diagnosis, args.all), || json::diagnosis(&diagnosis));
     Ok(if diagnosis.findings.is_empty() { Exit::Success } else { Exit::Refused })
 }

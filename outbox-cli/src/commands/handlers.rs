@@ -7,10 +7,9 @@ use crate::{
     table::{Table, cell, optional, optional_time, span},
 };
 use outbox_core::{
-    OutboxOperator,
+    AnyStore, OutboxOperator, OutboxTools,
     operate::{HandlerSignals, Signals},
 };
-use outbox_seaorm::SeaOrmStore;
 use serde_json::json;
 
 pub(super) async fn run(context: &mut Context<'_>) -> Result<Exit, Failure> {
@@ -59,7 +58,7 @@ pub(super) fn table(signals: &Signals, is_chosen: impl Fn(&HandlerSignals) -> bo
 }
 
 /// One for each handler for which events wait in vain.
-pub(super) fn warnings(signals: &Signals, store: &SeaOrmStore) -> Vec<String> {
+pub(super) fn warnings(signals: &Signals, store: &AnyStore) -> Vec<String> {
     let warning = |absence: outbox_core::operate::Absence<'_>| {
         let fix = absence.fix(|arguments| store.command(arguments));
         format!("warning: {}\n  fix: {}", cell(&absence.to_string()), cell(&fix))

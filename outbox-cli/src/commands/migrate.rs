@@ -3,16 +3,42 @@
 use super::Context;
 use crate::{
     args::{GlobalArgs, MigrateAction},
-    connect::tables,
+    connect::{Connection, tables},
     console::Console,
     failure::{Exit, Failure},
     table::{Table, optional},
 };
-use outbox_seaorm::{MigrationState, migrate_for, migration::migration_sql_from, migration_states};
-use sea_orm::{DbBackend, DbErr};
+use outbox_seaorm::{TableNames, migrate_for, migration::migration_sql_from, migration_states};
+use sea_orm::{DatabaseConnection, DbBackend, DbErr};
 use serde_json::json;
 
+/// The name of a migration, and where it is recorded if it has run.
+type State = (String, Option<String>);
+
 pub(super) async fn run(context: &mut Context<'_>, action: MigrateAction) -> Result<Exit, Failure> {
+    let migrates = matches!(action, MigrateAction::Up);
+    let states = match &context.target.connection {
+        Connection::Sql(db, tables) => of_sql(db, *tables, migrates).await?,
+        #[cfg(feature = "mongodb")]
+        Connection::Mongo(store, _) => of_mongodb(store, migrates).await?,
+    };
+    let is_done = states.iter().all(|(_, recorded_in)| recorded_in.is_some());
+    let state = |(name, recorded_in): &State| json!({ "name": name, "recorded_in": recorded_in });
+    context.print(|| text(&states), || json!({ "migrations": states.iter().map(state).collect::<Vec<_>>() }));
+    Ok(if is_done { Exit::Success } else { Exit::Refused })
+}
+
+#[cfg(feature = "mongodb")]
+async fn of_mongodb(store: &outbox_mongodb::MongoStore, migrates: bool) -> Result<Vec<State>, Failure> {
+    let failed = |error| Failure::database(format!("migration failed: {error}"));
+    if migrates {
+        store.migrate().await.map_err(failed)?;
+    }
+    let recorded_in = store.is_migrated().await.map_err(failed)?.then(|| "outbox_control".to_owned());
+    Ok(vec![("create_collections".to_owned(), recorded_in)])
+}
+
+async fn of_sql(db: &DatabaseConnection, tables: TableNames, migrates: bool) -> Result<Vec<State>, Failure> {
     let failed = |error| match error {
         // It has its own advice.
         DbErr::Migration(refusal) => Failure::database(format!("migration failed: {refusal}")),
@@ -20,20 +46,11 @@ pub(super) async fn run(context: &mut Context<'_>, action: MigrateAction) -> Res
             "migration failed: {error}; fix that and run it again; the schema must exist, and the login must own the tables"
         )),
     };
-    if matches!(action, MigrateAction::Up) {
-        migrate_for(&context.target.db, context.target.tables).await.map_err(failed)?;
+    if migrates {
+        migrate_for(db, tables).await.map_err(failed)?;
     }
-    let states = migration_states(&context.target.db, context.target.tables).await.map_err(failed)?;
-    let is_done = states.iter().all(|state| state.recorded_in.is_some());
-    context.print(
-        || text(&states),
-        || {
-            let state =
-                |state: &MigrationState| json!({ "name": state.name, "recorded_in": state.recorded_in });
-            json!({ "migrations": states.iter().map(state).collect::<Vec<_>>() })
-        },
-    );
-    Ok(if is_done { Exit::Success } else { Exit::Refused })
+    let states = migration_states(db, tables).await.map_err(failed)?;
+    Ok(states.into_iter().map(|state| (state.name, state.recorded_in)).collect())
 }
 
 pub(super) fn print_sql(
@@ -47,10 +64,10 @@ pub(super) fn print_sql(
     Ok(Exit::Success)
 }
 
-fn text(states: &[MigrationState]) -> String {
+fn text(states: &[State]) -> String {
     let mut table = Table::new(&["MIGRATION", "RECORDED IN"]);
-    for state in states {
-        table.add(vec![state.name.clone(), optional(state.recorded_in.as_deref())]);
+    for (name, recorded_in) in states {
+        table.add(vec![name.clone(), optional(recorded_in.as_deref())]);
     }
     table.text()
 }

@@ -58,8 +58,9 @@ pub(crate) async fn run(cli: &Cli, console: &mut Console) -> Result<Exit, Failur
         }
         _ => {}
     }
-    let target = connect(&cli.global).await?;
-    let db = target.db.clone();
+    let target =
+        connect(&cli.global, !matches!(cli.command, Command::Doctor(_) | Command::Migrate(_))).await?;
+    let connection = target.connection.clone();
     let mut context = Context { target, console, command: &cli.command, json: cli.global.json };
     let result = match &cli.command {
         Command::Status => status::run(&mut context).await,
@@ -86,7 +87,7 @@ pub(crate) async fn run(cli: &Cli, console: &mut Console) -> Result<Exit, Failur
         Command::Web(args) => web::run(&mut context, args).await,
     };
     // The command is done, so neither an error nor a database that doesn't answer matters.
-    drop(timeout(Duration::from_secs(3), db.close()).await);
+    drop(timeout(Duration::from_secs(3), connection.close()).await);
     result
 }
 

@@ -8,10 +8,9 @@ use crate::{
     table::{count, span},
 };
 use outbox_core::{
-    OutboxStore,
+    AnyStore, Archive, OutboxStore, OutboxTools,
     operate::{Purge, PurgeTarget},
 };
-use outbox_seaorm::SeaOrmStore;
 use serde_json::json;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
@@ -56,7 +55,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::Purge) -> Result
     }
     if let Some(path) = &args.archive {
         let file = ArchiveFile::open(path)?;
-        store = store.with_archive(move |rows| std::future::ready(file.append(&rows)));
+        store = store.archived_to(Archive::new(move |rows| std::future::ready(file.append(&rows))));
     }
     let deleted = delete(&store, purge, noun).await?;
     context.print(
@@ -67,7 +66,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::Purge) -> Result
 }
 
 /// Deletes in short transactions. Relays purge too, and only one purge runs at a time, so it waits for theirs.
-async fn delete(store: &SeaOrmStore, purge: Purge, noun: &str) -> Result<u64, Failure> {
+async fn delete(store: &AnyStore, purge: Purge, noun: &str) -> Result<u64, Failure> {
     let (mut deleted, mut left) = (0, purge.limit);
     let mut last_turn = Instant::now();
     while left > 0 {

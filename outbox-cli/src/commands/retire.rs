@@ -6,7 +6,7 @@ use crate::{
     failure::{Exit, Failure},
 };
 use outbox_core::{
-    OutboxOperator, OutboxStore, StoreErrorKind,
+    OutboxOperator, OutboxStore, OutboxTools, StoreErrorKind,
     operate::{EventSignals, OperateError, Signals},
     spi::FENCE,
 };

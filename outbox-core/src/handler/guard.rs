@@ -106,27 +106,39 @@ impl Future for CatchUnwind {
 /// Calls a handler and then completes or undoes its registered step.
 ///
 /// Each call starts without a step, because a layer can call the handler several times for one message.
-pub(crate) fn call_and_finish(run: &ErasedHandler, call: &Call) -> Result<HandlerFuture, HandlerError> {
-    let call = call.without_step();
-    let end =
-        |call: &Call, error: Option<&HandlerError>| call.once().into_iter().for_each(|once| once.end(error));
+pub(crate) fn call_and_finish(run: &Arc<ErasedHandler>, call: &Call) -> Result<HandlerFuture, HandlerError> {
+    let (run, call) = (run.clone(), call.without_step());
     call.once().map_or(Ok(()), AtMostOnce::begin)?;
-    let handler = run(&call).inspect_err(|error| end(&call, Some(error)))?;
+    let mut handler = run(&call).inspect_err(|error| end(&call, Some(error)))?;
     Ok(Box::pin(async move {
-        let outcome = match call.verdicts().check().await {
-            Ok(()) => handler.await,
-            uncertain => uncertain,
-        };
-        end(&call, outcome.as_ref().err());
-        let Some(step) = call.slot().take() else { return outcome };
-        let outcome = match outcome {
-            Ok(()) => step.finish(call.handled()).await,
-            Err(error) => {
-                step.undo().await;
-                Err(error)
+        loop {
+            let outcome = complete(handler, &call).await;
+            if !call.verdicts().take_repeat() || call.once().is_some() {
+                return outcome;
             }
-        };
-        // A layer must see it too, or it could call the handler again.
-        call.verdicts().check().await.and(outcome)
+            handler = run(&call)?;
+        }
     }))
+}
+
+async fn complete(handler: HandlerFuture, call: &Call) -> Result<(), HandlerError> {
+    let outcome = match call.verdicts().check().await {
+        Ok(()) => handler.await,
+        uncertain => uncertain,
+    };
+    end(call, outcome.as_ref().err());
+    let Some(step) = call.slot().take() else { return outcome };
+    let outcome = match outcome {
+        Ok(()) => step.finish(call.handled()).await,
+        Err(error) => {
+            step.undo().await;
+            Err(error)
+        }
+    };
+    // A layer must see it too, or it could call the handler again.
+    call.verdicts().check().await.and(outcome)
+}
+
+fn end(call: &Call, error: Option<&HandlerError>) {
+    call.once().into_iter().for_each(|once| once.end(error));
 }

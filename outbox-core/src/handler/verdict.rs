@@ -24,6 +24,9 @@ struct Findings {
     open_verdicts: usize,
     uncertain: Option<&'static str>,
     timeout: Option<&'static str>,
+    /// How many calls have lost a conflict, and whether the last one is repeated.
+    conflicts: u32,
+    repeats: bool,
 }
 
 impl Verdicts {
@@ -32,6 +35,25 @@ impl Verdicts {
         let findings = self.0.get_or_init(watch::Sender::default);
         findings.send_modify(|findings| findings.open_verdicts += 1);
         Verdict(findings.clone())
+    }
+
+    /// How often the handler was called again after a conflict.
+    pub fn conflicts(&self) -> u32 {
+        self.0.get().map_or(0, |findings| findings.borrow().conflicts)
+    }
+
+    /// The transaction of the call has lost a conflict and has stored nothing. The handler is called again in the same attempt,
+    /// unless it has `AtMostOnce`.
+    pub fn repeat_after_conflict(&self) {
+        self.0.get_or_init(watch::Sender::default).send_modify(|findings| {
+            (findings.conflicts, findings.repeats) = (findings.conflicts + 1, true);
+        });
+    }
+
+    pub(super) fn take_repeat(&self) -> bool {
+        self.0
+            .get()
+            .is_some_and(|findings| findings.send_if_modified(|found| std::mem::take(&mut found.repeats)))
     }
 
     async fn findings(&self) -> Findings {

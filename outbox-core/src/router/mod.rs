@@ -101,6 +101,7 @@ pub(crate) struct Entry {
 
 impl Entry {
     fn new(id: &str, location: CodeLocation, events: Vec<EventInfo>, handler: Box<ErasedHandler>) -> Self {
+        let handler: Arc<ErasedHandler> = handler.into();
         Self {
             id: id.into(),
             name: None,
@@ -108,7 +109,7 @@ impl Entry {
             location,
             events,
             is_typed: false,
-            run: Arc::new(move |call: &Call| call_and_finish(&*handler, call)),
+            run: Arc::new(move |call: &Call| call_and_finish(&handler, call)),
             running: None,
             timeout: None,
             rate: None,

@@ -1,6 +1,7 @@
 //! What a relay needs from a database.
 //!
-//! `outbox-seaorm` implements it with SQL and `testing::MemoryStore` in memory. One conformance suite tests both.
+//! `outbox-seaorm` implements it with SQL, `outbox-mongodb` on MongoDB, and `testing::MemoryStore` in memory. One conformance suite
+//! tests them all.
 
 pub mod catch_up;
 mod control;

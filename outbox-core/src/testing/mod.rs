@@ -46,9 +46,10 @@ mod stored;
 
 #[doc(hidden)]
 pub use crate::compat::testing::*;
+pub use crate::whole_rows::HistoryEntry;
 pub use broker::{MemoryBroker, MemorySubscription};
 pub use fault::FaultPoint;
-pub use memory_store::{HistoryEntry, MemoryStore};
+pub use memory_store::MemoryStore;
 pub use raised::Raised;
 pub use relay::{DrainReport, PassResult, TestRelay};
 pub use stored::{Inspect, Stored, StoredEvent};

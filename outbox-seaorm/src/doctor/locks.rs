@@ -1,6 +1,6 @@
 //! Finds sessions that hold rows of the outbox and do nothing, such as that of a relay whose machine has vanished.
 
-use super::{CheckResult, Context, Finding, Subject};
+use super::{CheckResult, Context, Finding};
 use crate::{
     sql::{Fault, doctor::Sessions, fault, template::Params},
     store::SeaOrmStore,
@@ -36,7 +36,7 @@ pub(super) async fn idle_sessions(cx: &Context<'_>, sql: &Sessions) -> CheckResu
         Err(error) if fault(&error) == Fault::Denied => ("it may have locked rows of the outbox", Ids::new()),
         Err(error) => return Err(error.into()),
     };
-    let subject = Subject { rows: rows.into_iter().take(10).map(RowId).collect(), ..Subject::default() };
+    let subject = rows.into_iter().take(10).map(RowId).collect::<Vec<_>>();
     let mut findings = Vec::new();
     for row in sessions {
         let (session, age): (i64, i64) = (row.try_get("", "session")?, row.try_get("", "age")?);

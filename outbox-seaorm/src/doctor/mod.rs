@@ -14,54 +14,25 @@
 //!
 //! The codes are listed in `docs/cli.md`.
 
-mod catch_ups;
-mod delivery;
-mod finding;
-mod handlers;
-mod leases;
+mod erased;
 mod locks;
-mod queue;
-mod relays;
 mod server;
 mod setup;
 mod tables;
-mod text;
+mod tools;
 
 #[doc(hidden)]
 pub use crate::compat::doctor::*;
-pub use finding::{Diagnosis, DoctorOptions, Finding, Severity, SkippedCheck, Subject};
+pub use outbox_core::doctor::{Diagnosis, DoctorOptions, Finding, Severity, SkippedCheck, Subject};
 
 use crate::store::{SeaOrmStore, clock::clock, convert::store_error};
-use chrono::{DateTime, Utc};
-use outbox_core::{OutboxStore, StoreError, spi::StoreErrorKind};
-use sea_orm::DbErr;
-use text::Commands;
+use outbox_core::{
+    OutboxStore, StoreError,
+    doctor::{CheckFailed, CheckResult, check_catch_ups, check_delivery},
+    spi::StoreErrorKind,
+};
 
-/// The reason why a check didn't run.
-struct CheckFailed(String);
-
-impl From<DbErr> for CheckFailed {
-    fn from(error: DbErr) -> Self {
-        Self(format!("the database returned an error: {error}"))
-    }
-}
-
-impl From<StoreError> for CheckFailed {
-    fn from(error: StoreError) -> Self {
-        Self(error.to_string())
-    }
-}
-
-type CheckResult = Result<Vec<Finding>, CheckFailed>;
-
-/// Input of every check.
-struct Context<'a> {
-    store: &'a SeaOrmStore,
-    options: &'a DoctorOptions,
-    /// The database's clock.
-    at: DateTime<Utc>,
-    commands: Commands,
-}
+type Context<'a> = outbox_core::doctor::Context<'a, SeaOrmStore>;
 
 /// Checks an outbox for all known problems.
 ///
@@ -83,7 +54,7 @@ pub async fn examine(store: &SeaOrmStore, options: &DoctorOptions) -> Result<Dia
     let clock = clock(store, options.now).await;
     let at = clock.map_err(|error| store_error("examine the outbox", error))?;
     diagnosis.at = at;
-    let cx = Context { store, options, at, commands: Commands::new(&store.names) };
+    let cx = Context { store, options, at };
     server::check(&cx, &mut diagnosis).await;
     setup::check_server(&cx, &mut diagnosis).await;
     if let Err(error) = tables {
@@ -101,10 +72,9 @@ pub async fn examine(store: &SeaOrmStore, options: &DoctorOptions) -> Result<Dia
     if let Some(sessions) = store.dialect.doctor.own.sessions().filter(|_| sees_sessions) {
         diagnosis.add("locked rows", locks::idle_sessions(&cx, sessions).await);
     }
-    relays::check(&cx, &mut diagnosis).await;
-    delivery::check(&cx, &mut diagnosis).await;
-    diagnosis.add("deliveries of deleted events", handlers::erased(&cx).await);
-    diagnosis.add("catch-ups", catch_ups::unfinished(&cx).await);
+    check_delivery(&cx, &mut diagnosis).await;
+    diagnosis.add("deliveries of deleted events", erased::erased(&cx).await);
+    check_catch_ups(&cx, &mut diagnosis).await;
     diagnosis.sort();
     Ok(diagnosis)
 }

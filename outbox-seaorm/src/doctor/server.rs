@@ -1,6 +1,6 @@
 //! Checks the database server: clocks, settings, and other transactions.
 
-use super::{CheckFailed, CheckResult, Context, Diagnosis, Finding, text::sql as quoted};
+use super::{CheckFailed, CheckResult, Context, Diagnosis, Finding};
 use crate::{
     sql::{
         Fault, LONGEST_AGE,
@@ -248,4 +248,9 @@ async fn write_lock(cx: &Context<'_>) -> CheckResult {
         )]),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Quotes a text for SQL.
+fn quoted(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
 }

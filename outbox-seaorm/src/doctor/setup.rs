@@ -27,7 +27,7 @@ pub(super) async fn check_tables(cx: &Context<'_>, diagnosis: &mut Diagnosis) {
 
 fn findings(cx: &Context<'_>, problems: Problems) -> CheckResult {
     let finding = |Problem { code, effect, what, why, fix }| {
-        let fix: String = fix.replace("outbox migrate up", &cx.commands.outbox("migrate up"));
+        let fix: String = fix.replace("outbox migrate up", &cx.store.command("migrate up"));
         let finding = if effect == Effect::Risks { Finding::warning } else { Finding::error };
         finding(code, what, why, fix)
     };

@@ -1,10 +1,6 @@
 //! Checks the tables: migrations, indexes, required rows and size.
 
-use super::{
-    CheckResult, Context, Diagnosis, Finding,
-    server::pragma,
-    text::{code, prose, shell, span, time},
-};
+use super::{CheckResult, Context, Diagnosis, Finding, server::pragma};
 use crate::{
     migration::{expected, migration_states},
     sql::{
@@ -14,7 +10,11 @@ use crate::{
     },
 };
 use chrono::{DateTime, Utc};
-use outbox_core::StoreError;
+use outbox_core::{
+    StoreError,
+    doctor::{purge_behind, time},
+    spi::{code, prose, shell},
+};
 use sea_orm::{ConnectionTrait, QueryResult};
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ pub(super) async fn check(cx: &Context<'_>, diagnosis: &mut Diagnosis) {
 }
 
 pub(super) async fn missing(cx: &Context<'_>, error: &StoreError) -> Finding {
-    let create = format!("run your Migrator, or `{}`", cx.commands.outbox("migrate up"));
+    let create = format!("run your Migrator, or `{}`", cx.store.command("migrate up"));
     let fix = match other_prefixes(cx).await.as_slice() {
         [] => create,
         found => format!(
@@ -94,7 +94,7 @@ async fn migrations(cx: &Context<'_>) -> CheckResult {
         "migration-missing",
         format!("migrations not recorded as applied: {}", missing.join(", ")),
         "the tables are outdated",
-        format!("run your Migrator, or `{}`", cx.commands.outbox("migrate up")),
+        format!("run your Migrator, or `{}`", cx.store.command("migrate up")),
     )])
 }
 
@@ -243,22 +243,7 @@ async fn purges(cx: &Context<'_>) -> CheckResult {
     let row = cx.store.db.query_one_raw(cx.store.statement(sql, &params)).await?;
     let Some(row) = row else { return Ok(Vec::new()) };
     let (n, since): (i64, Option<DateTime<Utc>>) = (row.try_get("", "n")?, row.try_get("", "since")?);
-    let more = if n == MAX_COUNTED { "at least " } else { "" };
-    let retention = span(cx.options.retention);
-    Ok(since
-        .map(|since| {
-            Finding::warning(
-                "purge-behind",
-                format!(
-                    "dispatched rows older than the retention of {retention}: {more}{n}, the oldest from {}",
-                    time(since)
-                ),
-                "no relay purges, or purges don't keep up, so the table grows",
-                cx.commands.outbox(&format!("purge --older-than {retention}")),
-            )
-        })
-        .into_iter()
-        .collect())
+    Ok(Vec::from_iter(since.map(|since| purge_behind(cx, n.unsigned_abs(), n == MAX_COUNTED, since))))
 }
 
 async fn versions(cx: &Context<'_>, sql: &Postgres) -> CheckResult {

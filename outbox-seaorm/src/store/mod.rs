@@ -89,7 +89,7 @@ pub struct SeaOrmStore {
     claims: Arc<[ClaimState; 2]>,
     /// When it last recorded that its marks delete rows, and whether the outbox had an archive then.
     deletions_recorded: Arc<Mutex<Option<(tokio::time::Instant, bool)>>>,
-    archive: Option<Arc<archive::Archive>>,
+    pub(crate) archive: Option<outbox_core::Archive>,
 }
 
 /// What the last claims from a table have found.

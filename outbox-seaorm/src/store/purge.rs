@@ -1,11 +1,6 @@
 //! Deletes finished rows.
 
-use super::{
-    SeaOrmStore,
-    archive::{self, Archive},
-    conflict::retried,
-    deletions, effects, jobs, list, records,
-};
+use super::{SeaOrmStore, archive, conflict::retried, deletions, effects, jobs, list, records};
 use crate::{
     sql::{
         lists::one_of,
@@ -14,7 +9,7 @@ use crate::{
     store::convert::store_error,
 };
 use outbox_core::{
-    StoreError,
+    Archive, StoreError,
     spi::{Purge, PurgeReport, PurgeTarget, STORE_TIMEOUT, delivery::Table, with_time_limit},
 };
 use sea_orm::{ConnectionTrait, DbErr, QueryResult, TryGetable};
@@ -61,7 +56,7 @@ const SIZES: &str = "SELECT o.id, o.payload_bytes FROM {outbox} AS o{by_id} WHER
 /// Purges all tables of a target, up to the limit.
 pub(super) async fn all(store: &SeaOrmStore, request: &Purge) -> Result<PurgeReport, StoreError> {
     let Some(archive) = &store.archive else { return without_archive(store, request).await };
-    if !archive::covers(request.target) {
+    if !Archive::covers(request.target) {
         return with_time_limit(STORE_TIMEOUT, without_archive(store, request)).await;
     }
     let mut report = Box::pin(archive_and_purge(store, archive, request)).await?;
@@ -137,7 +132,7 @@ async fn waits_for_catch_up(
     db: &impl ConnectionTrait,
     purge: &Purge,
 ) -> Result<bool, DbErr> {
-    Ok(archive::covers(purge.target) && store.names.table == Table::Outbox && jobs::any(store, db).await?)
+    Ok(Archive::covers(purge.target) && store.names.table == Table::Outbox && jobs::any(store, db).await?)
 }
 
 fn params(store: &SeaOrmStore, purge: &Purge, only: Option<&[i64]>) -> Params {
@@ -176,7 +171,7 @@ async fn purge(
         }
         // A transaction that skips locked rows waits for no other, so it can't deadlock.
         let found = tx.query_all_raw(store.statement(&format!("{find}{{skip_locked}}"), &params)).await?;
-        let loses_events = !found.is_empty() && archived.is_none() && archive::covers(purge.target);
+        let loses_events = !found.is_empty() && archived.is_none() && Archive::covers(purge.target);
         if loses_events && archive::is_required(store, &tx).await? {
             tx.rollback().await?;
             return Ok(None);
@@ -190,7 +185,7 @@ async fn purge(
                 Params::default().with("ids", store.dialect.ids(first_column::<i64>(&found)?.into_iter()))
             };
             rows = store.execute(&tx, delete, &params).await?;
-            if archive::covers(purge.target) && store.names.table == Table::Outbox {
+            if Archive::covers(purge.target) && store.names.table == Table::Outbox {
                 let by = if purge.target == PurgeTarget::Dispatched { "purge" } else { "resolved" };
                 deletions::note(store, &tx, by, store.earlier(purge.older_than)).await?;
             }
@@ -199,7 +194,7 @@ async fn purge(
         Ok(Some(PurgeReport { rows, busy: false }))
     }
     .await;
-    purged.map_err(failed)?.ok_or_else(archive::refusal)
+    purged.map_err(failed)?.ok_or_else(Archive::refusal)
 }
 
 fn failed(error: DbErr) -> StoreError {

@@ -7,9 +7,8 @@ use super::{
 };
 use crate::{connection::GuardedTransaction, sql::template::Params, store::convert::store_error};
 use outbox_core::{
-    OutboxStore, StoreError,
-    operate::update_fully,
-    spi::{Control, Ended, FENCE, RegistryUpdate, StoreErrorKind, delivery::Table, lane},
+    StoreError,
+    spi::{Control, Ended, FENCE, RegistryUpdate, delivery::Table, forget_handlers, lane},
 };
 use sea_orm::{ConnectionTrait, DbErr};
 use serde_json::json;
@@ -137,18 +136,8 @@ async fn close(store: &SeaOrmStore, tx: &GuardedTransaction, handler: &str) -> R
 }
 
 pub(super) async fn forget_program(store: &SeaOrmStore, program: &str) -> Result<bool, StoreError> {
-    let before = store.control(None).await?;
-    let is_known = if program == FENCE { !before.fence.is_empty() } else { before.has_program(program) };
-    if !is_known {
+    if !forget_handlers(store, program).await? {
         return Ok(false);
-    }
-    update_fully(store, &|control| control.forget(program)).await?;
-    if program == FENCE {
-        let queues = Vec::from_iter(store.control(None).await?.queues).join(", ");
-        let text = format!(
-            "older relays would overtake the deliveries of {queues}; let them be delivered, or skip or retire them, then stop the new relays and try again"
-        );
-        return if queues.is_empty() { Ok(true) } else { Err(StoreError::new(StoreErrorKind::Other, text)) };
     }
     let params = Params::default().with("program", program);
     let forget = || async {

@@ -19,10 +19,9 @@ use axum::{
 use chrono::{DateTime, SecondsFormat, Utc};
 use maud::{Markup, html};
 use outbox_core::{
-    OutboxOperator,
+    AnyStore, OutboxOperator,
     operate::{CatchUp, CatchUpReport, HeaderFilter, OperateError, TIME_HINT, parse_time},
 };
-use outbox_seaorm::SeaOrmStore;
 
 /// What a link or a form asks for.
 #[derive(Clone)]
@@ -46,7 +45,7 @@ impl Wanted {
     /// Without a reason, it only counts the events.
     async fn run(
         &self,
-        store: &SeaOrmStore,
+        store: &AnyStore,
         by: &str,
         reason: Option<&str>,
     ) -> Result<CatchUpReport, OperateError> {

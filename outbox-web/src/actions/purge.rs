@@ -17,10 +17,9 @@ use axum::{
 };
 use maud::{Markup, html};
 use outbox_core::{
-    OutboxStore,
+    AnyStore, OutboxStore, OutboxTools,
     operate::{Purge, PurgeTarget, SPAN_HINT, parse_span},
 };
-use outbox_seaorm::SeaOrmStore;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -76,7 +75,7 @@ pub(crate) async fn run(Extension(cx): Cx, Form(fields): Fields) -> Result<Respo
 }
 
 /// Deletes up to this number of events. Returns how many it has deleted, and why it stopped early.
-async fn delete(store: &SeaOrmStore, mut purge: Purge, mut left: u32) -> (u64, Option<Failure>) {
+async fn delete(store: &AnyStore, mut purge: Purge, mut left: u32) -> (u64, Option<Failure>) {
     let (mut deleted, mut tries) = (0, 0);
     while left > 0 {
         purge.limit = left.min(BATCH);

@@ -13,14 +13,17 @@ use crate::{
 };
 use axum::Extension;
 use maud::{Markup, html};
-use outbox_seaorm::doctor::{Diagnosis, DoctorOptions, Finding, Severity, Subject, examine};
+use outbox_core::{
+    OutboxTools,
+    doctor::{Diagnosis, DoctorOptions, Finding, Severity, Subject},
+};
 
 /// With more findings than this, those of one kind are shown together.
 const FEW: usize = 5;
 
 pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
     let diagnosis =
-        cx.shared.ask(|store| async move { examine(&store, &DoctorOptions::default()).await }).await?;
+        cx.shared.ask(|store| async move { store.examine(&DoctorOptions::default()).await }).await?;
     let n = diagnosis.findings.len() as u64;
     let main = html! {
         div.title {

@@ -17,7 +17,7 @@ use axum::{Extension, extract::Path};
 use chrono::{DateTime, Utc};
 use maud::{Markup, html};
 use outbox_core::{
-    OutboxOperator, RowId, Status,
+    OutboxOperator, OutboxTools, RowId, Status,
     operate::{ListedRow, RowDetails, RowState, parse_time},
 };
 use std::collections::{BTreeMap, BTreeSet};

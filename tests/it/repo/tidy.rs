@@ -8,17 +8,19 @@ mod words;
 use std::{collections::BTreeSet, fs, path::Path};
 
 /// The crates that are published.
-const PUBLISHED: [&str; 12] = [
+const PUBLISHED: [&str; 14] = [
     "brokers/outbox-aws",
     "brokers/outbox-kafka",
     "brokers/outbox-nats",
     "brokers/outbox-rabbitmq",
     "brokers/outbox-webhooks",
     "outbox-cli",
+    "outbox-conformance",
     "outbox-contracts",
     "outbox-core",
     "outbox-derive",
     "outbox-loco",
+    "outbox-mongodb",
     "outbox-seaorm",
     "outbox-web",
 ];

@@ -1,6 +1,6 @@
 //! Tables and statements: the store's contract, query plans, costs, migrations.
 
-/// The conformance suite on all four stores.
+/// The conformance suite on the SQL stores and in memory.
 mod conformance;
 
 /// Random operations give the same results in the SQL stores and in the store in memory.

@@ -1,10 +1,11 @@
 //! Storing events in memory.
 
-use super::{MemoryStore, delta};
+use super::MemoryStore;
 use crate::{
     event::{EventError, MessageId},
-    raise::{DueTime, Envelope, Raisable},
-    row::{OutboxRow, RowId},
+    raise::{Envelope, Raisable},
+    row::RowId,
+    whole_rows::new_row,
 };
 
 impl MemoryStore {
@@ -42,22 +43,6 @@ impl MemoryStore {
         envelopes.iter().try_for_each(Envelope::check)?;
         let now = self.now();
         let mut tables = self.lock();
-        let mut insert = |envelope: &Envelope| {
-            let mut envelope = envelope.clone();
-            let due = match envelope.due.take() {
-                Some(DueTime::At(time)) => time.max(now),
-                Some(DueTime::After(delay)) => now + delta(delay),
-                None => now,
-            };
-            let give_up_at = envelope.give_up_after().map(|limit| due + delta(limit));
-            let row = |id| OutboxRow {
-                available_at: due,
-                turn_at: due,
-                give_up_at,
-                ..OutboxRow::pending(id, envelope, now)
-            };
-            tables.insert(row)
-        };
-        Ok(envelopes.iter().map(&mut insert).collect())
+        Ok(envelopes.iter().map(|envelope| tables.insert(new_row(envelope.clone(), now))).collect())
     }
 }

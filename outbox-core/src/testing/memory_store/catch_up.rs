@@ -1,12 +1,13 @@
 //! The steps of catch-ups in memory.
 
-use super::{MemoryStore, Tables, is_open};
+use super::MemoryStore;
 use crate::{
-    row::{OperatorAction, OutboxRow, Status},
+    row::{OperatorAction, OutboxRow},
     store::{
-        catch_up::{Job, Past, PastRow, Reached, Step},
+        catch_up::{Job, Reached, Step},
         delivery::{Table, queue_key, queue_name},
     },
+    whole_rows::{past, past_row},
 };
 use std::collections::BTreeSet;
 
@@ -22,8 +23,12 @@ impl MemoryStore {
         let has_header =
             |row: &OutboxRow| header.as_ref().is_none_or(|header| header.matches(&row.envelope.headers));
         let firsts = outbox.rows.values().filter(|row| row.replay == 0 && Some(row.id.0) > after);
-        let rows: Vec<_> =
-            firsts.take(step.rows as usize).map(|row| outbox.past(row, has_header(row))).collect();
+        let rows: Vec<_> = firsts
+            .take(step.rows as usize)
+            .map(|row| {
+                past_row(row, outbox.of_message(&row.envelope).next_back().unwrap_or(row), has_header(row))
+            })
+            .collect();
         let leased = outbox.rows.values().filter(|row| row.lease.is_some());
         let busy: BTreeSet<_> = leased.filter_map(|row| row.envelope.ordering_key.clone()).collect();
         let is_copy = |copy: &OutboxRow, row: &OutboxRow| {
@@ -31,8 +36,7 @@ impl MemoryStore {
                 == (row.envelope.message_id, row.envelope.occurred_at)
                 && copy.envelope.event_type == queue_name(&handler, &row.envelope.event_type)
         };
-        let delivery =
-            |id| deliveries.rows.values().rfind(|copy| is_copy(copy, &outbox.rows[&id])).map(state);
+        let delivery = |id| deliveries.rows.values().rfind(|copy| is_copy(copy, &outbox.rows[&id])).map(past);
         let others = deliveries.rows.values().filter(|copy| copy.finished_at.is_none() && !has_header(copy));
         let others: BTreeSet<_> = others.filter_map(|copy| copy.envelope.ordering_key.as_ref()).collect();
         let keys = rows.iter().filter_map(|row| row.key.clone());
@@ -62,27 +66,4 @@ impl MemoryStore {
             outbox.catch_ups.insert(id, step.job.clone());
         }
     }
-}
-
-impl Tables {
-    fn past(&self, row: &OutboxRow, has_header: bool) -> PastRow {
-        let newest = self.of_message(&row.envelope).next_back().unwrap_or(row);
-        let is_dead = row.status == Status::Dead;
-        PastRow {
-            id: row.id,
-            event: row.envelope.event_name(),
-            key: row.envelope.ordering_key.clone(),
-            ended_at: if is_dead { row.resolved_at } else { row.finished_at },
-            died_at: row.finished_at.filter(|_| is_dead),
-            state: state(newest),
-            is_dead_letter: newest.status == Status::Dead && is_open(newest),
-            has_header,
-            progress: newest.progress.clone(),
-        }
-    }
-}
-
-fn state(row: &OutboxRow) -> Past {
-    let class = row.last_error.as_ref().map(|(class, _)| *class);
-    Past::of(row.lease.is_some(), !is_open(row), class, row.operated.as_ref().map(|action| &*action.by))
 }

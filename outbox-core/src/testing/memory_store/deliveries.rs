@@ -1,13 +1,14 @@
 //! Hand-overs and the registry in memory.
 
-use super::{MemoryStore, Tables, is_expired, is_open};
+use super::{MemoryStore, Tables};
 use crate::{
     event::MessageId,
-    row::{ErrorClass, HandlerState, OperatorAction, OutboxRow, RowId},
+    row::{OperatorAction, OutboxRow, RowId},
     store::{
-        Effect, EffectState, Ended, RegistryUpdate,
-        delivery::{Table, queue_key, queue_name, split_queue_name},
+        Ended, RegistryUpdate,
+        delivery::{Table, queue_name, split_queue_name},
     },
+    whole_rows::{forbidden_call, is_expired, is_open, new_delivery, set_uncertain},
 };
 use chrono::{DateTime, Utc};
 
@@ -72,8 +73,7 @@ impl Tables {
 
     /// Keeps a handler from being called without an operator's consent, unless its call has a record.
     pub(super) fn forbid_call(&mut self, message: MessageId, handler: &str, now: DateTime<Utc>) {
-        let effect = Effect { state: EffectState::Uncertain, ..Effect::started(handler, 0, now) };
-        self.effects.entry((message, handler.to_owned())).or_insert(effect);
+        self.effects.entry((message, handler.to_owned())).or_insert(forbidden_call(handler, now));
     }
 
     /// Copies a row of the outbox for a handler, unless that has a delivery of the message.
@@ -84,18 +84,9 @@ impl Tables {
         operated: Option<OperatorAction>,
         now: DateTime<Utc>,
     ) {
-        let mut envelope = row.envelope.clone();
-        envelope.event_type = queue_name(handler, &envelope.event_type).into();
-        envelope.ordering_key = envelope.ordering_key.map(|key| queue_key(handler, &key));
-        if self.of_message(&envelope).next().is_none() {
-            let OutboxRow { claims, created_at, give_up_at, .. } = *row;
-            self.insert(|id| OutboxRow {
-                claims,
-                created_at,
-                give_up_at,
-                operated,
-                ..OutboxRow::pending(id, envelope, now)
-            });
+        let delivery = new_delivery(handler, row, operated, now);
+        if self.of_message(&delivery.envelope).next().is_none() {
+            self.insert(delivery);
         }
     }
 
@@ -105,8 +96,7 @@ impl Tables {
         for delivery in self.rows.values_mut().filter(|delivery| delivery.finished_at.is_none()) {
             if delivery.envelope.message_id == row.envelope.message_id && delivery.envelope.event_type == name
             {
-                delivery.progress.insert(handler.to_owned(), HandlerState::Refused);
-                delivery.last_error = Some((ErrorClass::Uncertain, error.to_owned()));
+                set_uncertain(delivery, handler, error);
             }
         }
     }

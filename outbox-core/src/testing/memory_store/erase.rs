@@ -1,7 +1,9 @@
 //! Deletes the events of an aggregate in memory.
 
-use super::{MemoryStore, is_expired};
-use crate::{event::MessageId, operate::Erase, row::OutboxRow, store::delivery::Table};
+use super::MemoryStore;
+use crate::{
+    event::MessageId, operate::Erase, row::OutboxRow, store::delivery::Table, whole_rows::is_expired,
+};
 use std::collections::BTreeSet;
 
 impl MemoryStore {

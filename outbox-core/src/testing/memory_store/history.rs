@@ -1,39 +1,8 @@
 //! The history of failures.
 
-use super::{Tables, is_open};
-use crate::row::{FailedAttempt, RowId};
+use super::Tables;
+use crate::whole_rows::{HistoryEntry, is_open};
 use chrono::{DateTime, Utc};
-
-/// An entry in the history of a row: one for all equal failures.
-#[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
-pub struct HistoryEntry {
-    /// The row.
-    pub id: RowId,
-    /// The number of the last attempt that failed so.
-    pub attempt: u32,
-    /// The relay that made it.
-    pub relay: String,
-    /// The failure.
-    pub failed: FailedAttempt,
-    /// How many attempts failed so.
-    pub times: u32,
-    /// When the first and the last of them failed.
-    pub failed_at: [DateTime<Utc>; 2],
-}
-
-impl HistoryEntry {
-    /// Creates an entry.
-    pub fn new(
-        id: RowId,
-        attempt: u32,
-        relay: String,
-        failed: FailedAttempt,
-        failed_at: DateTime<Utc>,
-    ) -> Self {
-        Self { id, attempt, relay, failed, times: 1, failed_at: [failed_at; 2] }
-    }
-}
 
 impl Tables {
     /// Adds failures. One that the row had before is counted there.

@@ -1,11 +1,11 @@
 //! Received messages in memory.
 
-use super::{MemoryStore, delta};
+use super::MemoryStore;
 use crate::{
     consume::{InboundStore, KnownEvents, PositionChange, Positions, Records},
     raise::Envelope,
-    row::OutboxRow,
     store::{StoreError, StoreErrorKind, delivery::Table},
+    whole_rows::new_row,
 };
 use std::collections::BTreeSet;
 
@@ -37,8 +37,7 @@ impl InboundStore for MemoryStore {
             known.add(row.envelope.message_id, &row.envelope.headers);
         }
         for event in known.without_copies(&events) {
-            let give_up_at = event.give_up_after().map(|limit| now + delta(limit));
-            tables.insert(|id| OutboxRow { give_up_at, ..OutboxRow::pending(id, event, now) });
+            tables.insert(new_row(event, now));
             stored += 1;
         }
         Ok(Some(stored))

@@ -1,16 +1,13 @@
 //! Lists and details of rows.
 
-use super::{MemoryStore, Tables, delta, is_expired, is_open};
+use super::{MemoryStore, Tables};
 use crate::{
-    operate::{
-        ListFilter, ListPage, ListRequest, ListedAttempt, ListedRow, OperateError, RowContents, RowDetails,
-        StateFilter, WaitsFor,
-    },
+    operate::{ListPage, ListRequest, OperateError, RowDetails},
     raise::Envelope,
-    row::{OutboxRow, RowId, Status},
-    store::delivery::{Table, event_type_of, key_of, split_queue_name},
+    row::{OutboxRow, RowId},
+    store::delivery::Table,
+    whole_rows::{HistoryEntry, fits, is_replayed, is_unresolved, listed},
 };
-use chrono::{DateTime, Utc};
 
 impl MemoryStore {
     pub(super) fn page(&self, table: Table, request: &ListRequest<'_>) -> ListPage {
@@ -29,11 +26,12 @@ impl MemoryStore {
         let max_read = request.max_read.map_or(usize::MAX, |rows| rows as usize);
         let last_read = found.get(max_read.saturating_sub(1)).map(|row| row.id);
         found.truncate(max_read);
-        found.retain(|row| tables.fits(row, request.filter, now));
+        found.retain(|row| fits(row, tables.is_replayed(row), request.filter, now));
         let limit = request.bounded_limit() as usize;
         let is_full = limit > 0 && found.len() >= limit;
         found.truncate(limit);
-        let rows: Vec<_> = found.into_iter().map(|row| tables.listed(row, request.contents)).collect();
+        let rows: Vec<_> =
+            found.into_iter().map(|row| listed(row, &tables.copies(row), request.contents)).collect();
         let next = if is_full { rows.last().map(|row| row.id) } else { last_read };
         ListPage { next, rows, unreadable: Vec::new() }
     }
@@ -42,30 +40,11 @@ impl MemoryStore {
         let tables = self.table(table);
         let row = tables.rows.get(&id).ok_or(OperateError::NotFound(id))?;
         let entries = tables.history.iter().filter(|entry| entry.id == id);
-        let attempts = entries.map(|entry| ListedAttempt {
-            attempt: entry.attempt.cast_signed(),
-            relay: entry.relay.clone(),
-            handler: entry.failed.handler.clone(),
-            class: entry.failed.class.as_str().to_owned(),
-            error: entry.failed.error.clone(),
-            times: entry.times.cast_signed(),
-            first_failed_at: entry.failed_at[0],
-            failed_at: entry.failed_at[1],
-        });
         Ok(RowDetails::new(
-            tables.listed(row, contents),
-            attempts.collect(),
+            listed(row, &tables.copies(row), contents),
+            entries.map(HistoryEntry::listed).collect(),
             tables.of_message(&row.envelope).map(|row| row.id).collect(),
         ))
-    }
-}
-
-/// `handler` is that of a delivery.
-fn waits_for(row: &OutboxRow, handler: Option<&str>, wanted: &WaitsFor) -> bool {
-    match (wanted.mark(), handler) {
-        (Some(mark), _) => row.last_error.as_ref().is_some_and(|(_, error)| error.ends_with(&mark)),
-        (None, Some(handler)) => handler == wanted.handler,
-        (None, None) => wanted.events.contains(&row.envelope.event_name()),
     }
 }
 
@@ -79,109 +58,12 @@ impl Tables {
         self.rows.values().filter(is_same)
     }
 
-    /// Whether a later row of a dead letter's message is unfinished or an unresolved dead letter.
-    pub(super) fn is_replayed(&self, dead: &OutboxRow) -> bool {
-        self.of_message(&dead.envelope).any(|row| row.replay > dead.replay && is_open(row))
+    /// The same as a list.
+    pub(super) fn copies(&self, row: &OutboxRow) -> Vec<&OutboxRow> {
+        self.of_message(&row.envelope).collect()
     }
 
-    fn fits(&self, row: &OutboxRow, filter: &ListFilter, now: DateTime<Utc>) -> bool {
-        let is_unresolved = row.status == Status::Dead && row.resolved_at.is_none();
-        let has_state = match filter.effective_state() {
-            StateFilter::Any => true,
-            StateFilter::Live => row.finished_at.is_none(),
-            StateFilter::Status(status) => row.status == status,
-            StateFilter::Unresolved => is_unresolved,
-            StateFilter::Replayable => is_unresolved && !self.is_replayed(row),
-            StateFilter::Skipped => row.resolved_at.is_some() && row.operated.is_some(),
-            StateFilter::Expired => is_expired(row, now),
-            StateFilter::Backlog => {
-                let is_scheduled = row.lease.is_none() && row.available_at > now && row.last_error.is_none();
-                row.finished_at.is_none() && !is_scheduled
-            }
-            _ if row.finished_at.is_some() || row.lease.is_some() => false,
-            StateFilter::Waiting => row.available_at <= now || row.last_error.is_none(),
-            StateFilter::Retrying => row.available_at > now && row.last_error.is_some(),
-            StateFilter::Scheduled => row.available_at > now && row.last_error.is_none(),
-            StateFilter::Blocked => row.available_at <= now && row.turn_at > now,
-            StateFilter::Ready => row.available_at <= now && row.turn_at <= now,
-        };
-        let envelope = &row.envelope;
-        let died = row.finished_at.filter(|_| row.status == Status::Dead);
-        let ago = |age| now.checked_sub_signed(delta(age));
-        let is =
-            |wanted: Option<&str>, found: Option<&str>| wanted.is_none_or(|wanted| found == Some(wanted));
-        let handler = split_queue_name(&envelope.event_type).map(|(handler, _)| handler);
-        let key =
-            envelope.ordering_key.as_deref().map(|key| if handler.is_some() { key_of(key) } else { key });
-        has_state
-            && is(filter.handler.as_deref(), handler)
-            && filter.waits_for.as_ref().is_none_or(|wanted| waits_for(row, handler, wanted))
-            && filter
-                .failing_for
-                .is_none_or(|age| row.failing_since.zip(ago(age)).is_some_and(|(since, then)| since <= then))
-            && is(filter.event_type.as_deref(), Some(event_type_of(&envelope.event_type)))
-            && filter.event_version.is_none_or(|version| envelope.event_version == version)
-            && (!filter.failed || row.last_error.is_some())
-            && filter
-                .class
-                .is_none_or(|class| row.last_error.as_ref().is_some_and(|(last, _)| *last == class))
-            && is(filter.ordering_key.as_deref(), key)
-            && is(filter.aggregate_type.as_deref(), envelope.aggregate_type.as_deref())
-            && is(filter.aggregate_id.as_deref(), envelope.aggregate_id.as_deref())
-            && filter.header.as_ref().is_none_or(|header| header.matches(&envelope.headers))
-            && filter.message_id.is_none_or(|id| envelope.message_id == id)
-            && filter.correlation_id.as_deref().is_none_or(|conversation| {
-                envelope.correlation_id.as_deref() == Some(conversation)
-                    || envelope.message_id.to_string() == conversation
-            })
-            && is(filter.claimed_by.as_deref(), row.lease.as_ref().map(|lease| &*lease.claimed_by))
-            && filter.older_than.is_none_or(|age| ago(age).is_some_and(|then| row.created_at < then))
-            && filter.newer_than.is_none_or(|age| ago(age).is_none_or(|then| row.created_at > then))
-            && filter.dead_before.is_none_or(|then| died.is_some_and(|at| at < then))
-            && filter.dead_since.is_none_or(|then| died.is_some_and(|at| at >= then))
-            && filter
-                .not_class
-                .is_none_or(|class| row.last_error.as_ref().is_none_or(|(last, _)| *last != class))
-    }
-
-    fn listed(&self, row: &OutboxRow, contents: bool) -> ListedRow {
-        let envelope = &row.envelope;
-        let event = (envelope.event_type.to_string(), i32::from(envelope.event_version));
-        let error = row.last_error.as_ref();
-        let json = |value| serde_json::to_string(value).unwrap_or_default();
-        ListedRow {
-            aggregate_type: envelope.aggregate_type.clone(),
-            aggregate_id: envelope.aggregate_id.clone(),
-            aggregate_version: envelope.aggregate_version,
-            ordering_key: envelope.ordering_key.clone(),
-            correlation_id: envelope.correlation_id.clone(),
-            causation_id: envelope.causation_id,
-            status: row.status.as_str().to_owned(),
-            attempts: row.attempts.cast_signed(),
-            claims: row.claims,
-            available_at: row.available_at,
-            claimed_by: row.lease.as_ref().map(|lease| lease.claimed_by.clone()),
-            lease_expires_at: row.lease.as_ref().map(|lease| lease.expires_at),
-            occurred_at: envelope.occurred_at,
-            finished_at: row.finished_at,
-            resolved_at: row.resolved_at,
-            handler_progress: (!row.progress.is_empty())
-                .then(|| serde_json::to_string(&row.progress).unwrap_or_default()),
-            error_class: error.map(|(class, _)| class.as_str().to_owned()),
-            last_error: error.map(|(_, text)| text.clone()),
-            failing_since: row.failing_since,
-            replay: i16::try_from(row.replay).unwrap_or(i16::MAX),
-            replay_of: self
-                .of_message(envelope)
-                .find(|dead| dead.replay + 1 == row.replay)
-                .map(|dead| dead.id),
-            replayed_as: self.of_message(envelope).find(|next| next.replay > row.replay).map(|next| next.id),
-            operated_by: row.operated.as_ref().map(|operated| operated.by.clone()),
-            operator_reason: row.operated.as_ref().and_then(|operated| operated.reason.clone()),
-            contents: contents
-                .then(|| RowContents { payload: envelope.payload.clone(), headers: json(&envelope.headers) }),
-            ..ListedRow::pending(row.id, envelope.message_id, event, row.created_at)
-        }
-        .with_deprecated_fields()
+    pub(super) fn is_replayed(&self, row: &OutboxRow) -> bool {
+        is_unresolved(row) && is_replayed(row, &self.copies(row))
     }
 }

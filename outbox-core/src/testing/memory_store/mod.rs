@@ -13,22 +13,24 @@ mod ordered;
 mod progress;
 mod signals;
 
-pub use history::HistoryEntry;
-
 use crate::{
     consume::Positions,
     event::{EventName, MessageId},
-    row::{ClaimedRow, ErrorClass, FailedAttempt, HandlerState, Lease, OutboxRow, Recovery, RowId, Status},
+    row::{ClaimedRow, ErrorClass, Lease, OutboxRow, Recovery, RowId, Status},
     store::{
-        Announcement, CLOCK_TOLERANCE, ClaimRequest, Claimed, Control, Effect, EffectChange, FENCE,
-        HandlerSets, LiveRelay, Mark, MarkReport, OutboxStore, Pause, PauseEntry, PermitRequest, Permits,
-        Purge, PurgeReport, PurgeTarget, Registry, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
-        RetryReport, Selection, StoreError,
+        Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, FENCE, HandlerSets, LiveRelay,
+        Mark, MarkReport, OutboxStore, Pause, PauseEntry, PermitRequest, Permits, Purge, PurgeReport,
+        PurgeTarget, Registry, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport, Selection,
+        StoreError,
         catch_up::{Job, Step},
         delivery::Table,
     },
+    whole_rows::{
+        HistoryEntry, after, age, before, claimed, is_ahead, is_expired, is_open, lose_attempt, make_due,
+        reset, retry_early,
+    },
 };
-use chrono::{DateTime, TimeDelta, Utc};
+use chrono::{DateTime, Utc};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -181,7 +183,7 @@ impl OutboxStore for MemoryStore {
             let mut tables = self.table(Table::of(*id));
             let lease = tables.rows.get_mut(&Table::of(*id).id(*id)).and_then(|row| row.lease.as_mut());
             match lease.filter(|lease| lease.token == *token) {
-                Some(lease) => lease.expires_at = now + delta(renewal.lease),
+                Some(lease) => lease.expires_at = after(now, renewal.lease),
                 None => lost.push((*id, *token)),
             }
         }
@@ -189,10 +191,7 @@ impl OutboxStore for MemoryStore {
     }
 
     async fn purge(&self, purge: &Purge) -> Result<PurgeReport, StoreError> {
-        let age = delta(purge.older_than);
-        let Some(before) = self.at(purge.now).checked_sub_signed(age) else {
-            return Ok(PurgeReport::default());
-        };
+        let before = before(self.at(purge.now), purge.older_than);
         let (mut rows, deletes_events) =
             (0, matches!(purge.target, PurgeTarget::Dispatched | PurgeTarget::Resolved));
         for mut tables in Table::ALL.into_iter().map(|table| self.table(table)) {
@@ -216,35 +215,14 @@ impl OutboxStore for MemoryStore {
 
     async fn retry_failing(&self, request: &RetryFailing<'_>) -> Result<RetryReport, StoreError> {
         let now = self.at(request.now);
-        let latest = now + delta(request.longest_delay);
-        let is_of_outage = |row: &OutboxRow| {
-            row.failing_since.is_some_and(|since| now - since <= delta(request.failing_for))
-        };
-        let is_failing = |row: &OutboxRow| match row.last_error {
-            Some((class, _)) if class.uses_no_attempt() => true,
-            Some((ErrorClass::Delayed, _)) => false,
-            _ => is_of_outage(row),
-        };
-        let is_waiting = |row: &&mut OutboxRow| {
-            row.status == Status::Pending
-                && request.events.contains(&row.envelope.event_name())
-                && (row.available_at > now && row.available_at <= latest && row.turn_at == row.available_at)
-                && is_failing(row)
-                && row.progress.get(request.handler).is_none_or(|state| *state == HandlerState::Again)
-        };
-        let mut rows = 0;
         let mut tables = self.table(Table::of_events(request.events));
-        for row in tables.rows.values_mut().filter(is_waiting).take(request.limit as usize) {
-            row.available_at = now;
-            row.turn_at = if is_of_outage(row) { row.created_at.min(now) } else { now };
-            row.attempts = row.attempts.saturating_sub(1);
-            rows += 1;
-        }
+        let retried = tables.rows.values_mut().filter_map(|row| retry_early(row, request, now).then_some(()));
+        let rows = retried.take(request.limit as usize).count() as u64;
         Ok(RetryReport { rows, is_complete: rows < u64::from(request.limit) })
     }
 
     async fn announce(&self, announcement: &Announcement<'_>) -> Result<(), StoreError> {
-        let until = self.at(announcement.now) + delta(announcement.lasts);
+        let until = after(self.at(announcement.now), announcement.lasts);
         let relay = LiveRelay {
             name: announcement.relay.to_owned(),
             program: announcement.program.to_owned(),
@@ -305,12 +283,8 @@ impl OutboxStore for MemoryStore {
         let mut corrected = 0;
         for table in Table::ALL {
             for row in self.table(table).rows.values_mut() {
-                let may_be_scheduled = table == Table::Outbox
-                    && row.envelope.ordering_key.is_none()
-                    && row.available_at > row.created_at;
-                let is_ahead = row.available_at > now + delta(CLOCK_TOLERANCE) && !may_be_scheduled;
-                if is_ahead && row.status == Status::Pending && row.last_error.is_none() {
-                    (row.available_at, row.turn_at) = (now, row.turn_at.min(now));
+                if is_ahead(row, table, now) {
+                    make_due(row, now);
                     corrected += 1;
                 }
             }
@@ -329,11 +303,7 @@ impl OutboxStore for MemoryStore {
 
     async fn age_of(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<Option<Duration>, StoreError> {
         let (now, table) = (self.at(now), Table::of(id));
-        Ok(self.table(table).rows.get(&table.id(id)).map(|row| {
-            let is_caught_up = id.is_delivery() && row.replay == 0 && row.operated.is_some();
-            let since = if is_caught_up { row.failing_since.unwrap_or(now) } else { row.created_at };
-            (now - since).to_std().unwrap_or_default()
-        }))
+        Ok(self.table(table).rows.get(&table.id(id)).map(|row| age(row, id.is_delivery(), now)))
     }
 
     async fn find(&self, id: MessageId) -> Result<Option<OutboxRow>, StoreError> {
@@ -426,8 +396,7 @@ impl Tables {
         claimed.needs_idle_relay |= selection.needs_idle_relay;
         for id in &selection.crashed {
             let Some(row) = self.rows.get_mut(id) else { continue };
-            let relay = row.lease.as_ref().map(|lease| lease.claimed_by.clone()).unwrap_or_default();
-            let entry = HistoryEntry::new(*id, row.attempts, relay, FailedAttempt::lost(), now);
+            let entry = lose_attempt(row, now);
             row.crashes += 1;
             self.record([entry]);
         }
@@ -445,43 +414,8 @@ impl Tables {
         row.lease = Some(Lease {
             token: request.token,
             claimed_by: request.claimed_by.to_owned(),
-            expires_at: now + delta(request.lease),
+            expires_at: after(now, request.lease),
         });
-        Some(ClaimedRow {
-            id: row.id,
-            envelope: row.envelope.clone(),
-            attempts: row.attempts,
-            claims: row.claims,
-            crashes: row.crashes,
-            progress: row.progress.clone(),
-            replay: row.replay,
-            time_left: row.give_up_at.map(|at| (at - now).to_std().unwrap_or_default()),
-        })
+        Some(claimed(row.clone(), now))
     }
-}
-
-/// Gives a row back that a crashed relay had claimed, and not started.
-fn reset(row: &mut OutboxRow) {
-    row.status = Status::Pending;
-    row.attempts = row.attempts.saturating_sub(1);
-    row.lease = None;
-}
-
-/// Whether a row is unfinished, or an unresolved dead letter.
-fn is_open(row: &OutboxRow) -> bool {
-    row.finished_at.is_none() || (row.status == Status::Dead && row.resolved_at.is_none())
-}
-
-fn is_expired(row: &OutboxRow, now: DateTime<Utc>) -> bool {
-    row.lease.as_ref().is_some_and(|lease| lease.expires_at <= now)
-}
-
-fn finish(row: &mut OutboxRow, status: Status, now: DateTime<Utc>) {
-    row.status = status;
-    row.finished_at = Some(now);
-    row.lease = None;
-}
-
-fn delta(duration: Duration) -> TimeDelta {
-    TimeDelta::from_std(duration).unwrap_or(TimeDelta::MAX)
 }

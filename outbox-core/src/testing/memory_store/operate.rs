@@ -1,14 +1,18 @@
 //! Operator actions and pauses.
 
-use super::{HistoryEntry, MemoryStore, Tables, finish};
+use super::{MemoryStore, Tables};
 use crate::{
     event::MessageId,
     operate::{
         BlockedKey, Erase, ListPage, ListRequest, OperateError, OutboxOperator, PublishAgain, RowDetails,
         RowState, Signals, list_both, only_for_events,
     },
-    row::{ErrorClass, FailedAttempt, HandlerState, OperatorAction, OutboxRow, RowId, Status},
-    store::{EffectState, OutboxStore, Pause, PauseEntry, StoreError, delivery::Table, shown_as_uncertain},
+    row::{OutboxRow, RowId},
+    store::{EffectState, OutboxStore, Pause, PauseEntry, StoreError, delivery::Table},
+    whole_rows::{
+        Rule, is_unresolved, lose_attempt, make_due, new_replay, operated, permit, process_again,
+        resolve_if_earlier, skip, uncertain_handlers,
+    },
 };
 use chrono::{DateTime, Utc};
 
@@ -34,17 +38,12 @@ impl MemoryStore {
         let now = self.now();
         let mut repeated = Vec::new();
         let replay = self.act(id, |tables, id| {
-            let mut dead = tables.permitted(id, now, RowState::replay)?.clone();
-            let shown = shown_as_uncertain(dead.last_error.map(|(class, _)| class), &dead.progress);
-            repeated.extend(shown.into_iter().map(|handler| (dead.envelope.message_id, handler)));
-            dead.progress.retain(|_, state| !all_handlers && *state != HandlerState::Refused);
-            Ok(tables.insert(|id| OutboxRow {
-                replay: dead.replay + 1,
-                claims: dead.claims,
-                progress: dead.progress,
-                operated: Some(operated(by, reason)),
-                ..OutboxRow::pending(id, dead.envelope, now)
-            }))
+            let dead = tables.permitted(id, now, RowState::replay)?;
+            repeated.extend(
+                uncertain_handlers(dead).into_iter().map(|handler| (dead.envelope.message_id, handler)),
+            );
+            let replay = new_replay(dead, operated(by, reason), all_handlers, now);
+            Ok(tables.insert(replay))
         });
         self.lock()
             .effects
@@ -78,18 +77,12 @@ impl OutboxOperator for MemoryStore {
         }
         let mut tables = self.lock();
         let old = tables.permitted(id, now, RowState::process_again)?;
-        let old_id = old.envelope.message_id;
-        let mut envelope = old.envelope.clone();
-        (envelope.message_id, envelope.causation_id) = (MessageId::new(), Some(old_id));
-        envelope.correlation_id.get_or_insert_with(|| old_id.to_string());
-        if old.status == Status::Dead && old.resolved_at.is_none() {
-            (old.resolved_at, old.operated) = (Some(now), Some(operated(by, reason)));
+        let was_unresolved = is_unresolved(old);
+        let new = process_again(old, operated(by, reason), now);
+        if was_unresolved {
             tables.resolve_earlier(id, now);
         }
-        Ok(tables.insert(|id| OutboxRow {
-            operated: Some(operated(by, reason)),
-            ..OutboxRow::pending(id, envelope, now)
-        }))
+        Ok(tables.insert(new))
     }
 
     async fn publish_again(
@@ -116,20 +109,11 @@ impl OutboxOperator for MemoryStore {
         let now = self.at(now);
         let (message, shown) = self.act(id, |tables, id| {
             let row = tables.permitted(id, now, RowState::skip)?;
-            if row.status != Status::Dead {
-                finish(row, Status::Dead, now);
-                row.last_error = Some((ErrorClass::Skipped, crate::row::SKIPPED.to_owned()));
-            }
-            let action = row.operated.as_ref().map(|earlier| earlier.followed_by(by, reason));
-            row.operated = Some(action.unwrap_or_else(|| operated(by, reason)));
-            row.resolved_at = Some(now);
+            skip(row, by, reason, now);
             let (message, replay) = (row.envelope.clone(), row.replay);
             tables.resolve_earlier(id, now);
             let earlier = tables.of_message(&message).filter(|row| row.replay < replay);
-            let shown = earlier.flat_map(|row| {
-                shown_as_uncertain(row.last_error.as_ref().map(|(class, _)| *class), &row.progress)
-            });
-            Ok((message.message_id, shown.collect::<Vec<_>>()))
+            Ok((message.message_id, earlier.flat_map(uncertain_handlers).collect::<Vec<_>>()))
         })?;
         // The consent that a replay has given ends with that replay.
         for handler in shown {
@@ -141,8 +125,7 @@ impl OutboxOperator for MemoryStore {
     async fn retry_now_at(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<(), OperateError> {
         let now = self.at(now);
         self.act(id, |tables, id| {
-            let row = tables.permitted(id, now, RowState::retry_now)?;
-            (row.available_at, row.turn_at) = (row.available_at.min(now), row.turn_at.min(now));
+            make_due(tables.permitted(id, now, RowState::retry_now)?, now);
             Ok(())
         })
     }
@@ -150,10 +133,7 @@ impl OutboxOperator for MemoryStore {
     async fn release_at(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<(), OperateError> {
         let now = self.at(now);
         self.act(id, |tables, id| {
-            let row = tables.permitted(id, now, RowState::release)?;
-            let relay = row.lease.take().map(|lease| lease.claimed_by).unwrap_or_default();
-            row.status = Status::Pending;
-            let entry = HistoryEntry::new(id, row.attempts, relay, FailedAttempt::lost(), now);
+            let entry = lose_attempt(tables.permitted(id, now, RowState::release)?, now);
             tables.record([entry]);
             Ok(())
         })
@@ -205,50 +185,33 @@ impl OutboxOperator for MemoryStore {
     }
 }
 
-fn operated(by: &str, reason: Option<&str>) -> OperatorAction {
-    OperatorAction { by: by.to_owned(), reason: reason.map(str::to_owned) }
-}
-
 impl Tables {
     fn permitted(
         &mut self,
         id: RowId,
         now: DateTime<Utc>,
-        rule: fn(RowState) -> Result<(), &'static str>,
+        rule: Rule,
     ) -> Result<&mut OutboxRow, OperateError> {
         let replayed = self.rows.get(&id).is_some_and(|row| self.is_replayed(row));
         let row = self.rows.get_mut(&id).ok_or(OperateError::NotFound(id))?;
-        let state = RowState {
-            status: row.status,
-            resolved: row.resolved_at.is_some(),
-            replayed,
-            lease_expired: super::is_expired(row, now),
-        };
-        match rule(state) {
-            Ok(()) => Ok(row),
-            Err(problem) => Err(OperateError::State { id, status: row.status, problem }),
-        }
+        permit(row, replayed, now, rule).map(|()| row)
     }
 
     /// Stores a row under the next id.
-    pub(super) fn insert(&mut self, row: impl FnOnce(RowId) -> OutboxRow) -> RowId {
+    pub(super) fn insert(&mut self, row: OutboxRow) -> RowId {
         self.last_id += 1;
         let id = RowId(self.last_id);
-        self.rows.insert(id, row(id));
+        self.rows.insert(id, OutboxRow { id, ..row });
         id
     }
 
     /// Resolves the dead letters that a row replays, and gives the turn of its key to the next row.
     pub(super) fn resolve_earlier(&mut self, id: RowId, now: DateTime<Utc>) {
         let Some(OutboxRow { envelope, replay, .. }) = self.rows.get(&id).cloned() else { return };
-        let is_earlier = |row: &&mut OutboxRow| {
-            row.envelope.message_id == envelope.message_id
-                && row.envelope.event_type == envelope.event_type
-                && row.replay < replay
+        let is_copy = |row: &&mut OutboxRow| {
+            row.envelope.message_id == envelope.message_id && row.envelope.event_type == envelope.event_type
         };
-        for row in self.rows.values_mut().filter(is_earlier).filter(|row| row.resolved_at.is_none()) {
-            (row.resolved_at, row.operated) = (Some(now), None);
-        }
+        self.rows.values_mut().filter(is_copy).for_each(|row| resolve_if_earlier(row, replay, now));
         if let Some(key) = &envelope.ordering_key {
             self.give_turn(key, now);
         }

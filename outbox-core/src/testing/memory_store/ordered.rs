@@ -1,15 +1,16 @@
 //! Claims of rows with an ordering key.
 
-use super::{MemoryStore, Tables, delta, is_expired, reset};
+use super::{MemoryStore, Tables};
 use crate::{
     operate::{BlockCause, BlockedKey},
     row::{OutboxRow, Recovery, RowId, Status, key_order::rows_per_key},
     store::{
-        BLOCKED, Behind, ClaimRequest, Claimed, Control, JUST_CLAIMED, LockedRow, Queue, QueuedRow,
-        Selection, WITHOUT_TURN,
-        delivery::{Table, event_type_of},
+        BLOCKED, ClaimRequest, Claimed, Control, Queue, QueuedRow, Selection, WITHOUT_TURN, delivery::Table,
     },
     tuning::{MAX_LOOKS, MAX_RUN, MAX_WINDOW},
+    whole_rows::{
+        after, behind, blocked_key, blocks_key, dead_cause, give_turn, is_expired, locked, reset, wait_cause,
+    },
 };
 use chrono::{DateTime, Utc};
 use std::collections::BTreeSet;
@@ -77,18 +78,7 @@ impl Tables {
         let mut queue = Queue::default();
         for row in found.into_iter().take(window) {
             let key = row.envelope.ordering_key.clone().unwrap_or_default();
-            let behind = match self.of_key(&key).next() {
-                Some(first) if first.id == row.id => Behind::Nothing,
-                Some(OutboxRow { lease: Some(lease), .. }) => {
-                    if lease.expires_at > now + delta(request.lease.saturating_sub(JUST_CLAIMED)) {
-                        Behind::JustClaimed
-                    } else {
-                        Behind::Claimed
-                    }
-                }
-                Some(_) => Behind::Waiting,
-                None => Behind::Nothing,
-            };
+            let behind = behind(row.id, self.of_key(&key).next(), request, now);
             let (id, turn_at, is_replay) = (row.id, row.turn_at, row.replay > 0);
             queue.add(QueuedRow { id, key, turn_at, is_replay, behind });
         }
@@ -130,7 +120,7 @@ impl Tables {
         let blocked: Vec<_> = blocked.into_iter().filter_map(|key| self.first_waiting(key)).collect();
         let next: Vec<_> = open.into_iter().filter_map(|key| self.give_turn(key, now)).collect();
         for id in queue.rows_of(&stuck).filter(|id| !next.contains(id)) {
-            let until = now + delta(if blocked.contains(&id) { BLOCKED } else { WITHOUT_TURN });
+            let until = after(now, if blocked.contains(&id) { BLOCKED } else { WITHOUT_TURN });
             let row =
                 self.rows.get_mut(&id).filter(|row| row.status == Status::Pending && row.turn_at <= now);
             if let Some(row) = row {
@@ -155,10 +145,7 @@ impl Tables {
     /// Gives the turn of a key to its first waiting row.
     pub(super) fn give_turn(&mut self, key: &str, now: DateTime<Utc>) -> Option<RowId> {
         let next = self.first_waiting(key)?;
-        let row = self.rows.get_mut(&next)?;
-        if row.turn_at > now && row.turn_at > row.available_at {
-            row.turn_at = row.available_at.max(now);
-        }
+        give_turn(self.rows.get_mut(&next)?, now);
         Some(next)
     }
 
@@ -172,19 +159,14 @@ impl Tables {
 
     /// Whether a dead letter blocks the key.
     fn is_blocked(&self, proceed: &[&str], key: &str) -> bool {
-        let blocks = |row: &OutboxRow| {
-            row.status == Status::Dead
-                && row.resolved_at.is_none()
-                && row.envelope.ordering_key.as_deref() == Some(key)
-                && !proceed.contains(&event_type_of(&row.envelope.event_type))
-        };
-        self.rows.values().any(blocks)
+        self.rows
+            .values()
+            .any(|row| blocks_key(row, proceed) && row.envelope.ordering_key.as_deref() == Some(key))
     }
 
     /// Blocked keys, those with dead letters first.
     fn blocked_keys(&self, control: &Control, now: DateTime<Utc>, limit: usize) -> Vec<BlockedKey> {
         let proceed: Vec<_> = control.proceed().into_iter().collect();
-        let is_read = |row: &OutboxRow| control.is_read(&row.envelope.event_name()) != Some(false);
         let first_by_key = |of: &dyn Fn(&OutboxRow) -> bool| {
             let mut rows: Vec<_> = self.rows.values().filter(|row| row.replay == 0 && of(row)).collect();
             rows.retain(|row| row.envelope.ordering_key.is_some());
@@ -192,56 +174,18 @@ impl Tables {
             rows.dedup_by(|next, first| next.envelope.ordering_key == first.envelope.ordering_key);
             rows
         };
-        let blocks = |row: &OutboxRow| {
-            row.status == Status::Dead
-                && row.resolved_at.is_none()
-                && !proceed.contains(&event_type_of(&row.envelope.event_type))
-        };
-        let dead = first_by_key(&blocks).into_iter();
-        let dead = dead.map(|row| {
-            let is_live = |row: &OutboxRow| row.finished_at.is_none();
-            let is_replaying = self.of_message(&row.envelope).any(is_live);
-            let cause = if is_replaying { BlockCause::Replaying } else { BlockCause::Dead };
-            (row, cause, row.finished_at.unwrap_or(row.created_at))
-        });
+        let dead = first_by_key(&|row| blocks_key(row, &proceed)).into_iter();
+        let dead = dead.map(|row| (row, dead_cause(&self.copies(row))));
         let heads = first_by_key(&|row| row.finished_at.is_none()).into_iter();
         let waiting = heads.filter_map(|row| {
-            let key = row.envelope.ordering_key.as_deref()?;
-            let cause = match row {
-                _ if self.is_blocked(&proceed, key) => return None,
-                row if !is_read(row) => BlockCause::Unroutable,
-                row if row.lease.is_none() && row.available_at > now => {
-                    BlockCause::Backoff { until: row.available_at }
-                }
-                _ => return None,
-            };
-            Some((row, cause, row.created_at))
+            let is_free = !self.is_blocked(&proceed, row.envelope.ordering_key.as_deref()?);
+            Some((row, wait_cause(row, control, now).filter(|_| is_free)?))
         });
-        let blocked = dead.chain(waiting).take(limit);
-        blocked.filter_map(|(row, cause, since)| self.blocked_key(row, cause, since)).collect()
-    }
-
-    fn blocked_key(&self, row: &OutboxRow, cause: BlockCause, since: DateTime<Utc>) -> Option<BlockedKey> {
-        let key = row.envelope.ordering_key.clone()?;
-        let followers = self.of_key(&key).filter(|follower| follower.id > row.id).count() as u64;
-        let followers = followers.min(BlockedKey::MAX_FOLLOWERS);
-        let event = row.envelope.event_name();
-        let newest = self.of_message(&row.envelope).last().map_or(row.id, |newest| newest.id);
-        Some(BlockedKey { key, head: row.id, newest, event, cause, since, followers })
-    }
-}
-
-fn locked(row: &OutboxRow, now: DateTime<Utc>) -> LockedRow {
-    LockedRow {
-        id: row.id,
-        key: row.envelope.ordering_key.clone().unwrap_or_default(),
-        event: row.envelope.event_name(),
-        bytes: row.envelope.payload.len() as u64,
-        crashes: row.crashes,
-        is_replay: row.replay > 0,
-        is_finished: row.finished_at.is_some(),
-        is_due: row.status == Status::Pending && row.available_at <= now,
-        is_claimed: row.lease.is_some() && !is_expired(row, now),
-        is_expired: is_expired(row, now),
+        let blocked = |(row, cause): (&OutboxRow, BlockCause)| {
+            let key = row.envelope.ordering_key.as_deref().unwrap_or_default();
+            let followers = self.of_key(key).filter(|follower| follower.id > row.id).count() as u64;
+            blocked_key(row, &self.copies(row), cause, followers)
+        };
+        dead.chain(waiting).take(limit).map(blocked).collect()
     }
 }

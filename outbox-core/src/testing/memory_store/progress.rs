@@ -1,10 +1,11 @@
 //! Stores the progress of a handler, as the commit of a `Tx` does.
 
-use super::{MemoryStore, mark::apply};
+use super::MemoryStore;
 use crate::{
     handler::{HandledRow, HandlerError},
     row::{HandlerState, Transition},
     store::delivery::Table,
+    whole_rows::apply,
 };
 
 impl MemoryStore {

@@ -1,0 +1,17 @@
+#!/usr/bin/env bash
+# The benchmarks on MongoDB. They install the server like the tests, and start their own members on loopback.
+#
+#   benches/mongodb/run.sh rates [ROUNDS] [EVENTS]   saves and drains, beside the bare requests; memory at ten times the backlog
+#   benches/mongodb/run.sh failover [EVENTS]         three members, whose primary steps down and is killed
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+. scripts/programs.sh
+say() { printf '%s\n' "$*" >&2; }
+. scripts/servers/tools.sh
+. scripts/servers/mongodb.sh
+
+install_mongodb
+MONGOD=$(mongodb_tool mongod)
+export MONGOD
+ulimit -n "$(ulimit -Hn)" || :
+exec cargo run --release --quiet --locked --package outbox-mongodb-benches -- "$@"

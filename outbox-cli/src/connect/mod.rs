@@ -1,0 +1,105 @@
+//! Chooses the store by its URL, and connects to it.
+
+#[cfg(feature = "mongodb")]
+mod mongo;
+mod sql;
+
+pub(crate) use sql::tables;
+
+use crate::{args::GlobalArgs, failure::Failure, redact::shown};
+use outbox_core::AnyStore;
+use outbox_seaorm::{SeaOrmStore, TableNames};
+use sea_orm::DatabaseConnection;
+
+const SQL_SCHEMES: [&str; 5] = ["postgres://", "postgresql://", "mysql://", "mariadb://", "sqlite:"];
+const MONGO_SCHEMES: [&str; 2] = ["mongodb://", "mongodb+srv://"];
+
+/// The outbox that a command works on.
+pub(crate) struct Target {
+    pub(crate) store: AnyStore,
+    pub(crate) connection: Connection,
+    /// The database's URL without login and query, and the names of the tables if they were given.
+    pub(crate) url: String,
+}
+
+/// What only `migrate` needs to know of the store.
+#[derive(Clone)]
+pub(crate) enum Connection {
+    Sql(DatabaseConnection, TableNames),
+    #[cfg(feature = "mongodb")]
+    Mongo(outbox_mongodb::MongoStore, outbox_mongodb::mongodb::Client),
+}
+
+impl Connection {
+    pub(crate) async fn close(self) {
+        match self {
+            Self::Sql(db, _) => drop(db.close().await),
+            #[cfg(feature = "mongodb")]
+            Self::Mongo(_, client) => client.shutdown().await,
+        }
+    }
+}
+
+/// With `needs_tables`, a store whose queries would find nothing without them is checked first.
+pub(crate) async fn connect(args: &GlobalArgs, needs_tables: bool) -> Result<Target, Failure> {
+    let tables = tables(args)?;
+    let Some(url) = args.database_url.as_deref().map(plain).filter(|url| !url.is_empty()) else {
+        return Err(Failure::usage(
+            "no database given; set DATABASE_URL or pass --database-url postgres://host/database",
+        ));
+    };
+    let has_scheme = |schemes: &[&str]| schemes.iter().any(|scheme| url.starts_with(scheme));
+    let (store, connection) = if has_scheme(&SQL_SCHEMES) {
+        let db = sql::connect(&url, args).await?;
+        (AnyStore::new(SeaOrmStore::with_tables(db.clone(), tables)), Connection::Sql(db, tables))
+    } else if has_scheme(&MONGO_SCHEMES) {
+        mongo::connect(&url, args, needs_tables).await?
+    } else {
+        return Err(Failure::usage(format!(
+            "the database URL must begin with {}, {} (its value is not shown because it may contain a password)",
+            SQL_SCHEMES.join(", "),
+            MONGO_SCHEMES.join(", ")
+        )));
+    };
+    let shown_tables = match (args.schema.as_deref(), args.prefix.as_deref()) {
+        (None, None) => String::new(),
+        (schema, prefix) => {
+            let schema = schema.map(|schema| format!("{schema}.")).unwrap_or_default();
+            format!(" (tables {schema}{}outbox…)", prefix.unwrap_or_default())
+        }
+    };
+    Ok(Target { store, connection, url: shown(&url) + &shown_tables })
+}
+
+#[cfg(not(feature = "mongodb"))]
+mod mongo {
+    use super::{AnyStore, Connection, Failure, GlobalArgs};
+
+    pub(super) fn connect(
+        _: &str,
+        _: &GlobalArgs,
+        _: bool,
+    ) -> impl Future<Output = Result<(AnyStore, Connection), Failure>> {
+        std::future::ready(Err(Failure::usage(
+            "this build of `outbox` has no MongoDB; install it with `--features mongodb`",
+        )))
+    }
+}
+
+fn unreachable(shown_url: &str, why: &str) -> Failure {
+    let remedy = if shown_url.ends_with('…') {
+        "in the password, write / ? # and @ as %2F %3F %23 and %40"
+    } else {
+        "check the address and the login, and that the database is running"
+    };
+    Failure::database(format!("cannot connect to {shown_url}: {why}; {remedy}"))
+}
+
+/// A URL without the quotes and spaces that a file of variables leaves around it, and with its scheme in lower case.
+fn plain(url: &str) -> String {
+    let url = url.trim();
+    let unquoted = ['"', '\''].into_iter().find_map(|quote| url.strip_prefix(quote)?.strip_suffix(quote));
+    let url = unquoted.unwrap_or(url);
+    let (scheme, rest) = url.split_at(url.find(':').unwrap_or(0));
+    scheme.to_ascii_lowercase() + rest
+}

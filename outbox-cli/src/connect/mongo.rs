@@ -1,0 +1,57 @@
+//! Connects to MongoDB.
+
+use super::{Connection, unreachable};
+use crate::{args::GlobalArgs, failure::Failure, redact::shown};
+use outbox_core::{AnyStore, OutboxStore, OutboxTools, StoreErrorKind};
+use outbox_mongodb::{
+    MongoStore,
+    mongodb::{
+        Client,
+        error::{Error, ErrorKind},
+        options::ClientOptions,
+    },
+};
+use std::error::Error as _;
+
+pub(super) async fn connect(
+    url: &str,
+    args: &GlobalArgs,
+    needs_collections: bool,
+) -> Result<(AnyStore, Connection), Failure> {
+    if args.schema.is_some() {
+        return Err(Failure::usage(
+            "MongoDB has no --schema; name the database in the URL: mongodb://host/shop",
+        ));
+    }
+    let shown_url = shown(url);
+    // The driver takes a part of such a password for the host or the database, and would show it.
+    if shown_url.ends_with('…') {
+        return Err(unreachable(&shown_url, "the URL is invalid"));
+    }
+    // Its texts about a URL can quote the password.
+    let invalid = |error: Error| match &*error.kind {
+        ErrorKind::DnsResolve { .. } => unreachable(&shown_url, "its name can't be resolved"),
+        _ if url.contains('@') || url.to_ascii_lowercase().contains("password") => {
+            unreachable(&shown_url, "the URL is invalid")
+        }
+        other => unreachable(&shown_url, &other.to_string()),
+    };
+    let mut options = ClientOptions::parse(url).await.map_err(invalid)?;
+    (options.server_selection_timeout, options.connect_timeout) =
+        (Some(args.timeout.0), Some(args.timeout.0));
+    let client = Client::with_options(options).map_err(invalid)?;
+    let database = client
+        .default_database()
+        .ok_or_else(|| Failure::usage("the URL names no database; add it: mongodb://host/shop"))?;
+    let store = MongoStore::with_prefix(database, args.prefix.as_deref().unwrap_or_default());
+    store.clock().await.map_err(|error| match error.source() {
+        Some(source) if error.kind() == StoreErrorKind::Unavailable => {
+            unreachable(&shown_url, &source.to_string())
+        }
+        _ => unreachable(&shown_url, &error.to_string()),
+    })?;
+    if needs_collections {
+        store.check().await.map_err(|error| Failure::database(error.to_string()))?;
+    }
+    Ok((AnyStore::new(store.clone()), Connection::Mongo(store, client)))
+}

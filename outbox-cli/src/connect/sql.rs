@@ -1,0 +1,76 @@
+//! Connects to a database of SeaORM.
+
+use super::unreachable;
+use crate::{
+    args::GlobalArgs,
+    failure::Failure,
+    redact::{shown, without_parameter},
+};
+use outbox_seaorm::TableNames;
+use sea_orm::{ConnectOptions, Database, DatabaseConnection};
+use std::{
+    net::{TcpStream, ToSocketAddrs},
+    time::Duration,
+};
+
+pub(super) async fn connect(url: &str, args: &GlobalArgs) -> Result<DatabaseConnection, Failure> {
+    let shown_url = shown(url);
+    let url = url.strip_prefix("mariadb://").map_or_else(|| url.to_owned(), |rest| format!("mysql://{rest}"));
+    let mut options = ConnectOptions::new(&url);
+    options
+        .max_connections(3)
+        .connect_timeout(args.timeout.0)
+        .acquire_timeout(args.timeout.0)
+        .sqlx_logging(false);
+    let wait = args.timeout.0.saturating_add(Duration::from_secs(1));
+    match tokio::time::timeout(wait, Database::connect(options)).await {
+        Ok(Ok(db)) => Ok(db),
+        Ok(Err(error)) => {
+            let error = error.to_string();
+            // It repeats the URL, or a part of it that isn't what it seems.
+            let is_unsafe = error.contains(&url) || (shown_url.ends_with('…') && error.contains('@'));
+            let error = if is_unsafe { "the URL is invalid".to_owned() } else { without_parameter(&error) };
+            let refusal = if error.contains("pool timed out") { refusal(&shown_url) } else { None };
+            Err(unreachable(&shown_url, &refusal.unwrap_or(error)))
+        }
+        Err(_) => Err(unreachable(&shown_url, "no response")),
+    }
+}
+
+/// Why the server accepts no connection. The driver repeats such attempts until its time is up, and then reports only that.
+fn refusal(shown_url: &str) -> Option<String> {
+    let (scheme, rest) = shown_url.split_once("://")?;
+    let server = rest.split('/').next().filter(|server| !["", "…"].contains(server) && scheme != "sqlite")?;
+    let has_port = server.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    let port = match (has_port, scheme.starts_with("postgres")) {
+        (true, _) => "",
+        (false, true) => ":5432",
+        (false, false) => ":3306",
+    };
+    let mut refusal = None;
+    for address in format!("{server}{port}").to_socket_addrs().ok()? {
+        match TcpStream::connect_timeout(&address, Duration::from_secs(1)) {
+            Ok(_) => return None,
+            Err(error) => refusal = Some(error.to_string()),
+        }
+    }
+    refusal
+}
+
+/// Leaks the names, which must be `'static`; the process runs only one command.
+pub(crate) fn tables(args: &GlobalArgs) -> Result<TableNames, Failure> {
+    let (schema, prefix) = (args.schema.as_deref(), args.prefix.as_deref().unwrap_or_default());
+    if schema.is_some_and(|schema| schema.is_empty() || schema.contains('\0')) {
+        return Err(Failure::usage(
+            "--schema must not be empty or contain NUL; omit it to use the default schema",
+        ));
+    }
+    if prefix.len() > 30 || prefix.contains('\0') {
+        return Err(Failure::usage("--prefix must have at most 30 bytes and no NUL"));
+    }
+    let names = TableNames::new().prefix(Box::leak(prefix.to_owned().into_boxed_str()));
+    Ok(match schema {
+        Some(schema) => names.schema(Box::leak(schema.to_owned().into_boxed_str())),
+        None => names,
+    })
+}

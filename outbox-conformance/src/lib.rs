@@ -1,0 +1,174 @@
+//! The tests that every store of the outbox must pass. `docs/write-a-store.md` in the repository describes how to write a store.
+//!
+//! Implement [`subject::Subject`] for your store, and let [`each_case`] generate a test for each case. A case needs an empty store,
+//! and panics if it fails. The cases pin the time, so they don't wait for leases or retries.
+//!
+//! ```
+//! use outbox_conformance::subject::Memory;
+//!
+//! macro_rules! tests {
+//!     ($($module:ident :: $name:ident,)*) => { $(
+//!         #[tokio::test(flavor = "multi_thread")]
+//!         async fn $name() {
+//!             outbox_conformance::$module::$name(&Memory::default()).await;
+//!         }
+//!     )* };
+//! }
+//!
+//! outbox_conformance::each_case!(tests);
+//! ```
+//!
+//! **The cases aren't stable:** like the traits of stores, they can change in any release.
+
+// The cases are tests.
+#![allow(clippy::missing_panics_doc)]
+
+mod cases;
+pub mod events;
+pub mod subject;
+#[doc(hidden)]
+pub mod wait;
+
+pub mod age;
+pub mod catch_up;
+pub mod claim;
+pub mod control;
+pub mod deliveries;
+pub mod erase;
+pub mod headers;
+pub mod inbound;
+pub mod list;
+pub mod mark;
+pub mod operate;
+pub mod ordered;
+pub mod permits;
+pub mod publish_again;
+pub mod purge;
+pub mod recover;
+pub mod registry;
+pub mod renew;
+pub mod retry;
+pub mod signals;
+pub mod values;
+
+use crate::{
+    events::{OrderPlaced, route},
+    subject::Subject,
+};
+use chrono::{DateTime, TimeDelta, Utc};
+use outbox_core::{
+    EventName, OutboxStore,
+    spi::{
+        Announcement, ClaimRequest, Claimed, ClaimedRow, LeaseToken, Mark, MarkReport, Recovery, Transition,
+    },
+};
+use std::{sync::LazyLock, time::Duration};
+
+/// The time type of stores.
+pub type Time = DateTime<Utc>;
+
+/// The length of every lease in the suite.
+pub const LEASE: Duration = Duration::from_mins(1);
+
+static ROUTES: LazyLock<Vec<EventName>> = LazyLock::new(|| vec![route::<OrderPlaced>()]);
+
+/// A time in 2040, when every row of a test is due, plus some seconds.
+///
+/// # Panics
+///
+/// Never.
+pub fn at(seconds: i64) -> Option<DateTime<Utc>> {
+    let start = DateTime::from_timestamp(2_208_988_800, 0).expect("2040-01-01");
+    Some(start + TimeDelta::seconds(seconds))
+}
+
+/// A claim of [`OrderPlaced`] events.
+pub fn request(limit: u32, now: Option<DateTime<Utc>>) -> ClaimRequest<'static> {
+    ClaimRequest {
+        claimed_by: "relay-1",
+        token: LeaseToken::new(),
+        lease: LEASE,
+        limit,
+        event_limit: limit,
+        max_bytes: u64::MAX,
+        max_crashes: 4,
+        routes: &ROUTES,
+        proceed: &[],
+        since: None,
+        now,
+    }
+}
+
+/// The recovery of a relay with free slots.
+pub const BESIDE: Recovery = Recovery::Beside { slots: 100, single: true };
+
+/// Claims up to ten rows of crashed relays.
+///
+/// # Panics
+///
+/// If the store fails.
+pub async fn recover(subject: &impl Subject, recovery: Recovery, second: i64) -> (LeaseToken, Claimed) {
+    let request = request(10, at(second));
+    (request.token, subject.store().recover(&request, recovery).await.unwrap())
+}
+
+/// Claims, and returns the rows with their token.
+///
+/// # Panics
+///
+/// If the store fails.
+pub async fn claim(
+    subject: &impl Subject,
+    limit: u32,
+    now: Option<DateTime<Utc>>,
+) -> (LeaseToken, Vec<ClaimedRow>) {
+    let request = request(limit, now);
+    (request.token, subject.store().claim(&request).await.unwrap().rows)
+}
+
+/// Marks rows of one claim with the same transition.
+///
+/// # Panics
+///
+/// If the store fails.
+pub async fn mark(
+    subject: &impl Subject,
+    token: LeaseToken,
+    rows: &[ClaimedRow],
+    transition: &Transition,
+    now: Option<DateTime<Utc>>,
+) -> MarkReport {
+    let mark = |row: &ClaimedRow| Mark {
+        id: row.id,
+        token,
+        transition: transition.clone(),
+        is_replay: row.replay > 0,
+    };
+    let marks: Vec<_> = rows.iter().map(mark).collect();
+    subject.store().mark(&marks, now).await.unwrap()
+}
+
+/// The ids of claimed rows.
+pub fn ids(rows: &[ClaimedRow]) -> Vec<outbox_core::RowId> {
+    rows.iter().map(|row| row.id).collect()
+}
+
+/// Announces a relay of a program that handles `orders.order-placed.v1`, and has stopped since.
+///
+/// # Panics
+///
+/// If the store fails.
+pub async fn run_program(store: &impl OutboxStore, program: &str, handler: &str) {
+    let handlers = [(EventName::new("orders.order-placed", 1), [handler.to_owned()].into())].into();
+    let announcement = Announcement {
+        relay: program,
+        program,
+        handlers: &handlers,
+        publications: &[],
+        proceed: &[],
+        lasts: Duration::ZERO,
+        is_new: true,
+        now: None,
+    };
+    store.announce(&announcement).await.unwrap();
+}

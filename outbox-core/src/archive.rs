@@ -1,0 +1,158 @@
+//! Hands rows to an archive before a purge deletes them.
+
+use crate::{
+    operate::ListedRow,
+    store::{PurgeTarget, StoreError, StoreErrorKind},
+};
+use std::{
+    error::Error,
+    fmt,
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, timeout},
+};
+
+type BoxError = Box<dyn Error + Send + Sync>;
+
+type Function =
+    dyn Fn(Vec<ListedRow>) -> Pin<Box<dyn Future<Output = Result<(), BoxError>> + Send>> + Send + Sync;
+
+/// The rows of the first call, and the most rows and bytes of payload of any call.
+const FIRST_ROWS: usize = 100;
+const MAX_ROWS: usize = 1_000;
+const MAX_BYTES: i64 = 8 * 1024 * 1024;
+
+/// How long a call can take. After one that takes less than a quarter of that, the next gets twice the rows.
+const TIME_LIMIT: Duration = Duration::from_mins(2);
+
+/// A function that gets rows before a purge deletes them, for [`OutboxTools::archived_to`](crate::OutboxTools::archived_to).
+#[derive(Clone)]
+pub struct Archive {
+    function: Arc<Function>,
+    rows: Arc<AtomicUsize>,
+}
+
+impl Archive {
+    /// The function returns `Ok` only when it has stored the rows durably. It gets up to 1,000 of them, or about 8 MiB, and can get
+    /// a row twice.
+    pub fn new<F, Fut, E>(archive: F) -> Self
+    where
+        F: Fn(Vec<ListedRow>) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<(), E>> + Send + 'static,
+        E: Into<BoxError>,
+    {
+        let function: Arc<Function> = Arc::new(move |rows| {
+            let archived = archive(rows);
+            Box::pin(async move { archived.await.map_err(Into::into) })
+        });
+        Self { function, rows: Arc::new(FIRST_ROWS.into()) }
+    }
+
+    /// Whether a purge of this kind deletes events.
+    #[doc(hidden)]
+    pub fn covers(target: PurgeTarget) -> bool {
+        matches!(target, PurgeTarget::Dispatched | PurgeTarget::Resolved)
+    }
+
+    /// The error of a purge without the archive.
+    #[doc(hidden)]
+    pub fn refusal() -> StoreError {
+        StoreError::new(
+            StoreErrorKind::Other,
+            "no rows were purged, because this outbox is archived first: give each relay the archive or `Retention::dispatched = None`, \
+             and use `outbox purge --archive FILE`. To end the archive, run `outbox purge --without-archive` once",
+        )
+    }
+
+    /// The ids for the next call, of rows with these ids and sizes.
+    #[doc(hidden)]
+    pub fn next_part(&self, sizes: &[(i64, i32)]) -> Vec<i64> {
+        let mut bytes = 0;
+        let has_room = |(_, size): &&(i64, i32)| {
+            let before = bytes;
+            bytes += i64::from(*size);
+            before < MAX_BYTES
+        };
+        sizes.iter().take(self.rows.load(Relaxed)).take_while(has_room).map(|(id, _)| *id).collect()
+    }
+
+    /// Calls the function. Returns `false` if it took too long, and has to get these rows in smaller parts.
+    ///
+    /// # Errors
+    ///
+    /// That of the function.
+    #[doc(hidden)]
+    pub async fn store(&self, rows: Vec<ListedRow>) -> Result<bool, StoreError> {
+        let (function, count, started) = (self.function.clone(), rows.len(), Instant::now());
+        // In a task of its own, a function that panics or blocks its thread doesn't stop the relay's renewals of leases.
+        let mut task = JoinSet::new();
+        task.spawn(async move { function(rows).await });
+        let error = match timeout(TIME_LIMIT, task.join_next()).await {
+            Ok(Some(Ok(Ok(())))) => {
+                if started.elapsed() < TIME_LIMIT / 4 {
+                    self.rows.fetch_max((count * 2).min(MAX_ROWS), Relaxed);
+                }
+                return Ok(true);
+            }
+            Ok(Some(Ok(Err(error)))) => error,
+            Ok(Some(Err(panic))) => panic.into(),
+            _ if count > 1 => {
+                tracing::warn!(
+                    rows = count,
+                    "the archive didn't answer within {TIME_LIMIT:?}, so it gets fewer rows"
+                );
+                self.rows.store(count.div_ceil(10), Relaxed);
+                return Ok(false);
+            }
+            _ => format!("it didn't store a single row within {TIME_LIMIT:?}").into(),
+        };
+        let text = "the archive has failed, so its rows were not purged";
+        Err(StoreError::new(StoreErrorKind::Other, text).with_source(error))
+    }
+}
+
+impl fmt::Debug for Archive {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Archive").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{MessageId, RowId};
+
+    /// Archives 2,000 rows with a function that needs this long for each, and returns the sizes of the first calls.
+    async fn calls(each: Duration) -> Result<Vec<usize>, StoreError> {
+        let archive = Archive::new(move |rows: Vec<ListedRow>| async move {
+            tokio::time::sleep(each * u32::try_from(rows.len())?).await;
+            Ok::<_, BoxError>(())
+        });
+        let row = |id| {
+            ListedRow::pending(RowId(id), MessageId::new(), ("a.b".into(), 1), chrono::DateTime::UNIX_EPOCH)
+        };
+        let mut calls = Vec::new();
+        for _ in 0..6 {
+            let rows: Vec<_> = archive.next_part(&vec![(1, 1); 2_000]).into_iter().map(row).collect();
+            calls.push(rows.len());
+            archive.store(rows).await?;
+        }
+        Ok(calls)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_archive_gets_as_many_rows_as_it_can_store_in_time() {
+        assert_eq!(calls(Duration::ZERO).await.unwrap(), [100, 200, 400, 800, 1_000, 1_000]);
+        assert_eq!(calls(Duration::from_millis(40)).await.unwrap(), [100, 200, 400, 800, 800, 800]);
+        assert_eq!(calls(Duration::from_secs(2)).await.unwrap(), [100, 10, 20, 20, 20, 20]);
+        let error = calls(Duration::from_hours(1)).await.unwrap_err().to_string();
+        assert!(error.starts_with("the archive has failed") && error.contains("a single row"), "{error}");
+    }
+}

@@ -1,0 +1,378 @@
+//! Checks for rows that aren't delivered.
+
+use super::{
+    CheckResult, Context, Diagnosis, Finding, OutboxTools, Subject, handlers, leases,
+    queue::Queue,
+    text::{prose, shell, time},
+};
+use crate::{
+    ErrorClass, EventName,
+    consume::Jump,
+    operate::{
+        BlockCause, BlockedKey, EventSignals, HandlerFailures, ListFilter, Outage, Signals, StateFilter,
+    },
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+/// Maximum number of blocked keys to read, and to name for each event.
+const MAX_KEYS: u32 = 1_000;
+const NAMED_KEYS: usize = 20;
+/// A handler whose last failure is older is not the reason why events wait.
+const FAILS_NOW: Duration = Duration::from_mins(2);
+
+pub(super) async fn check(cx: &Context<'_, impl OutboxTools>, diagnosis: &mut Diagnosis) {
+    let mut uncertain = BTreeSet::new();
+    match cx.store.signals_at(Some(cx.at)).await {
+        Ok(signals) => {
+            diagnosis.add("rows that wait", waiting(cx, &signals).await);
+            diagnosis.add("events that no relay reads", Ok(unroutable(cx, &signals)));
+            diagnosis.add("missing handlers", Ok(handlers::missing(cx, &signals)));
+            diagnosis.add("releases of the relays", Ok(handlers::old_relays(cx, &signals)));
+            diagnosis.add("dead letters", Ok(dead_letters(cx, &signals)));
+            diagnosis.add("failing events", Ok(failing(cx, &signals)));
+            diagnosis.add("failing handlers", Ok(failing_handlers(cx, &signals)));
+            diagnosis.add("expired leases", leases::expired(cx, &signals).await);
+            let is_uncertain = |event: &&EventSignals| event.dead.contains_key(&ErrorClass::Uncertain);
+            uncertain.extend(signals.events.iter().filter(is_uncertain).map(EventSignals::event_name));
+        }
+        Err(error) => diagnosis.add("rows that wait and dead letters", Err(error.into())),
+    }
+    diagnosis.add("blocked ordering keys", blocked(cx, &uncertain).await);
+    diagnosis.add("due times", stored_ahead(cx).await);
+}
+
+/// What to do before a replay.
+fn preparation(is_uncertain: bool) -> &'static str {
+    if is_uncertain {
+        "fix the cause and check in the other system whether the effect has happened"
+    } else {
+        "fix the cause"
+    }
+}
+
+/// Why rows are late, and what to do.
+const NOT_CLAIMED: (&str, &str) = (
+    "the running relays claim none of them: they may leave the event to a relay with more handlers, or hang",
+    "check the logs of the relays; the line \"is left to other relays\" has the reason",
+);
+const UNAVAILABLE: (&str, &str) = (
+    "a handler or a publication needs something that is down",
+    "fix what the error names; the events are then delivered by themselves",
+);
+const TOO_SLOW: (&str, &str) = (
+    "the relays don't keep up, or don't work",
+    "check the health and logs of the relays; add relays or raise their `concurrency`",
+);
+
+async fn waiting(cx: &Context<'_, impl OutboxTools>, signals: &Signals) -> CheckResult {
+    let waiting = signals.total(|event| event.unfinished() - event.claimed - event.scheduled);
+    if signals.relays.is_empty() {
+        let none = || {
+            let programs: Vec<_> = signals.away.keys().map(String::as_str).collect();
+            let programs =
+                if programs.is_empty() { String::new() } else { format!(" ({})", programs.join(", ")) };
+            Finding::error(
+                "no-relay",
+                format!("no relay is running; rows waiting: {waiting}"),
+                "nothing is delivered until a relay runs",
+                format!("start the service that runs the relay{}, and check its log", prose(programs)),
+            )
+            .counting(waiting, signals.events.iter().all(|event| event.is_complete), None)
+        };
+        return Ok((waiting > 0).then(none).into_iter().collect());
+    }
+    let is_unclaimed = |queue: &Queue<'_>| {
+        let name = queue.event.event_name();
+        // A handler that fails is called at least once a minute.
+        let fails = |failures: &HandlerFailures| {
+            failures.event == name
+                && queue.handler.is_none_or(|id| failures.handler == id)
+                && signals.age(Some(failures.last)) < FAILS_NOW
+        };
+        queue.event.claimed == 0 && !signals.failures.iter().any(fails)
+    };
+    let is_late = |queue: &Queue<'_>| {
+        let allowed = if is_unclaimed(queue) { cx.options.late / 5 } else { cx.options.late };
+        queue.event.is_routable == Some(true)
+            && !queue.is_paused(signals)
+            && signals.lag_of(queue.event) > allowed
+    };
+    let late: Vec<_> = Queue::all(signals).filter(is_late).collect();
+    let mut findings = Vec::new();
+    for queue in late {
+        // The history has no errors of rows that wait because something is down.
+        let (event, outage) = (queue.event, cx.store.unavailable_error(&queue.stored()).await?);
+        let (why, fix) = match outage {
+            Some(_) => UNAVAILABLE,
+            None if is_unclaimed(&queue) => NOT_CLAIMED,
+            None => TOO_SLOW,
+        };
+        let (waiting, state) = if outage.is_some() {
+            (event.backlog(), StateFilter::Backlog)
+        } else {
+            (event.ready, StateFilter::Ready)
+        };
+        let what = format!(
+            "rows of {} due since {}: {}; running relays: {}{}",
+            queue.title(),
+            event.ready_since.map(time).unwrap_or_default(),
+            waiting,
+            signals.relays.len(),
+            outage.map(|error| format!("; last error: {error}")).unwrap_or_default(),
+        );
+        let late = Finding::warning("late", what, why, fix.to_owned()).about(event.event_name());
+        findings.push(late.counting(waiting, event.is_complete, Some(queue.filter(state))));
+    }
+    Ok(findings)
+}
+
+fn unroutable(cx: &Context<'_, impl OutboxTools>, signals: &Signals) -> Vec<Finding> {
+    let of_event = |event: &EventSignals| {
+        let name = event.event_name();
+        let sets = signals.relays.iter().filter_map(|relay| relay.handlers.get(&name));
+        let live: BTreeSet<_> = sets.flatten().collect();
+        let has_more = |ids: &BTreeSet<String>| ids.iter().any(|id| !live.contains(id));
+        let away = signals.away.iter().find(|(_, handlers)| handlers.get(&name).is_some_and(has_more));
+        let (missing, fix) = if let Some((program, _)) = away {
+            let forget = cx.store.command(&format!("forget {}", shell(program)));
+            let fix = format!(
+                "start {}, which also handles it; if it was removed for good, run `{forget}`",
+                prose(program)
+            );
+            (format!("no running relay has all handlers of {name}"), fix)
+        } else if signals.relays.iter().any(|relay| relay.handlers.contains_key(&name)) {
+            let list = cx.store.command("handlers");
+            let fix = format!(
+                "upgrade or stop relays of older releases; `{list}` shows which handlers are stopped"
+            );
+            (format!("no running relay has all handlers of {name}, or can hand it over"), fix)
+        } else {
+            let list = cx.store.command(&format!("list --live --event {}", shell(&name.to_string())));
+            let fix = format!(
+                "deploy a relay that handles or `.ignore`s {}; list them with `{list}`",
+                prose(&name)
+            );
+            (format!("no running relay handles {name}"), fix)
+        };
+        Finding::error(
+            "event-unroutable",
+            format!("{missing}; rows waiting: {}", event.unroutable()),
+            "they wait until such a relay runs, and block their ordering keys",
+            fix,
+        )
+        .about(name)
+        .counting(
+            event.unroutable(),
+            event.is_complete,
+            Some(Queue { handler: None, event }.filter(StateFilter::Live)),
+        )
+    };
+    signals.in_outbox.iter().filter(|event| event.unroutable() > 0).map(of_event).collect()
+}
+
+fn dead_letters(cx: &Context<'_, impl OutboxTools>, signals: &Signals) -> Vec<Finding> {
+    let has_all = signals.total(EventSignals::dead_letters) < EventSignals::MAX_COUNTED.into();
+    let of_event = |event: &EventSignals| {
+        let list = |class| {
+            let mut filter = ListFilter::of_event(&event.event_name(), StateFilter::Replayable);
+            filter.class = class;
+            Some(filter)
+        };
+        if let Some(finding) = jumps(cx, event) {
+            return vec![finding.counting(event.dead_letters(), has_all, list(None))];
+        }
+        let name = event.event_name().to_string();
+        let since = event.dead_since.map(time).unwrap_or_default();
+        let of_class = |(class, n): (&ErrorClass, &u64)| {
+            let filter = format!("--event {} --class {class}", shell(&name));
+            Finding::warning(
+                "dead-letters",
+                format!("dead letters of {name}, class {class}: {n}; the oldest of {name} since {since}"),
+                "they aren't delivered unless you replay them",
+                format!(
+                    "list them with `{}`, {}, then run `{}` or `{}`",
+                    cx.store.command(&format!("list --replayable {filter}")),
+                    preparation(*class == ErrorClass::Uncertain),
+                    cx.store.command(&format!("replay {filter} --reason '…'")),
+                    cx.store.command("skip ID --reason '…'"),
+                ),
+            )
+            .about(Subject { class: Some(*class), ..event.event_name().into() })
+            .counting(*n, has_all, list(Some(*class)))
+        };
+        event.dead.iter().map(of_class).collect::<Vec<_>>()
+    };
+    signals.events.iter().flat_map(of_event).collect()
+}
+
+/// Dead letters that are reports of a consumer. A replay doesn't help with them.
+fn jumps(cx: &Context<'_, impl OutboxTools>, event: &EventSignals) -> Option<Finding> {
+    let (name, since) = (event.event_name(), time(event.dead_since?));
+    let what = |what: &str| format!("{what}; reports: {}, the oldest since {since}", event.dead_letters());
+    let fix = |action: &str| {
+        let list = cx.store.command(&format!("list --replayable --event {name}"));
+        format!(
+            "list the reports with `{list}`, {action}, then run `{}`",
+            cx.store.command("skip ID --reason '…'")
+        )
+    };
+    let finding = if name == Jump::MISSED {
+        Finding::error(
+            "messages-missed",
+            what("the broker deleted messages before the consumer received them"),
+            "their events were never handled",
+            fix("let the producer send the messages again"),
+        )
+    } else if name == Jump::REWOUND {
+        Finding::warning(
+            "partition-rewound",
+            what("a partition or stream went back to offsets that the consumer had received"),
+            "after a reset of offsets, events were handled again; if it was created again, its last messages may be lost",
+            fix("check for repeated effects or lost messages"),
+        )
+    } else {
+        return None;
+    };
+    Some(finding.about(name))
+}
+
+fn failing(cx: &Context<'_, impl OutboxTools>, signals: &Signals) -> Vec<Finding> {
+    let has_all = signals.total(|event| event.failing) < EventSignals::MAX_COUNTED.into();
+    let of_event = |event: &EventSignals| {
+        let mut filter = ListFilter::of_event(&event.event_name(), StateFilter::Live);
+        filter.failing_for = Some(EventSignals::FAILING_AFTER);
+        let name = event.event_name().to_string();
+        let since = event.failing_since.map(time).unwrap_or_default();
+        Finding::warning(
+            "failing",
+            format!(
+                "events of {name} that have failed for ten minutes or longer: {}; the first since {since}",
+                event.failing
+            ),
+            "they are retried for three days by default, and block their ordering keys",
+            format!(
+                "see the errors with `{}` and fix the cause; the events are then delivered by themselves",
+                cx.store.command(&format!("list --live --failed --event {}", shell(&name)))
+            ),
+        )
+        .about(event.event_name())
+        .counting(event.failing, has_all, Some(filter))
+    };
+    signals.events.iter().filter(|event| event.failing > 0).map(of_event).collect()
+}
+
+fn failing_handlers(cx: &Context<'_, impl OutboxTools>, signals: &Signals) -> Vec<Finding> {
+    let of_outage = |outage: &Outage| {
+        let Outage { handler, tenant, backlog, behind, error, .. } = outage;
+        let (of_tenant, flag) = tenant
+            .as_ref()
+            .map(|tenant| (format!(" for {tenant:?}"), format!(" --tenant={}", shell(tenant))))
+            .unwrap_or_default();
+        Finding::warning(
+            "handler-failing",
+            format!(
+                "{handler} has failed{of_tenant} since {}; rows waiting: {backlog}{}{}; last error: {error}",
+                time(outage.since),
+                if outage.is_complete { "" } else { " or more" },
+                if *behind > 0 { format!(", and {behind} behind them") } else { String::new() },
+            ),
+            "these events are retried, and later ones of their ordering keys wait",
+            format!(
+                "fix the cause; the events are then delivered by themselves. List them with `{}`",
+                cx.store.command(&format!("list --waits-for {}{flag}", shell(handler)))
+            ),
+        )
+        .about(outage.event.clone())
+        .counting(*backlog, outage.is_complete, Some(outage.filter.clone()))
+    };
+    signals.lasting_outages().map(of_outage).collect()
+}
+
+/// Finds rows that wait for the time that the database's clock had when they were stored.
+async fn stored_ahead(cx: &Context<'_, impl OutboxTools>) -> CheckResult {
+    let mut rows = cx.store.stored_ahead(cx.options.now).await?;
+    if rows.is_empty() {
+        return Ok(Vec::new());
+    }
+    let count = rows.len() as u64;
+    rows.sort_by_key(|id| id.0.unsigned_abs());
+    rows.truncate(NAMED_KEYS);
+    let ids: Vec<_> = rows.iter().map(ToString::to_string).collect();
+    let finding = Finding::warning(
+        "clock-was-ahead",
+        format!("rows that were stored while the database's clock was ahead: at least {count}"),
+        "they wait until the clock has that time again, and so do later events of their ordering keys",
+        format!(
+            "a running relay makes them due within a minute. Otherwise run `{}`, and examine again for more",
+            cx.store.command(&format!("retry-now {}", ids.join(" ")))
+        ),
+    );
+    Ok(vec![finding.about(Subject { rows, ..Subject::default() }).counting(count, false, None)])
+}
+
+/// Reports blocked keys, grouped so that one command fixes each group. `uncertain` are events with dead letters of that
+/// class.
+async fn blocked(cx: &Context<'_, impl OutboxTools>, uncertain: &BTreeSet<EventName>) -> CheckResult {
+    let mut groups: BTreeMap<(bool, EventName), Vec<BlockedKey>> = BTreeMap::new();
+    let keys = cx.store.blocked_keys_at(MAX_KEYS, Some(cx.at)).await?;
+    let is_complete = keys.len() < MAX_KEYS as usize;
+    for key in keys {
+        // Rows in backoff and replays unblock their keys without help. Those that hold up no other row have a finding already.
+        // So has a delivery whose handler is missing.
+        let is_unroutable = key.cause == BlockCause::Unroutable && !key.head.is_delivery();
+        if key.followers > 0 && (key.cause == BlockCause::Dead || is_unroutable) {
+            groups.entry((key.cause == BlockCause::Dead, key.event.clone())).or_default().push(key);
+        }
+    }
+    let finding = |((is_dead, event), keys): (&(bool, EventName), &Vec<BlockedKey>)| {
+        let before_replay = is_dead.then(|| preparation(uncertain.contains(event)));
+        blocked_group(cx, before_replay, event, keys, is_complete)
+    };
+    Ok(groups.iter().map(finding).collect())
+}
+
+fn blocked_group(
+    cx: &Context<'_, impl OutboxTools>,
+    before_replay: Option<&str>,
+    event: &EventName,
+    keys: &[BlockedKey],
+    is_complete: bool,
+) -> Finding {
+    let has_more = keys.len() > NAMED_KEYS || !is_complete;
+    let named = &keys[..keys.len().min(NAMED_KEYS)];
+    let rows: Vec<_> = named.iter().map(|key| key.newest.to_string()).collect();
+    let rows = rows.join(" ");
+    let (cause, fix) = if let Some(before_replay) = before_replay {
+        let skip = cx.store.command(&format!("skip {rows} --reason '…'"));
+        let dead = if has_more { format!("--event {}", shell(&event.to_string())) } else { rows };
+        let replay = cx.store.command(&format!("replay {dead} --reason '…'"));
+        ("dead letters", format!("{before_replay}, then run `{replay}` or `{skip}`"))
+    } else {
+        // No `skip`: these events are healthy, and usually wait for a deploy.
+        (
+            "unroutable rows",
+            format!(
+                "start or deploy a relay that handles or `.ignore`s {}; it then delivers them",
+                prose(event)
+            ),
+        )
+    };
+    let blocked: Vec<_> = named.iter().map(|key| format!("{:?} (row {})", key.key, key.newest)).collect();
+    let waiting = keys.iter().map(|key| key.followers).sum();
+    Finding::error(
+        "key-blocked",
+        format!(
+            "{cause} of {event} block ordering keys since {}: {}{}; rows waiting: {waiting}",
+            keys.iter().map(|key| key.since).min().map(time).unwrap_or_default(),
+            blocked.join(", "),
+            if has_more { " and more" } else { "" },
+        ),
+        "later events of these keys aren't delivered until the blocking rows are dispatched or skipped",
+        fix,
+    )
+    .about(Subject { rows: named.iter().map(|key| key.newest).collect(), ..event.clone().into() })
+    .counting(waiting, is_complete, None)
+}

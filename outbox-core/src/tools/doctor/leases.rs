@@ -1,0 +1,68 @@
+//! Checks for expired leases that no relay recovers.
+
+use super::{
+    CheckResult, Context, Finding, OutboxTools, Subject,
+    queue::Queue,
+    text::{prose, time},
+};
+use crate::{
+    operate::{Signals, StateFilter},
+    row::RowId,
+    whole_rows::before,
+};
+use chrono::{DateTime, Utc};
+
+/// Maximum number of ids in a command.
+const MAX_IDS: usize = 20;
+
+/// For stores: a row whose relay has stopped without reporting.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExpiredLease {
+    /// The row, with the id that operators see.
+    pub id: RowId,
+    /// The relay that claimed it.
+    pub relay: String,
+    /// When the lease expired (database clock).
+    pub expired: DateTime<Utc>,
+}
+
+/// Finds rows that no relay has recovered long after their lease expired.
+pub(super) async fn expired(cx: &Context<'_, impl OutboxTools>, signals: &Signals) -> CheckResult {
+    // Relays recover nothing that is paused.
+    let is_left = |queue: &Queue<'_>| queue.event.expired > 0 && !queue.is_paused(signals);
+    let (queues, mut findings): (Vec<_>, _) = (Queue::all(signals).filter(is_left).collect(), Vec::new());
+    for queue in queues {
+        let orphans = cx.store.expired_leases(&queue.stored(), before(cx.at, cx.options.orphaned)).await?;
+        if !orphans.is_empty() {
+            findings.push(orphaned(cx, queue, orphans));
+        }
+    }
+    Ok(findings)
+}
+
+fn orphaned(cx: &Context<'_, impl OutboxTools>, queue: Queue<'_>, mut orphans: Vec<ExpiredLease>) -> Finding {
+    orphans.sort_by_key(|orphan| (orphan.expired, orphan.id.0.unsigned_abs()));
+    let first = &orphans[0];
+    let rows: Vec<_> = orphans.iter().take(MAX_IDS).map(|orphan| orphan.id).collect();
+    let ids: Vec<_> = rows.iter().map(RowId::to_string).collect();
+    let again = || format!("; then run `{}` again for the others", cx.store.command("doctor"));
+    let more = if orphans.len() > MAX_IDS { again() } else { String::new() };
+    Finding::error(
+        "orphan-leases",
+        format!(
+            "rows of {} with an expired lease: {}; the first was left by relay {} at {}",
+            queue.title(),
+            queue.event.expired,
+            first.relay,
+            time(first.expired)
+        ),
+        "their relay has stopped, and no other relay recovers them",
+        format!(
+            "start a relay that handles {}, or run `{}`{more}",
+            prose(queue.title()),
+            cx.store.command(&format!("release {}", ids.join(" ")))
+        ),
+    )
+    .about(Subject { rows, ..queue.event.event_name().into() })
+    .counting(queue.event.expired, queue.event.is_complete, Some(queue.filter(StateFilter::Expired)))
+}

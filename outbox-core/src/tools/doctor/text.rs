@@ -1,0 +1,39 @@
+//! Formats values for findings.
+
+use super::{Context, Finding, OutboxTools};
+pub(super) use crate::printed::{prose, shell};
+use chrono::{DateTime, Utc};
+use std::time::Duration;
+
+/// A time span as the command line accepts it: `7d`, `36h`.
+pub fn span(span: Duration) -> String {
+    let seconds = span.as_secs();
+    let units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')];
+    let (length, unit) =
+        units.into_iter().find(|(length, _)| seconds.is_multiple_of(*length)).unwrap_or((1, 's'));
+    format!("{}{unit}", seconds / length)
+}
+
+/// A time as findings show it.
+pub fn time(at: DateTime<Utc>) -> String {
+    at.format("%Y-%m-%d %H:%M:%S UTC").to_string()
+}
+
+/// The finding about dispatched rows that are older than the retention. `has_more` says that counting has stopped early.
+pub fn purge_behind(
+    cx: &Context<'_, impl OutboxTools>,
+    rows: u64,
+    has_more: bool,
+    oldest: DateTime<Utc>,
+) -> Finding {
+    let (more, retention) = (if has_more { "at least " } else { "" }, span(cx.options.retention));
+    Finding::warning(
+        "purge-behind",
+        format!(
+            "dispatched rows older than the retention of {retention}: {more}{rows}, the oldest from {}",
+            time(oldest)
+        ),
+        "no relay purges, or purges don't keep up, so the table grows",
+        cx.store.command(&format!("purge --older-than {retention}")),
+    )
+}

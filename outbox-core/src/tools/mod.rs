@@ -1,0 +1,191 @@
+//! What the console and the command line need from a store.
+
+mod any;
+pub mod doctor;
+
+pub use any::AnyStore;
+
+use crate::{
+    archive::Archive,
+    event::EventName,
+    operate::{ListFilter, ListRequest, OutboxOperator, Signals, StateFilter, update_fully},
+    printed::shell,
+    row::{ErrorClass, RowId},
+    store::{
+        FENCE, OutboxStore, Purge, StoreError, StoreErrorKind,
+        delivery::{event_type_of, split_queue_name},
+    },
+};
+use chrono::{DateTime, Utc};
+use doctor::{Context, Diagnosis, DoctorOptions, ExpiredLease};
+use std::{fmt, future::Future};
+
+/// A store that the console and the command line can work with. Clones share the connection.
+pub trait OutboxTools: OutboxOperator + Clone + fmt::Debug {
+    /// Waits for a connection, and returns the time of the database's clock.
+    ///
+    /// # Errors
+    ///
+    /// The database's error.
+    fn clock(&self) -> impl Future<Output = Result<DateTime<Utc>, StoreError>> + Send;
+
+    /// Counts the rows that this purge would delete, up to its limit. Deletes nothing.
+    ///
+    /// # Errors
+    ///
+    /// The database's error.
+    fn purgeable(&self, purge: &Purge) -> impl Future<Output = Result<u64, StoreError>> + Send;
+
+    /// Forgets a program whose relays never come back, so that no event waits for it. The handlers that only this program has
+    /// registered are [retired](OutboxOperator::retire). Returns whether it was known.
+    ///
+    /// # Errors
+    ///
+    /// The database's error.
+    fn forget_program(&self, program: &str) -> impl Future<Output = Result<bool, StoreError>> + Send;
+
+    /// A store whose purges give events to the archive first. From then on, stores without one refuse to purge events.
+    #[must_use]
+    fn archived_to(self, archive: Archive) -> Self;
+
+    /// Lets purges delete events without an archive, until a store with one purges again.
+    ///
+    /// # Errors
+    ///
+    /// The database's error.
+    fn end_archive(&self) -> impl Future<Output = Result<(), StoreError>> + Send;
+
+    /// Writes an `outbox` command with the flags for this store: `outbox --prefix in_ replay 17`. Default: no flags.
+    fn command(&self, arguments: &str) -> String {
+        command_line(None, "", arguments)
+    }
+
+    /// Checks the outbox for all known problems. Default: the checks of [`doctor::check_delivery`] and
+    /// [`doctor::check_catch_ups`], which work with each store.
+    ///
+    /// # Errors
+    ///
+    /// If the database is unreachable.
+    fn examine(&self, options: &DoctorOptions) -> impl Future<Output = Result<Diagnosis, StoreError>> + Send {
+        async move {
+            self.check().await?;
+            let cx = Context { store: self, options, at: options.now.unwrap_or(self.clock().await?) };
+            let mut diagnosis = Diagnosis::new(cx.at);
+            doctor::check_delivery(&cx, &mut diagnosis).await;
+            doctor::check_catch_ups(&cx, &mut diagnosis).await;
+            diagnosis.sort();
+            Ok(diagnosis)
+        }
+    }
+
+    /// The signals, with up to `limit` unfinished rows of each event. Default: the usual signals.
+    ///
+    /// # Errors
+    ///
+    /// The database's error.
+    fn signals_up_to(&self, _limit: u32) -> impl Future<Output = Result<Signals, StoreError>> + Send {
+        self.signals()
+    }
+
+    /// The last error of some unfinished row of a stored event, if it is of class `unavailable`. Default: lists the rows, which can be
+    /// slow in a large backlog.
+    ///
+    /// # Errors
+    ///
+    /// The database's error.
+    fn unavailable_error(
+        &self,
+        stored: &EventName,
+    ) -> impl Future<Output = Result<Option<String>, StoreError>> + Send {
+        async move {
+            let class = Some(ErrorClass::Unavailable);
+            let filter = ListFilter { class, ..stored_filter(stored, StateFilter::Live) };
+            let page = self.list(&ListRequest { limit: 1, ..ListRequest::new(&filter) }).await?;
+            Ok(page.rows.into_iter().find_map(|row| row.last_error))
+        }
+    }
+
+    /// Up to 1,000 rows of a stored event whose leases had expired at a time. Default: lists the rows, which can be slow in a
+    /// large backlog.
+    ///
+    /// # Errors
+    ///
+    /// The database's error.
+    fn expired_leases(
+        &self,
+        stored: &EventName,
+        at: DateTime<Utc>,
+    ) -> impl Future<Output = Result<Vec<ExpiredLease>, StoreError>> + Send {
+        async move {
+            let filter = stored_filter(stored, StateFilter::Expired);
+            let request =
+                ListRequest { limit: ListRequest::MAX_LIMIT, now: Some(at), ..ListRequest::new(&filter) };
+            let rows = self.list(&request).await?.rows.into_iter();
+            let leases = rows.filter_map(|row| {
+                Some(ExpiredLease { id: row.id, relay: row.claimed_by?, expired: row.lease_expires_at? })
+            });
+            Ok(leases.collect())
+        }
+    }
+
+    /// Some of the rows that [`correct_due_times`](OutboxStore::correct_due_times) would make due. Default: none.
+    ///
+    /// # Errors
+    ///
+    /// The database's error.
+    fn stored_ahead(
+        &self,
+        _now: Option<DateTime<Utc>>,
+    ) -> impl Future<Output = Result<Vec<RowId>, StoreError>> + Send {
+        std::future::ready(Ok(Vec::new()))
+    }
+}
+
+/// Writes an `outbox` command with the flags for a schema and a prefix.
+pub fn command_line(schema: Option<&str>, prefix: &str, arguments: &str) -> String {
+    let flag = |name: &str, value: Option<&str>| value.map(|value| format!(" --{name} {}", shell(value)));
+    let flags = [flag("schema", schema), flag("prefix", Some(prefix).filter(|prefix| !prefix.is_empty()))];
+    format!("outbox{} {arguments}", flags.into_iter().flatten().collect::<String>())
+}
+
+/// The first part of [`OutboxTools::forget_program`]: changes the registry. Returns whether the program is known; then the store
+/// deletes its entry.
+///
+/// # Errors
+///
+/// The database's error. For the program `newer-library`, also if there are open deliveries.
+pub async fn forget_handlers(store: &impl OutboxStore, program: &str) -> Result<bool, StoreError> {
+    let before = store.control(None).await?;
+    let is_known = if program == FENCE { !before.fence.is_empty() } else { before.has_program(program) };
+    if !is_known {
+        return Ok(false);
+    }
+    update_fully(store, &|control| control.forget(program)).await?;
+    if program != FENCE {
+        return Ok(true);
+    }
+    let queues = Vec::from_iter(store.control(None).await?.queues).join(", ");
+    let text = format!(
+        "older relays would overtake the deliveries of {queues}; let them be delivered, or skip or retire them, then stop the new relays and try again"
+    );
+    if queues.is_empty() { Ok(true) } else { Err(StoreError::new(StoreErrorKind::Other, text)) }
+}
+
+/// Selects the rows of an event in the outbox, or among the deliveries of the handler that its stored name has.
+fn stored_filter(stored: &EventName, state: StateFilter) -> ListFilter {
+    let handler = split_queue_name(&stored.name).map(|(handler, _)| handler.to_owned());
+    let event = EventName::stored(event_type_of(&stored.name).to_owned(), stored.version);
+    ListFilter { without_deliveries: handler.is_none(), handler, ..ListFilter::of_event(&event, state) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::command_line;
+
+    #[test]
+    fn a_command_names_its_tables_and_survives_a_shell() {
+        let odd = command_line(Some("my app's"), "x_", "skip 1");
+        assert_eq!(odd, r"outbox --schema 'my app'\''s' --prefix x_ skip 1");
+        assert_eq!(command_line(None, "", "status"), "outbox status");
+    }
+}

@@ -1,0 +1,87 @@
+//! What operators do with a row.
+
+use super::{NO_ID, changes::finish, is_expired, is_unresolved};
+use crate::{
+    event::MessageId,
+    operate::{OperateError, Refusal, RowState},
+    row::{ErrorClass, HandlerState, OperatorAction, OutboxRow, SKIPPED, Status},
+    store::{Effect, EffectState, shown_as_uncertain},
+};
+use chrono::{DateTime, Utc};
+
+/// Which states allow an action.
+pub type Rule = fn(RowState) -> Result<(), Refusal>;
+
+/// Checks that the state of a row allows an action.
+///
+/// # Errors
+///
+/// [`OperateError::State`].
+pub fn permit(row: &OutboxRow, replayed: bool, now: DateTime<Utc>, rule: Rule) -> Result<(), OperateError> {
+    let OutboxRow { id, status, resolved_at, .. } = *row;
+    let state =
+        RowState { status, resolved: resolved_at.is_some(), replayed, lease_expired: is_expired(row, now) };
+    rule(state).map_err(|problem| OperateError::State { id, status, problem })
+}
+
+/// Who acts, and why.
+pub fn operated(by: &str, reason: Option<&str>) -> OperatorAction {
+    OperatorAction { by: by.to_owned(), reason: reason.map(str::to_owned) }
+}
+
+/// The handlers whose uncertain effects a dead letter shows.
+pub fn uncertain_handlers(dead: &OutboxRow) -> Vec<String> {
+    shown_as_uncertain(dead.last_error.as_ref().map(|(class, _)| *class), &dead.progress)
+}
+
+/// The record that keeps a handler from being called without an operator's consent.
+pub fn forbidden_call(handler: &str, now: DateTime<Utc>) -> Effect {
+    Effect { state: EffectState::Uncertain, ..Effect::started(handler, 0, now) }
+}
+
+/// The row that replays a dead letter.
+pub fn new_replay(
+    dead: &OutboxRow,
+    action: OperatorAction,
+    all_handlers: bool,
+    now: DateTime<Utc>,
+) -> OutboxRow {
+    let mut progress = dead.progress.clone();
+    progress.retain(|_, state| !all_handlers && *state != HandlerState::Refused);
+    OutboxRow {
+        replay: dead.replay + 1,
+        claims: dead.claims,
+        progress,
+        operated: Some(action),
+        ..OutboxRow::pending(NO_ID, dead.envelope.clone(), now)
+    }
+}
+
+/// Returns the new event that processes a row again, and resolves the row if it is a dead letter.
+pub fn process_again(old: &mut OutboxRow, action: OperatorAction, now: DateTime<Utc>) -> OutboxRow {
+    let (old_id, mut envelope) = (old.envelope.message_id, old.envelope.clone());
+    (envelope.message_id, envelope.causation_id) = (MessageId::new(), Some(old_id));
+    envelope.correlation_id.get_or_insert_with(|| old_id.to_string());
+    if is_unresolved(old) {
+        (old.resolved_at, old.operated) = (Some(now), Some(action.clone()));
+    }
+    OutboxRow { operated: Some(action), ..OutboxRow::pending(NO_ID, envelope, now) }
+}
+
+/// Resolves a row without delivering it.
+pub fn skip(row: &mut OutboxRow, by: &str, reason: Option<&str>, now: DateTime<Utc>) {
+    if row.status != Status::Dead {
+        finish(row, Status::Dead, now);
+        row.last_error = Some((ErrorClass::Skipped, SKIPPED.to_owned()));
+    }
+    let action = row.operated.as_ref().map(|earlier| earlier.followed_by(by, reason));
+    row.operated = Some(action.unwrap_or_else(|| operated(by, reason)));
+    row.resolved_at = Some(now);
+}
+
+/// Resolves a row of a message if it is earlier than the replay that has ended.
+pub fn resolve_if_earlier(row: &mut OutboxRow, ended_replay: u32, now: DateTime<Utc>) {
+    if row.replay < ended_replay && row.resolved_at.is_none() {
+        (row.resolved_at, row.operated) = (Some(now), None);
+    }
+}

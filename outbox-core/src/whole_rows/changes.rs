@@ -1,0 +1,176 @@
+//! What saves and relays do with a row.
+
+use super::{HistoryEntry, after};
+use crate::{
+    raise::{DueTime, Envelope},
+    row::{
+        AttemptOutcome, ErrorClass, FailedAttempt, HandlerState, OperatorAction, OutboxRow, RowId, Status,
+        TOO_LATE, Transition,
+    },
+    store::{
+        CLOCK_TOLERANCE, RetryFailing,
+        delivery::{Table, queue_key, queue_name},
+    },
+};
+use chrono::{DateTime, Utc};
+
+/// The id of a row until the store gives it one.
+pub const NO_ID: RowId = RowId(0);
+
+/// The row of a new event.
+pub fn new_row(mut envelope: Envelope, now: DateTime<Utc>) -> OutboxRow {
+    let due = match envelope.due.take() {
+        Some(DueTime::At(time)) => time.max(now),
+        Some(DueTime::After(delay)) => after(now, delay),
+        None => now,
+    };
+    let give_up_at = envelope.give_up_after().map(|limit| after(due, limit));
+    OutboxRow { available_at: due, turn_at: due, give_up_at, ..OutboxRow::pending(NO_ID, envelope, now) }
+}
+
+/// The copy of a row of the outbox for a handler.
+pub fn new_delivery(
+    handler: &str,
+    row: &OutboxRow,
+    operated: Option<OperatorAction>,
+    now: DateTime<Utc>,
+) -> OutboxRow {
+    let mut envelope = row.envelope.clone();
+    envelope.event_type = queue_name(handler, &envelope.event_type).into();
+    envelope.ordering_key = envelope.ordering_key.map(|key| queue_key(handler, &key));
+    let OutboxRow { claims, created_at, give_up_at, .. } = *row;
+    OutboxRow { claims, created_at, give_up_at, operated, ..OutboxRow::pending(NO_ID, envelope, now) }
+}
+
+/// Keeps a delivery from being called, because its handler may have had its effect.
+pub fn set_uncertain(delivery: &mut OutboxRow, handler: &str, error: &str) {
+    delivery.progress.insert(handler.to_owned(), HandlerState::Refused);
+    delivery.last_error = Some((ErrorClass::Uncertain, error.to_owned()));
+}
+
+/// The handlers of a transition that get deliveries of a row.
+pub fn owed_deliveries<'a>(row: &OutboxRow, transition: &'a Transition) -> Vec<&'a String> {
+    let is_owed = |handler: &&String| row.progress.get(*handler) != Some(&HandlerState::Done);
+    transition.handed_over().iter().filter(is_owed).collect()
+}
+
+/// Gives a row back that a crashed relay had claimed, and not started.
+pub fn reset(row: &mut OutboxRow) {
+    row.status = Status::Pending;
+    row.attempts = row.attempts.saturating_sub(1);
+    row.lease = None;
+}
+
+/// Ends the lease of a row whose relay has stopped. The attempt counts. Returns its entry of the history.
+pub fn lose_attempt(row: &mut OutboxRow, now: DateTime<Utc>) -> HistoryEntry {
+    let relay = row.lease.take().map(|lease| lease.claimed_by).unwrap_or_default();
+    row.status = Status::Pending;
+    HistoryEntry::new(row.id, row.attempts, relay, FailedAttempt::lost(), now)
+}
+
+/// Gives a row its turn back, if it has lost it.
+pub fn give_turn(row: &mut OutboxRow, now: DateTime<Utc>) {
+    if row.turn_at > now && row.turn_at > row.available_at {
+        row.turn_at = row.available_at.max(now);
+    }
+}
+
+/// Makes a row due if the request selects it. Returns whether it does.
+pub fn retry_early(row: &mut OutboxRow, request: &RetryFailing<'_>, now: DateTime<Utc>) -> bool {
+    let is_of_outage = row.failing_since.is_some_and(|since| now <= after(since, request.failing_for));
+    let is_failing = match row.last_error {
+        Some((class, _)) if class.uses_no_attempt() => true,
+        Some((ErrorClass::Delayed, _)) => false,
+        _ => is_of_outage,
+    };
+    let is_selected = row.status == Status::Pending
+        && request.events.contains(&row.envelope.event_name())
+        && (row.available_at > now && row.available_at <= after(now, request.longest_delay))
+        && row.turn_at == row.available_at
+        && is_failing
+        && row.progress.get(request.handler).is_none_or(|state| *state == HandlerState::Again);
+    if is_selected {
+        row.available_at = now;
+        row.turn_at = if is_of_outage { row.created_at.min(now) } else { now };
+        row.attempts = row.attempts.saturating_sub(1);
+    }
+    is_selected
+}
+
+/// Whether a row waits only because the clock was ahead when it was stored.
+pub fn is_ahead(row: &OutboxRow, table: Table, now: DateTime<Utc>) -> bool {
+    let may_be_scheduled =
+        table == Table::Outbox && row.envelope.ordering_key.is_none() && row.available_at > row.created_at;
+    row.available_at > after(now, CLOCK_TOLERANCE)
+        && !may_be_scheduled
+        && row.status == Status::Pending
+        && row.last_error.is_none()
+}
+
+/// Ends the wait of a pending row.
+pub fn make_due(row: &mut OutboxRow, now: DateTime<Utc>) {
+    (row.available_at, row.turn_at) = (row.available_at.min(now), row.turn_at.min(now));
+}
+
+pub(super) fn finish(row: &mut OutboxRow, status: Status, now: DateTime<Utc>) {
+    row.status = status;
+    row.finished_at = Some(now);
+    row.lease = None;
+}
+
+/// Applies a transition. Returns the new entries of the history.
+pub fn apply(row: &mut OutboxRow, transition: &Transition, now: DateTime<Utc>) -> Vec<HistoryEntry> {
+    let relay = row.lease.take().map(|lease| lease.claimed_by).unwrap_or_default();
+    let (id, attempt) = (row.id, row.attempts);
+    let failed = match transition.of_row() {
+        Transition::HandOver { .. } | Transition::Uncertain { .. } => &[][..],
+        Transition::Dispatched | Transition::Deleted => {
+            finish(row, Status::Dispatched, now);
+            (row.last_error, row.failing_since) = (None, None);
+            &[]
+        }
+        Transition::Release => {
+            row.status = Status::Pending;
+            row.attempts = row.attempts.saturating_sub(1);
+            &[]
+        }
+        Transition::Retry { delay, outcome } => {
+            row.status = Status::Pending;
+            row.available_at = after(now, *delay);
+            (row.turn_at, row.crashes) = (row.available_at, 0);
+            store_outcome(row, outcome, now)
+        }
+        Transition::Wait { delay, outcome } => {
+            row.status = Status::Pending;
+            row.attempts = row.attempts.saturating_sub(1);
+            row.available_at = after(now, *delay);
+            (row.turn_at, row.crashes) = (row.available_at, 0);
+            store_outcome(row, outcome, now)
+        }
+        Transition::TooLate => {
+            finish(row, Status::Dead, now);
+            row.attempts = row.attempts.saturating_sub(1);
+            row.resolved_at = Some(now);
+            row.last_error = Some((ErrorClass::TooLate, TOO_LATE.to_owned()));
+            &[]
+        }
+        Transition::Dead(outcome) => {
+            finish(row, Status::Dead, now);
+            store_outcome(row, outcome, now)
+        }
+    };
+    failed.iter().map(|failed| HistoryEntry::new(id, attempt, relay.clone(), failed.clone(), now)).collect()
+}
+
+fn store_outcome<'a>(
+    row: &mut OutboxRow,
+    outcome: &'a AttemptOutcome,
+    now: DateTime<Utc>,
+) -> &'a [FailedAttempt] {
+    for (handler, state) in &outcome.progress {
+        row.progress.entry(handler.clone()).or_insert(*state);
+    }
+    row.last_error = outcome.last_error.clone().or(row.last_error.take());
+    row.failing_since = row.failing_since.or(outcome.is_failure().then_some(now));
+    &outcome.failed
+}

@@ -1,0 +1,113 @@
+//! What the columns of a row say about it.
+
+use crate::{
+    row::{ClaimedRow, OutboxRow, RowId, Status},
+    store::{
+        Behind, ClaimRequest, JUST_CLAIMED, LockedRow,
+        catch_up::{Past, PastRow},
+    },
+};
+use chrono::{DateTime, TimeDelta, Utc};
+use std::time::Duration;
+
+/// No span is longer, so that each time can be stored.
+const LONGEST: Duration = Duration::from_hours(1_000 * 365 * 24);
+
+/// The time at the end of a span, at most a thousand years later.
+pub fn after(at: DateTime<Utc>, span: Duration) -> DateTime<Utc> {
+    at + TimeDelta::from_std(span.min(LONGEST)).unwrap_or_default()
+}
+
+/// The time at the beginning of a span, at most a thousand years earlier.
+pub fn before(at: DateTime<Utc>, span: Duration) -> DateTime<Utc> {
+    at - TimeDelta::from_std(span.min(LONGEST)).unwrap_or_default()
+}
+
+/// Whether a row is a dead letter that isn't resolved.
+pub fn is_unresolved(row: &OutboxRow) -> bool {
+    row.status == Status::Dead && row.resolved_at.is_none()
+}
+
+/// Whether a row is unfinished, or an unresolved dead letter.
+pub fn is_open(row: &OutboxRow) -> bool {
+    row.finished_at.is_none() || is_unresolved(row)
+}
+
+/// Whether its relay has stopped without reporting.
+pub fn is_expired(row: &OutboxRow, now: DateTime<Utc>) -> bool {
+    row.lease.as_ref().is_some_and(|lease| lease.expires_at <= now)
+}
+
+/// Whether a later row of a dead letter's message is open. `copies` are the rows of that message.
+pub fn is_replayed(dead: &OutboxRow, copies: &[&OutboxRow]) -> bool {
+    copies.iter().any(|row| row.replay > dead.replay && is_open(row))
+}
+
+/// How long ago a row was stored; see [`age_of`](crate::OutboxStore::age_of).
+pub fn age(row: &OutboxRow, is_delivery: bool, now: DateTime<Utc>) -> Duration {
+    let is_caught_up = is_delivery && row.replay == 0 && row.operated.is_some();
+    let since = if is_caught_up { row.failing_since.unwrap_or(now) } else { row.created_at };
+    (now - since).to_std().unwrap_or_default()
+}
+
+/// What a relay gets of a row that it has claimed.
+pub fn claimed(row: OutboxRow, now: DateTime<Utc>) -> ClaimedRow {
+    let OutboxRow { id, envelope, attempts, claims, crashes, progress, replay, give_up_at, .. } = row;
+    let time_left = give_up_at.map(|at| (at - now).to_std().unwrap_or_default());
+    ClaimedRow { id, envelope, attempts, claims, crashes, progress, replay, time_left }
+}
+
+/// What is in front of a row, given the first live row of its key.
+pub fn behind(
+    id: RowId,
+    first: Option<&OutboxRow>,
+    request: &ClaimRequest<'_>,
+    now: DateTime<Utc>,
+) -> Behind {
+    let Some(first) = first.filter(|first| first.id != id) else { return Behind::Nothing };
+    match &first.lease {
+        Some(lease) if lease.expires_at > after(now, request.lease.saturating_sub(JUST_CLAIMED)) => {
+            Behind::JustClaimed
+        }
+        Some(_) => Behind::Claimed,
+        None => Behind::Waiting,
+    }
+}
+
+/// The row as an ordered claim sees it.
+pub fn locked(row: &OutboxRow, now: DateTime<Utc>) -> LockedRow {
+    LockedRow {
+        id: row.id,
+        key: row.envelope.ordering_key.clone().unwrap_or_default(),
+        event: row.envelope.event_name(),
+        bytes: row.envelope.payload.len() as u64,
+        crashes: row.crashes,
+        is_replay: row.replay > 0,
+        is_finished: row.finished_at.is_some(),
+        is_due: row.status == Status::Pending && row.available_at <= now,
+        is_claimed: row.lease.is_some() && !is_expired(row, now),
+        is_expired: is_expired(row, now),
+    }
+}
+
+/// The first row of a message as a catch-up sees it. `newest` is its last replay, or the row itself.
+pub fn past_row(row: &OutboxRow, newest: &OutboxRow, has_header: bool) -> PastRow {
+    let is_dead = row.status == Status::Dead;
+    PastRow {
+        id: row.id,
+        event: row.envelope.event_name(),
+        key: row.envelope.ordering_key.clone(),
+        ended_at: if is_dead { row.resolved_at } else { row.finished_at },
+        died_at: row.finished_at.filter(|_| is_dead),
+        state: past(newest),
+        is_dead_letter: is_unresolved(newest),
+        has_header,
+        progress: newest.progress.clone(),
+    }
+}
+
+/// The state of a row for a catch-up.
+pub fn past(row: &OutboxRow) -> Past {
+    let class = row.last_error.as_ref().map(|(class, _)| *class);
+    Past::of(row.lease.is_some(), !is_open(row), class, row.operated.as_ref().map(|action| &*action.by))
+}

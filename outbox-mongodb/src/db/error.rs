@@ -1,0 +1,100 @@
+//! Classifies the errors of the driver and the server, by their codes and labels.
+
+use super::number;
+use mongodb::{
+    bson::{Bson, Document},
+    error::{Error, ErrorKind, TRANSIENT_TRANSACTION_ERROR, WriteFailure},
+};
+use outbox_core::{StoreError, StoreErrorKind};
+use std::error::Error as _;
+
+pub(crate) const NAMESPACE_EXISTS: i32 = 48;
+pub(crate) const TIME_LIMIT: i32 = 50;
+pub(super) const NO_SUCH_TRANSACTION: i32 = 251;
+pub(crate) const DUPLICATE_KEY: i32 = 11_000;
+const WRITE_CONFLICT: i32 = 112;
+const DENIED: [i32; 2] = [13, 18];
+
+/// The server can't be reached, isn't the primary, shuts down, is overloaded, or has no majority.
+const UNAVAILABLE: [i32; 16] =
+    [6, 7, 24, TIME_LIMIT, 64, 89, 91, 134, 189, 262, 9_001, 10_107, 11_600, 11_602, 13_435, 13_436];
+
+/// The source of a store's error. The driver's own text would repeat the server's whole answer.
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
+struct Answer {
+    code: Option<i32>,
+    text: String,
+    /// Whether the transaction has stored nothing, and can succeed if it runs again.
+    can_repeat: bool,
+}
+
+/// Whether the driver says that the whole transaction can run again.
+pub(crate) fn is_transient(error: &Error) -> bool {
+    error.contains_label(TRANSIENT_TRANSACTION_ERROR)
+}
+
+pub(crate) fn store_error(error: &Error) -> StoreError {
+    let (code, text) = match &*error.kind {
+        ErrorKind::Command(error) => (Some(error.code), error.message.clone()),
+        ErrorKind::Write(WriteFailure::WriteError(error)) => (Some(error.code), error.message.clone()),
+        ErrorKind::Write(WriteFailure::WriteConcernError(error)) => (Some(error.code), error.message.clone()),
+        ErrorKind::InsertMany(many) => match many.write_errors.iter().flatten().next() {
+            Some(error) => (Some(error.code), error.message.clone()),
+            None => (None, error.kind.to_string()),
+        },
+        other => (None, other.to_string()),
+    };
+    let kind = match &*error.kind {
+        ErrorKind::Authentication { .. } => Some(StoreErrorKind::Denied),
+        ErrorKind::Io(_)
+        | ErrorKind::ConnectionPoolCleared { .. }
+        | ErrorKind::DnsResolve { .. }
+        | ErrorKind::ServerSelection { .. } => Some(StoreErrorKind::Unavailable),
+        _ => None,
+    };
+    classified(kind, Answer { code, text, can_repeat: is_transient(error) })
+}
+
+/// The error in the answer to a write. The driver doesn't look into the answers of commands.
+pub(super) fn error_in(answer: &Document) -> Option<StoreError> {
+    let first = answer.get("writeErrors").and_then(Bson::as_array).and_then(|errors| errors.first());
+    let error = first.or_else(|| answer.get("writeConcernError"))?.as_document()?;
+    let code = error.get("code").and_then(number).and_then(|code| i32::try_from(code).ok());
+    let text = error.get("errmsg").and_then(Bson::as_str).unwrap_or_default().to_owned();
+    Some(classified(None, Answer { code, text, can_repeat: code == Some(WRITE_CONFLICT) }))
+}
+
+fn classified(kind: Option<StoreErrorKind>, answer: Answer) -> StoreError {
+    let kind = kind.unwrap_or(match answer.code {
+        Some(code) if DENIED.contains(&code) => StoreErrorKind::Denied,
+        Some(code) if UNAVAILABLE.contains(&code) => StoreErrorKind::Unavailable,
+        Some(DUPLICATE_KEY | WRITE_CONFLICT) => StoreErrorKind::Conflict,
+        _ if answer.can_repeat => StoreErrorKind::Conflict,
+        _ => StoreErrorKind::Other,
+    });
+    let what = match kind {
+        StoreErrorKind::Denied => {
+            "MongoDB refused the login or a request; check the password, and give the login the role `readWrite`"
+        }
+        StoreErrorKind::Unavailable => "MongoDB has no primary with a majority that answers in time",
+        StoreErrorKind::Conflict => {
+            "another transaction has changed the same documents; `outbox doctor` names one that stays open"
+        }
+        _ => "MongoDB returned an error",
+    };
+    StoreError::new(kind, what).with_source(answer)
+}
+
+fn answer(error: &StoreError) -> Option<&Answer> {
+    error.source()?.downcast_ref()
+}
+
+pub(crate) fn code_of(error: &StoreError) -> Option<i32> {
+    answer(error)?.code
+}
+
+/// Whether one of our transactions can succeed if it runs again. They read before they insert, so a duplicate is that of a race.
+pub(crate) fn can_repeat(error: &StoreError) -> bool {
+    answer(error).is_some_and(|answer| answer.can_repeat || answer.code == Some(DUPLICATE_KEY))
+}

@@ -1,0 +1,183 @@
+//! Sends requests to the collections of one outbox, alone or in a transaction.
+//!
+//! Each request goes to the primary, and reads or writes what a majority has, whatever the URL says. Each runs in a task of its own,
+//! because the driver's futures must not be dropped, and callers can be.
+
+mod error;
+mod query;
+mod transaction;
+mod write;
+
+pub(crate) use error::{
+    DUPLICATE_KEY, NAMESPACE_EXISTS, TIME_LIMIT, can_repeat, code_of, is_transient, store_error,
+};
+pub(crate) use query::Query;
+pub(crate) use transaction::{CommitError, pause_after_conflict};
+pub(crate) use write::Update;
+
+use chrono::{DateTime, Utc};
+use mongodb::{
+    ClientSession, Database,
+    bson::{Bson, Document, doc},
+    options::{DatabaseOptions, ReadConcern, ReadPreference, SelectionCriteria, WriteConcern},
+};
+use outbox_core::{
+    StoreError, StoreErrorKind,
+    spi::{delivery::Table, with_time_limit},
+};
+use std::{sync::Arc, time::Duration};
+use tokio::sync::{Mutex, OwnedMutexGuard};
+
+pub(crate) type Result<T, E = StoreError> = std::result::Result<T, E>;
+pub(crate) type Time = DateTime<Utc>;
+
+/// A session that no other request uses meanwhile.
+pub(crate) type Session = OwnedMutexGuard<ClientSession>;
+
+/// How long the server may work on a request.
+const SERVER_LIMIT: Duration = Duration::from_secs(20);
+
+/// How long a request may take in all. The driver has no limit for a network that is silent.
+const CLIENT_LIMIT: Duration = Duration::from_secs(28);
+
+/// The collections of an outbox.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Name {
+    Rows(Table),
+    /// The failed attempts of these rows.
+    Attempts(Table),
+    /// The format, the registry, relays, pauses, catch-ups, permits and positions.
+    Control,
+    /// Documents that transactions write in order to exclude each other.
+    Keys,
+    /// Renewals of leases.
+    Leases,
+    /// The records of calls that mustn't repeat.
+    Effects,
+    /// The records of received events.
+    Inbox,
+}
+
+/// The collections of one outbox, perhaps within a transaction.
+#[derive(Clone)]
+pub(crate) struct Db {
+    database: Database,
+    prefix: Arc<str>,
+    session: Option<Arc<Mutex<ClientSession>>>,
+}
+
+impl Db {
+    pub(crate) fn new(database: &Database, prefix: &str) -> Self {
+        let options = DatabaseOptions::builder()
+            .selection_criteria(primary())
+            .read_concern(ReadConcern::majority())
+            .write_concern(WriteConcern::majority())
+            .build();
+        let database = database.client().database_with_options(database.name(), options);
+        Self { database, prefix: prefix.into(), session: None }
+    }
+
+    pub(crate) fn database(&self) -> &Database {
+        &self.database
+    }
+
+    pub(crate) fn prefix(&self) -> &str {
+        &self.prefix
+    }
+
+    /// Other collections of the database, in the same transaction.
+    pub(crate) fn with_prefix(&self, prefix: &str) -> Self {
+        Self { prefix: prefix.into(), ..self.clone() }
+    }
+
+    /// The same collections, outside the transaction.
+    pub(crate) fn outside(&self) -> Self {
+        Self { session: None, ..self.clone() }
+    }
+
+    pub(crate) fn name(&self, name: Name) -> String {
+        let name = match name {
+            Name::Rows(Table::Outbox) => "outbox",
+            Name::Rows(Table::Deliveries) => "outbox_deliveries",
+            Name::Attempts(Table::Outbox) => "outbox_attempts",
+            Name::Attempts(Table::Deliveries) => "outbox_delivery_attempts",
+            Name::Control => "outbox_control",
+            Name::Keys => "outbox_keys",
+            Name::Leases => "outbox_leases",
+            Name::Effects => "outbox_effects",
+            Name::Inbox => "outbox_inbox",
+        };
+        format!("{}{name}", self.prefix)
+    }
+
+    /// Waits until no other request uses the session of the transaction, if there is one.
+    pub(crate) async fn session(&self) -> Option<Session> {
+        Some(self.session.clone()?.lock_owned().await)
+    }
+
+    /// Runs a request to its end, or to its time limit.
+    pub(crate) async fn send<T: Send + 'static, F>(
+        &self,
+        request: impl FnOnce(Option<Session>) -> F,
+    ) -> Result<T>
+    where
+        F: Future<Output = mongodb::error::Result<T>> + Send + 'static,
+    {
+        let request = Box::pin(request(self.session().await));
+        to_its_end(with_time_limit(CLIENT_LIMIT, async {
+            request.await.map_err(|error| store_error(&error))
+        }))
+        .await?
+    }
+
+    pub(crate) async fn command(&self, command: Document) -> Result<Document> {
+        let database = self.database.clone();
+        self.send(|session| async move {
+            let command = database.run_command(command).selection_criteria(primary());
+            match session {
+                Some(mut session) => command.session(&mut *session).await,
+                None => command.await,
+            }
+        })
+        .await
+    }
+
+    /// What the primary says about itself.
+    pub(crate) async fn hello(&self) -> Result<Document> {
+        self.outside().command(doc! { "hello": 1 }).await
+    }
+
+    /// Returns `pinned`, or the time of the primary. Both have whole milliseconds, like all stored times.
+    pub(crate) async fn clock(&self, pinned: Option<Time>) -> Result<Time> {
+        let millis = match pinned {
+            Some(now) => Some(now.timestamp_millis()),
+            None => self
+                .hello()
+                .await?
+                .get("localTime")
+                .and_then(Bson::as_datetime)
+                .map(|now| now.timestamp_millis()),
+        };
+        let now = millis.and_then(DateTime::from_timestamp_millis);
+        now.ok_or_else(|| StoreError::new(StoreErrorKind::Other, "MongoDB didn't return its time"))
+    }
+}
+
+fn primary() -> SelectionCriteria {
+    ReadPreference::Primary.into()
+}
+
+/// Runs a future in a task, which goes on if the caller is dropped.
+pub(crate) async fn to_its_end<T: Send + 'static>(
+    work: impl Future<Output = T> + Send + 'static,
+) -> Result<T> {
+    tokio::spawn(work).await.map_err(|error| match error.try_into_panic() {
+        Ok(panic) => std::panic::resume_unwind(panic),
+        Err(_) => StoreError::new(StoreErrorKind::Unavailable, "the runtime is shutting down"),
+    })
+}
+
+/// A number of either size.
+pub(crate) fn number(value: &Bson) -> Option<i64> {
+    value.as_i64().or_else(|| value.as_i32().map(i64::from))
+}

@@ -1,0 +1,149 @@
+//! Begins, commits and repeats transactions.
+//!
+//! A transaction reads a snapshot, and fails at once if it writes a document that another one has written since. Nothing that it
+//! only reads is protected. So transactions that must exclude each other write the same document.
+
+use super::{
+    Db, Result, SERVER_LIMIT,
+    error::{NO_SUCH_TRANSACTION, can_repeat, code_of},
+    primary,
+};
+use mongodb::options::{ReadConcern, TransactionOptions, WriteConcern};
+use outbox_core::{StoreError, StoreErrorKind};
+use std::{sync::Arc, time::Duration};
+use tokio::{
+    sync::Mutex,
+    time::{Instant, sleep},
+};
+
+/// How long a transaction of the store is repeated after conflicts.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// How long a commit is repeated whose result is unknown. An election takes about twelve seconds.
+const COMMIT_PATIENCE: Duration = Duration::from_secs(30);
+const COMMIT_PAUSE: Duration = Duration::from_millis(200);
+
+const MAX_PAUSE: Duration = Duration::from_millis(100);
+
+/// Why a commit didn't succeed.
+#[derive(Debug)]
+pub(crate) enum CommitError {
+    /// Nothing is stored, and the transaction can run again.
+    Aborted(StoreError),
+    /// Everything or nothing is stored.
+    Unknown(StoreError),
+}
+
+/// Waits a random time that grows with the number of conflicts, so that the same transactions don't meet again.
+pub(crate) async fn pause_after_conflict(conflicts: u32) {
+    let longest = Duration::from_millis(2 << conflicts.min(10)).min(MAX_PAUSE);
+    sleep(longest.mul_f64(fastrand::f64())).await;
+}
+
+impl Db {
+    /// Returns the same collections within a new transaction. Dropping all its clones aborts it.
+    pub(crate) async fn begin(&self) -> Result<Self> {
+        let options = TransactionOptions::builder()
+            .selection_criteria(primary())
+            .read_concern(ReadConcern::snapshot())
+            .write_concern(WriteConcern::majority())
+            .max_commit_time(SERVER_LIMIT)
+            .build();
+        let client = self.database.client().clone();
+        let begin = |_| async move {
+            let mut session = client.start_session().await?;
+            session.start_transaction().with_options(options).await.map(|()| session)
+        };
+        let session = self.outside().send(begin).await?;
+        Ok(Self { session: Some(Arc::new(Mutex::new(session))), ..self.clone() })
+    }
+
+    /// Commits, and asks again while the result is unknown.
+    pub(crate) async fn commit(&self) -> Result<(), CommitError> {
+        let (started, mut is_first) = (Instant::now(), true);
+        loop {
+            let commit = self.send(|session| async move {
+                let Some(mut session) = session else { return Ok(()) };
+                session.commit_transaction().await
+            });
+            let Err(error) = commit.await else { return Ok(()) };
+            // Once a commit may have arrived, only the server can say that it has none.
+            if can_repeat(&error) && (is_first || code_of(&error) == Some(NO_SUCH_TRANSACTION)) {
+                return Err(CommitError::Aborted(error));
+            }
+            if !error.is_transient() || started.elapsed() >= COMMIT_PATIENCE {
+                return Err(CommitError::Unknown(error));
+            }
+            is_first = false;
+            sleep(COMMIT_PAUSE).await;
+        }
+    }
+
+    /// Frees the documents of the transaction. If that fails, the server does it at the end of the transaction's lifetime.
+    pub(crate) async fn abort(&self) {
+        let abort = self.send(|session| async move {
+            let Some(mut session) = session else { return Ok(()) };
+            session.abort_transaction().await
+        });
+        drop(abort.await);
+    }
+
+    /// Runs a transaction once.
+    pub(crate) async fn try_transaction<T, F: Future<Output = Result<T>>>(
+        &self,
+        work: impl FnOnce(Self) -> F,
+    ) -> Result<T> {
+        let tx = self.begin().await?;
+        let done = Box::pin(work(tx.clone())).await;
+        if done.is_err() {
+            tx.abort().await;
+            return done;
+        }
+        match tx.commit().await {
+            Ok(()) => done,
+            Err(CommitError::Aborted(error)) => Err(error),
+            Err(CommitError::Unknown(error)) => {
+                let text =
+                    "it is unknown whether MongoDB has committed the change; check that before you repeat it";
+                Err(StoreError::new(StoreErrorKind::Unavailable, text).with_source(error))
+            }
+        }
+    }
+
+    /// Runs a transaction, and again after a conflict.
+    pub(crate) async fn transaction<T, F: Future<Output = Result<T>>>(
+        &self,
+        work: impl Fn(Self) -> F,
+    ) -> Result<T> {
+        let (started, mut conflicts) = (Instant::now(), 0);
+        loop {
+            match self.try_transaction(&work).await {
+                Err(error) if can_repeat(&error) && started.elapsed() < PATIENCE => conflicts += 1,
+                done => return done,
+            }
+            pause_after_conflict(conflicts).await;
+        }
+    }
+
+    /// Writes independent parts in one transaction. After a conflict it writes each half alone, so that a locked part holds up no
+    /// other. Returns the results of the transactions, and the parts that are locked.
+    pub(crate) async fn around_locks<'a, P, T, F: Future<Output = Result<T>>>(
+        &self,
+        parts: &'a [P],
+        work: impl Fn(Self, &'a [P]) -> F,
+    ) -> Result<(Vec<T>, Vec<&'a P>)> {
+        let (mut waiting, mut results, mut locked) = (vec![parts], Vec::new(), Vec::new());
+        while let Some(parts) = waiting.pop().filter(|parts| !parts.is_empty()) {
+            match (self.try_transaction(|tx| work(tx, parts)).await, parts) {
+                (Ok(result), _) => results.push(result),
+                (Err(error), _) if error.kind() != StoreErrorKind::Conflict => return Err(error),
+                (Err(_), [part]) => locked.push(part),
+                (Err(_), _) => {
+                    let (first, second) = parts.split_at(parts.len() / 2);
+                    waiting.extend([second, first]);
+                }
+            }
+        }
+        Ok((results, locked))
+    }
+}

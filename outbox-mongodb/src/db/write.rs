@@ -1,0 +1,111 @@
+//! Writes documents. Before MongoDB 8, only a command can send several updates at once.
+
+use super::{Db, Name, Result, SERVER_LIMIT, error::error_in, number};
+use mongodb::bson::{Bson, Document, doc};
+use std::time::Duration;
+
+/// Statements in one request. With the longest errors and the progress of many handlers, it stays below 16 MiB.
+const STATEMENTS: usize = 250;
+
+/// One statement of an update.
+#[derive(Debug)]
+pub(crate) struct Update(Document);
+
+impl Update {
+    /// Changes all documents that match. `change` has operators, or is a pipeline.
+    pub(crate) fn many(filter: Document, change: impl Into<Bson>) -> Self {
+        Self(doc! { "q": filter, "u": change.into(), "multi": true })
+    }
+
+    pub(crate) fn one(filter: Document, change: Document) -> Self {
+        Self(doc! { "q": filter, "u": change })
+    }
+
+    /// Changes the document with this id, or creates it.
+    pub(crate) fn upsert(id: impl Into<Bson>, change: Document) -> Self {
+        Self(doc! { "q": { "_id": id.into() }, "u": change, "upsert": true })
+    }
+
+    /// Makes it find its documents by their ids, whatever else its filter has.
+    pub(crate) fn by_id(mut self) -> Self {
+        self.0.insert("hint", "_id_");
+        self
+    }
+}
+
+impl Db {
+    /// Returns the number of documents that have matched.
+    pub(crate) async fn update(&self, name: Name, updates: Vec<Update>) -> Result<u64> {
+        self.update_within(SERVER_LIMIT, name, updates).await
+    }
+
+    /// The same with another time limit. Outside a transaction, an update waits for documents that one has written.
+    pub(crate) async fn update_within(
+        &self,
+        limit: Duration,
+        name: Name,
+        updates: Vec<Update>,
+    ) -> Result<u64> {
+        let (mut updates, mut matched) = (updates.into_iter(), 0);
+        while updates.len() > 0 {
+            let part: Vec<_> = updates.by_ref().take(STATEMENTS).map(|update| update.0).collect();
+            matched += self.write(limit, doc! { "update": self.name(name), "updates": part }).await?;
+        }
+        Ok(matched)
+    }
+
+    /// Deletes the documents with these ids that also match the filter. Returns their number.
+    pub(crate) async fn delete(&self, name: Name, ids: Vec<Bson>, mut filter: Document) -> Result<u64> {
+        if ids.is_empty() {
+            return Ok(0);
+        }
+        filter.insert("_id", doc! { "$in": ids });
+        let deletes = [doc! { "q": filter, "limit": 0, "hint": "_id_" }];
+        self.write(SERVER_LIMIT, doc! { "delete": self.name(name), "deletes": deletes.to_vec() }).await
+    }
+
+    pub(crate) async fn insert(&self, name: Name, documents: Vec<Document>) -> Result<()> {
+        if documents.is_empty() {
+            return Ok(());
+        }
+        let collection = self.database.collection::<Document>(&self.name(name));
+        self.send(|session| async move {
+            let insert = collection.insert_many(documents);
+            match session {
+                Some(mut session) => insert.session(&mut *session).await.map(drop),
+                None => insert.await.map(drop),
+            }
+        })
+        .await
+    }
+
+    /// Changes one document outside any transaction, and returns it. **It doesn't wait for a majority.**
+    pub(crate) async fn change_on_primary(
+        &self,
+        name: Name,
+        filter: Document,
+        change: Document,
+    ) -> Result<Option<Document>> {
+        let command = doc! {
+            "findAndModify": self.name(name), "query": filter, "update": change, "new": true,
+            "writeConcern": { "w": 1, "j": false }, "maxTimeMS": millis(SERVER_LIMIT),
+        };
+        let answer = self.outside().command(command).await?;
+        error_in(&answer).map_or_else(|| Ok(answer.get("value").and_then(Bson::as_document).cloned()), Err)
+    }
+
+    /// Sends a command that writes, and returns the number in its answer.
+    pub(crate) async fn write(&self, limit: Duration, mut command: Document) -> Result<u64> {
+        command.insert("maxTimeMS", millis(limit));
+        if self.session.is_none() {
+            command.insert("writeConcern", doc! { "w": "majority" });
+        }
+        let answer = self.command(command).await?;
+        error_in(&answer)
+            .map_or_else(|| Ok(answer.get("n").and_then(number).map_or(0, i64::unsigned_abs)), Err)
+    }
+}
+
+fn millis(limit: Duration) -> i64 {
+    i64::try_from(limit.as_millis()).unwrap_or(i64::MAX)
+}

@@ -1,0 +1,146 @@
+//! Transactions for handlers: the changes of a handler and its progress are committed together.
+
+use crate::{
+    db::{Db, Name, Update, pause_after_conflict},
+    rows::{Fields, binary, by_ids, dispatched, ids, progress_entry},
+    save::{Open, SaveError, Transaction},
+    store::MongoStore,
+};
+use mongodb::bson::doc;
+use outbox_core::{
+    BatchArgument, Call, FromMessage, HandlerError, Requirement, RowId, StoreError,
+    spi::{Dispatch, Finish, HandledRow, HandlerFuture, HandlerState, Verdicts, delivery::Table},
+};
+use std::{fmt, pin::Pin, sync::Arc};
+use tokio::sync::OnceCell;
+
+/// How often a handler is called again in one attempt. Its time limit usually comes first.
+const MAX_CONFLICTS: u32 = 1_000;
+
+const LEASE_LOST: &str = "the relay lost the lease of the row, so the handler's transaction was aborted";
+
+/// A transaction for one call of a handler. Changes made in it happen exactly once, because the handler's progress is committed with
+/// them. The router needs the store as a state: `.state(store.clone())`.
+///
+/// * If the handler returns `Ok`, the relay adds its progress and its events, and commits. Only the relay with the lease can do that.
+/// * After an error, a panic or the time limit, nothing is stored.
+/// * **After a conflict the handler is called again at once,** which uses no attempt. So whatever it does outside the transaction can
+///   happen several times. A handler with `AtMostOnce` isn't called again.
+/// * The server ends a transaction after a minute, unless you raise its `transactionLifetimeLimitSeconds`.
+pub struct Tx(Arc<Step>);
+
+struct Step {
+    store: MongoStore,
+    verdicts: Verdicts,
+    open: OnceCell<Open>,
+}
+
+impl Tx {
+    /// Returns the transaction; the first call begins it. A handler that never calls this is handled like any other.
+    ///
+    /// # Errors
+    ///
+    /// The database's error.
+    pub async fn begin(&self) -> Result<&Transaction, SaveError> {
+        let outbox = self.0.store.outbox();
+        self.0.open.get_or_try_init(|| Open::begin(&outbox)).await.map(Open::transaction)
+    }
+}
+
+impl FromMessage for Tx {
+    fn from_message(call: &Call) -> Result<Self, HandlerError> {
+        let missing =
+            || HandlerError::transient("the router has no `MongoStore`; add it with `.state(store.clone())`");
+        let store = call.state::<MongoStore>().ok_or_else(missing)?;
+        call.finish_with(|| Step { store, verdicts: call.verdicts().clone(), open: OnceCell::new() })
+            .map(Self)
+    }
+
+    fn requires() -> Vec<Requirement> {
+        vec![Requirement::state::<MongoStore>().for_transaction()]
+    }
+}
+
+impl BatchArgument for Tx {}
+
+impl Finish for Step {
+    fn finish(self: Arc<Self>, handled: HandledRow) -> HandlerFuture {
+        Box::pin(async move {
+            let Some(open) = self.open.get() else { return Ok(()) };
+            let result = self.commit(open, &handled).await;
+            if result.is_err() {
+                self.undo().await;
+            }
+            result
+        })
+    }
+
+    fn undo(self: Arc<Self>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        Box::pin(async move {
+            let Some(open) = self.open.get() else { return };
+            let conflicts = self.verdicts.conflicts();
+            if open.abort().await.is_err() {
+                self.verdicts.open().set_uncertain(SaveError::ENDED);
+            } else if open.can_repeat() && conflicts < MAX_CONFLICTS {
+                pause_after_conflict(conflicts + 1).await;
+                self.verdicts.repeat_after_conflict();
+            }
+        })
+    }
+}
+
+impl Step {
+    async fn commit(&self, open: &Open, handled: &HandledRow) -> Result<(), HandlerError> {
+        let tx = open.close().await?.with_prefix(self.store.db().prefix());
+        if !store_progress(&tx, handled).await.map_err(|error| open.failed(error))? {
+            open.abort().await?;
+            return if is_done(self.store.db(), handled).await? {
+                Ok(())
+            } else {
+                Err(HandlerError::lease_lost(LEASE_LOST))
+            };
+        }
+        // If the result is unknown, the row is tried again, and its progress tells whether the handler has to run.
+        open.commit().await?;
+        handled.dispatch.iter().for_each(Dispatch::set_stored);
+        Ok(())
+    }
+}
+
+/// A call that has panicked or was cancelled must not be repeated either, if it has committed.
+impl Drop for Step {
+    fn drop(&mut self) {
+        if self.open.get().is_some_and(Open::was_ended) {
+            self.verdicts.open().set_uncertain(SaveError::ENDED);
+        }
+    }
+}
+
+fn rows(handled: &HandledRow) -> (Table, Vec<RowId>) {
+    let table = Table::of(handled.row);
+    (table, [&handled.row].into_iter().chain(&handled.others).map(|id| table.id(*id)).collect())
+}
+
+/// Returns whether the relay still has all rows, and the handler isn't done with one. Only a write can check that: a transaction
+/// still reads its own token after another relay has taken the row.
+async fn store_progress(tx: &Db, handled: &HandledRow) -> Result<bool, StoreError> {
+    let ((table, rows), id) = (rows(handled), &*handled.handler);
+    let count = rows.len() as u64;
+    let filter = doc! { "_id": { "$in": ids(rows) }, "lease.token": binary(handled.token.0), "progress.handler": { "$ne": id } };
+    let done = doc! { "$push": { "progress": progress_entry(id, HandlerState::Done) } };
+    let change = if handled.dispatch.is_some() { dispatched(None) } else { done };
+    Ok(tx.update(Name::Rows(table), vec![Update::many(filter, change).by_id()]).await? == count)
+}
+
+/// Whether an earlier commit has stored the progress, and its answer was lost.
+async fn is_done(db: &Db, handled: &HandledRow) -> Result<bool, StoreError> {
+    let (table, rows) = rows(handled);
+    let filter = doc! { "lease.token": binary(handled.token.0), "progress.handler": &*handled.handler };
+    Ok(rows.len() == by_ids(db, table, rows, filter, Fields::State).await?.len())
+}
+
+impl fmt::Debug for Tx {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Tx").field("begun", &self.0.open.initialized()).finish()
+    }
+}

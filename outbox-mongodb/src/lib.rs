@@ -1,0 +1,63 @@
+//! Domain events with a transactional outbox on MongoDB.
+//!
+//! [`MongoStore::transaction`] stores documents and their events together. A [`Relay`] on the same store runs the handlers, and one
+//! that takes a [`Tx`] changes documents exactly once. The crate's `README.md` has a complete program, and the limits.
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+mod readme {}
+
+mod db;
+mod handler_tx;
+mod rows;
+mod save;
+mod setup;
+mod store;
+
+#[doc(hidden)]
+pub use outbox_core::__private;
+
+/// The driver, in the version that this crate uses.
+pub use mongodb;
+
+pub use handler_tx::Tx;
+#[doc(inline)]
+pub use outbox_core::__private::{EventSet, OutboxEvent};
+#[cfg(feature = "opentelemetry")]
+pub use outbox_core::otel;
+#[cfg(feature = "testing")]
+pub use outbox_core::testing;
+pub use outbox_core::{
+    Archive, AtMostOnce, Batch, Call, CircuitPolicy, DeadLetter, Envelope, ErrorClass, EventError,
+    EventMetadata, EventName, FromMessage, HandlerError, HealthStatus, MessageContext, MessageId, Monitor,
+    OutboxOperator, OutboxStore, OutboxTools, Relay, RelayConfig, RelayHandle, RelayHealth, ResultExt,
+    Retention, RetryPolicy, Router, RouterBuilder, RowId, Scheduled, State, Status, StoreError,
+    StoreErrorKind, Upcast, consume, doctor, observe, operate,
+    publish::{self, Publication},
+    sensitive, stop_signal, trace,
+};
+pub use save::{Documents, SaveError, Transaction};
+pub use store::MongoStore;
+
+/// Makes a struct or an enum an event.
+#[doc = outbox_core::__outbox_event_attributes!()]
+pub use outbox_derive::MongoOutboxEvent as OutboxEvent;
+
+/// Turns an `async fn` into a handler that [`RouterBuilder::discover`] finds.
+#[doc = outbox_core::__handler_arguments!()]
+pub use outbox_derive::mongo_handler as handler;
+
+/// Lets one handler get several events: an enum with one variant for each.
+pub use outbox_derive::MongoEventSet as EventSet;
+
+/// What most files need to declare, save and handle events: `use outbox_mongodb::prelude::*;`.
+pub mod prelude {
+    pub use crate::{
+        EventSet, HandlerError, MessageContext, MongoStore, OutboxEvent, ResultExt as _, SaveError, Tx,
+        handler,
+    };
+    pub use mongodb::bson::doc;
+    // The derive of `JsonSchema` names its crate, which an application then needn't depend on.
+    pub use schemars::{self, JsonSchema};
+    pub use serde::{Deserialize, Serialize};
+}

@@ -1,0 +1,230 @@
+//! The document of a row.
+//!
+//! Users' texts are always values, never names of fields, so `$` and dots mean nothing. The payload is one string. Empty fields are
+//! left out. Four fields exist only for the indexes:
+//!
+//! * `queue`: the event of an unfinished row, and whether it is ordered;
+//! * `live_key`: the ordering key of an unfinished row that is no replay;
+//! * `unresolved`: an unresolved dead letter;
+//! * `behind`: a row that has lost its turn.
+//!
+//! `touched` means nothing; see [`touched`].
+
+use super::values::{Reader, binary, date, ids};
+use crate::db::{Time, Update};
+use chrono::DateTime;
+use mongodb::bson::{Bson, Document, doc, oid::ObjectId};
+use outbox_core::{
+    Envelope, EventName, OutboxRow, RowId, Status, StoreError, StoreErrorKind,
+    spi::{HandlerState, Lease, LeaseToken, OperatorAction, UnreadableRow, whole_rows::is_unresolved},
+};
+
+const HANDLER_STATES: [(HandlerState, &str); 3] =
+    [(HandlerState::Done, "done"), (HandlerState::Refused, "refused"), (HandlerState::Again, "again")];
+
+/// A row as it was read. Fields that weren't asked for are empty.
+#[derive(Clone, Debug)]
+pub(crate) struct Stored {
+    pub(crate) row: OutboxRow,
+    /// The size of its payload.
+    pub(crate) bytes: u64,
+    /// A field with a value that this version doesn't know.
+    unreadable: Option<&'static str>,
+}
+
+impl Stored {
+    pub(super) fn read(document: &Document) -> Self {
+        let reader = Reader::new(document);
+        let time = |field| reader.needed(field, reader.time(field)).unwrap_or_default();
+        let id = RowId(reader.number("_id").unwrap_or_default());
+        let mut row = OutboxRow::pending(id, envelope(&reader), time("available_at"));
+        (row.turn_at, row.created_at) = (time("turn_at"), time("created_at"));
+        row.lease = reader.inner("lease", |lease| {
+            let token = LeaseToken(lease.uuid("token")?);
+            Some(Lease { token, claimed_by: lease.text("relay")?, expires_at: lease.time("until")? })
+        });
+        row.status = reader.get("status", |status| status.as_str()?.parse().ok()).unwrap_or(Status::Pending);
+        row.attempts = reader.number("attempts").unwrap_or_default();
+        row.claims = reader.number("claims").unwrap_or_default();
+        row.crashes = reader.number("crashes").unwrap_or_default();
+        row.replay = reader.number("replay").unwrap_or_default();
+        (row.finished_at, row.resolved_at) = (reader.time("finished_at"), reader.time("resolved_at"));
+        (row.failing_since, row.give_up_at) = (reader.time("failing_since"), reader.time("give_up_at"));
+        row.progress = reader.each("progress", |entry| {
+            let state = entry.text("state")?;
+            Some((entry.text("handler")?, HANDLER_STATES.into_iter().find(|(_, text)| *text == state)?.0))
+        });
+        row.last_error =
+            reader.inner("error", |error| Some((error.text("class")?.parse().ok()?, error.text("text")?)));
+        row.operated = reader.inner("operated", |action| {
+            Some(OperatorAction { by: action.text("by")?, reason: action.text("reason") })
+        });
+        Self { row, bytes: reader.number("bytes").unwrap_or_default(), unreadable: reader.unreadable() }
+    }
+
+    pub(crate) fn id(&self) -> RowId {
+        self.row.id
+    }
+
+    pub(crate) fn key(&self) -> Option<&str> {
+        self.row.envelope.ordering_key.as_deref()
+    }
+
+    /// Those of some rows that have the message of a row. The deliveries of different handlers have different event names.
+    pub(crate) fn copies<'a>(all: &'a [Self], row: &OutboxRow) -> Vec<&'a OutboxRow> {
+        let is_copy = |copy: &&OutboxRow| {
+            copy.envelope.message_id == row.envelope.message_id
+                && copy.envelope.event_type == row.envelope.event_type
+        };
+        all.iter().map(|stored| &stored.row).filter(is_copy).collect()
+    }
+
+    /// The row, unless this version can't read all of it.
+    pub(crate) fn readable(self) -> Result<OutboxRow, UnreadableRow> {
+        let Some(field) = self.unreadable else { return Ok(self.row) };
+        let OutboxRow { id, envelope, attempts, .. } = self.row;
+        let error = format!("its field `{field}` is missing, or has a value that this version doesn't know");
+        Err(UnreadableRow { id, ordering_key: envelope.ordering_key, attempts, error })
+    }
+
+    /// The same with the error of a store.
+    pub(crate) fn whole(self) -> Result<OutboxRow, StoreError> {
+        self.readable().map_err(|row| {
+            StoreError::new(
+                StoreErrorKind::UnreadableRow,
+                format!("cannot read outbox row {}: {}", row.id, row.error),
+            )
+        })
+    }
+
+    /// Writes the fields in which a changed copy of the row differs, unless the row was claimed or has ended since it was read.
+    pub(crate) fn changed_to(&self, after: &OutboxRow) -> Option<Update> {
+        let (old, new) = (state(&self.row), state(after));
+        let gone = old.keys().filter(|field| !new.contains_key(field));
+        let mut unset: Document = gone.map(|field| (field.clone(), true.into())).collect();
+        let set: Document = new.into_iter().filter(|(field, value)| old.get(field) != Some(value)).collect();
+        if set.contains_key("turn_at") || set.contains_key("finished_at") {
+            unset.insert("behind", true);
+        }
+        let is_live = self.row.finished_at.is_none();
+        let filter =
+            doc! { "_id": self.row.id.0, "claims": self.row.claims, "queue": { "$exists": is_live } };
+        (!set.is_empty() || !unset.is_empty())
+            .then(|| Update::one(filter, doc! { "$set": set, "$unset": unset }).by_id())
+    }
+}
+
+fn envelope(reader: &Reader<'_>) -> Envelope {
+    let message_id = reader.needed("message_id", reader.uuid("message_id")).unwrap_or_default();
+    let event_type = reader.needed("event_type", reader.text("event_type")).unwrap_or_default();
+    let version = reader.needed("event_version", reader.number("event_version")).unwrap_or_default();
+    let mut envelope =
+        Envelope::stored(message_id.into(), event_type, version, reader.text("payload").unwrap_or_default());
+    (envelope.aggregate_type, envelope.aggregate_id) =
+        (reader.text("aggregate_type"), reader.text("aggregate_id"));
+    envelope.aggregate_version = reader.number("aggregate_version");
+    envelope.ordering_key = reader.text("ordering_key");
+    envelope.headers = reader.each("headers", |header| header.text("name").zip(header.text("value")));
+    envelope.correlation_id = reader.text("correlation_id");
+    envelope.causation_id = reader.uuid("causation_id").map(Into::into);
+    envelope.occurred_at =
+        reader.number("occurred_at_us").and_then(DateTime::from_timestamp_micros).unwrap_or_default();
+    envelope
+}
+
+/// The document of a new row.
+pub(super) fn document(id: RowId, row: OutboxRow) -> Document {
+    let (state, envelope) = (state(&row), row.envelope);
+    let headers = envelope.headers.into_iter().map(|(name, value)| doc! { "name": name, "value": value });
+    let mut document = without_empty(doc! {
+        "_id": id.0,
+        "event_type": &*envelope.event_type,
+        "event_version": i32::from(envelope.event_version),
+        "aggregate_type": envelope.aggregate_type,
+        "aggregate_id": envelope.aggregate_id,
+        "aggregate_version": envelope.aggregate_version,
+        "ordering_key": envelope.ordering_key,
+        "correlation_id": envelope.correlation_id,
+        "causation_id": envelope.causation_id.map(|id| binary(id.as_uuid())),
+        // A date would lose the microseconds.
+        "occurred_at_us": envelope.occurred_at.timestamp_micros(),
+        "created_at": date(row.created_at),
+        "give_up_at": row.give_up_at.map(date),
+        "replay": i64::from(row.replay),
+        "headers": headers.collect::<Vec<_>>(),
+        "bytes": i64::try_from(envelope.payload.len()).unwrap_or(i64::MAX),
+        "payload": envelope.payload,
+    });
+    document.extend(state);
+    document
+}
+
+/// The fields that can change.
+fn state(row: &OutboxRow) -> Document {
+    let (is_live, key) = (row.finished_at.is_none(), row.envelope.ordering_key.as_deref());
+    let lease = |lease: &Lease| {
+        doc! { "token": binary(lease.token.0), "relay": &lease.claimed_by, "until": date(lease.expires_at) }
+    };
+    without_empty(doc! {
+        "message_id": binary(row.envelope.message_id.as_uuid()),
+        "status": row.status.as_str(),
+        "attempts": i64::from(row.attempts),
+        "claims": row.claims,
+        "crashes": i64::from(row.crashes),
+        "available_at": date(row.available_at),
+        "turn_at": date(row.turn_at),
+        "lease": row.lease.as_ref().map(lease),
+        "finished_at": row.finished_at.map(date),
+        "resolved_at": row.resolved_at.map(date),
+        "failing_since": row.failing_since.map(date),
+        "progress": row.progress.iter().map(|(handler, state)| progress_entry(handler, *state)).collect::<Vec<_>>(),
+        "error": row.last_error.as_ref().map(|(class, text)| doc! { "class": class.as_str(), "text": text }),
+        "operated": row.operated.as_ref().map(|action| doc! { "by": &action.by, "reason": action.reason.as_deref() }),
+        "queue": is_live.then(|| queue_of(&row.envelope.event_name(), key.is_some())),
+        "live_key": key.filter(|_| is_live && row.replay == 0),
+        "unresolved": is_unresolved(row).then_some(true),
+    })
+}
+
+fn without_empty(document: Document) -> Document {
+    let is_empty = |value: &Bson| *value == Bson::Null || value.as_array().is_some_and(Vec::is_empty);
+    document.into_iter().filter(|(_, value)| !is_empty(value)).collect()
+}
+
+pub(crate) fn progress_entry(handler: &str, state: HandlerState) -> Document {
+    let text = HANDLER_STATES.into_iter().find(|(known, _)| *known == state).map(|(_, text)| text);
+    doc! { "handler": handler, "state": text }
+}
+
+/// Writes rows without changing their state, so that a transaction conflicts with other writers.
+pub(crate) fn touched(rows: impl IntoIterator<Item = RowId>) -> Update {
+    Update::many(doc! { "_id": { "$in": ids(rows) } }, doc! { "$set": { "touched": ObjectId::new() } })
+        .by_id()
+}
+
+/// The change that dispatches claimed rows without reading them. Without a time, it takes that of the server.
+pub(crate) fn dispatched(now: Option<Time>) -> Document {
+    let gone = doc! { "lease": true, "queue": true, "live_key": true, "error": true, "failing_since": true };
+    let status = Status::Dispatched.as_str();
+    match now {
+        Some(now) => doc! { "$set": { "status": status, "finished_at": date(now) }, "$unset": gone },
+        None => {
+            doc! { "$set": { "status": status }, "$currentDate": { "finished_at": true }, "$unset": gone }
+        }
+    }
+}
+
+/// The field `queue` of the rows of an event: `o1:orders.order-placed` if they are ordered, and otherwise with `u`.
+pub(crate) fn queue_of(event: &EventName, is_ordered: bool) -> String {
+    format!("{}{}:{}", if is_ordered { 'o' } else { 'u' }, event.version, event.name)
+}
+
+/// Both queues of each event.
+pub(crate) fn queues_of<'a>(events: impl IntoIterator<Item = &'a EventName>) -> Vec<String> {
+    events.into_iter().flat_map(|event| [false, true].map(|is_ordered| queue_of(event, is_ordered))).collect()
+}
+
+pub(crate) fn queued_event(queue: &str) -> Option<EventName> {
+    let (version, name) = queue.get(1..)?.split_once(':')?;
+    Some(EventName::stored(name.to_owned(), version.parse().ok()?))
+}

@@ -1,0 +1,127 @@
+//! The queries for rows that several operations need.
+
+use super::{
+    document::Stored,
+    values::{Reader, binary, ids},
+};
+use crate::{
+    db::{Db, Name, Query, Result},
+    setup::index,
+};
+use mongodb::bson::{Document, doc};
+use outbox_core::{MessageId, RowId, Status, spi::delivery::Table};
+use std::collections::BTreeMap;
+
+/// How much of a row is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fields {
+    /// What a claim needs to choose rows.
+    State,
+    WithoutPayload,
+    All,
+}
+
+impl Fields {
+    pub(crate) fn stage(self) -> Option<Document> {
+        let fields = match self {
+            Self::State => doc! {
+                "event_type": 1, "event_version": 1, "ordering_key": 1, "status": 1, "attempts": 1, "claims": 1, "crashes": 1,
+                "replay": 1, "available_at": 1, "turn_at": 1, "lease": 1, "finished_at": 1, "bytes": 1,
+            },
+            Self::WithoutPayload => doc! { "payload": 0 },
+            Self::All => return None,
+        };
+        Some(doc! { "$project": fields })
+    }
+}
+
+pub(crate) async fn read(query: Query<'_>, fields: Fields) -> Result<Vec<Stored>> {
+    let query = fields.stage().into_iter().fold(query, Query::then);
+    Ok(query.all().await?.iter().map(Stored::read).collect())
+}
+
+/// The rows with these ids that also match a filter, in the order of their ids.
+pub(crate) async fn by_ids(
+    db: &Db,
+    table: Table,
+    rows: Vec<RowId>,
+    mut filter: Document,
+    fields: Fields,
+) -> Result<Vec<Stored>> {
+    if rows.is_empty() {
+        return Ok(Vec::new());
+    }
+    filter.insert("_id", doc! { "$in": ids(rows) });
+    read(db.query(Name::Rows(table), filter).index(index::ID).sort(doc! { "_id": 1 }), fields).await
+}
+
+/// All rows of some messages without their payloads, in the order of their ids.
+pub(crate) async fn of_messages(db: &Db, table: Table, messages: Vec<MessageId>) -> Result<Vec<Stored>> {
+    if messages.is_empty() {
+        return Ok(Vec::new());
+    }
+    let messages: Vec<_> = messages.into_iter().map(|id| binary(id.as_uuid())).collect();
+    let query = db.query(Name::Rows(table), doc! { "message_id": { "$in": messages } }).index(index::MESSAGE);
+    let mut rows = read(query, Fields::WithoutPayload).await?;
+    rows.sort_by_key(Stored::id);
+    Ok(rows)
+}
+
+/// All rows of those of the messages that can have replays.
+pub(crate) async fn copies_of(db: &Db, table: Table, rows: &[Stored]) -> Result<Vec<Stored>> {
+    let replayed = rows.iter().filter(|Stored { row, .. }| row.replay > 0 || row.status == Status::Dead);
+    of_messages(db, table, replayed.map(|stored| stored.row.envelope.message_id).collect()).await
+}
+
+/// Of each key that has some, the first live rows that match a filter, without replays.
+pub(crate) async fn first_rows(
+    db: &Db,
+    table: Table,
+    keys: Vec<String>,
+    filter: Document,
+    rows: usize,
+) -> Result<BTreeMap<String, Vec<Stored>>> {
+    let mut by_key: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    if keys.is_empty() {
+        return Ok(by_key);
+    }
+    let limit = i64::try_from(rows).unwrap_or(i64::MAX);
+    let mut stages = vec![
+        doc! { "$match": filter },
+        doc! { "$sort": { "live_key": 1, "_id": 1 } },
+        doc! { "$limit": limit },
+    ];
+    stages.extend(Fields::State.stage());
+    for row in read(db.for_each(Name::Rows(table), "live_key", keys, stages), Fields::All).await? {
+        by_key.entry(row.key().unwrap_or_default().to_owned()).or_default().push(row);
+    }
+    Ok(by_key)
+}
+
+/// The first live row of each of the keys that follow one, sorted by key. The first keys follow the empty text.
+pub(crate) async fn first_of_keys(db: &Db, table: Table, after: &str, keys: usize) -> Result<Vec<Stored>> {
+    let query = db.query(Name::Rows(table), doc! { "live_key": { "$gt": after } }).index(index::KEY);
+    let firsts = query
+        .sort(doc! { "live_key": 1, "_id": 1 })
+        .then(doc! { "$group": { "_id": "$live_key", "first": { "$first": "$_id" } } })
+        .limit(keys);
+    let firsts =
+        firsts.all().await?.iter().filter_map(|key| Reader::new(key).number("first").map(RowId)).collect();
+    let mut rows =
+        by_ids(db, table, firsts, doc! { "queue": { "$exists": true } }, Fields::WithoutPayload).await?;
+    rows.sort_by(|a, b| a.key().cmp(&b.key()));
+    Ok(rows)
+}
+
+/// The queues that have unfinished rows.
+pub(crate) async fn live_queues(db: &Db, table: Table) -> Result<Vec<String>> {
+    let query = db.query(Name::Rows(table), doc! { "queue": { "$gt": "" } }).index(index::QUEUE);
+    let queues = query.sort(doc! { "queue": 1 }).then(doc! { "$group": { "_id": "$queue" } }).all().await?;
+    Ok(queues.iter().filter_map(|queue| Reader::new(queue).text("_id")).collect())
+}
+
+/// The unresolved dead letters that match a filter, sorted by key and id.
+pub(crate) fn unresolved(db: &Db, table: Table, mut filter: Document) -> Query<'_> {
+    filter.insert("unresolved", true);
+    db.query(Name::Rows(table), filter).index(index::DEAD).sort(doc! { "ordering_key": 1, "_id": 1 })
+}

@@ -1,0 +1,39 @@
+//! Saves documents and their events in one transaction.
+
+mod documents;
+mod error;
+mod open;
+mod transaction;
+
+pub use documents::Documents;
+pub use error::SaveError;
+pub(crate) use open::Open;
+pub use transaction::Transaction;
+
+use crate::db::{Db, pause_after_conflict};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a save is repeated after conflicts, or while the replica set elects a primary.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+pub(crate) async fn run<T, E, F>(db: &Db, mut work: impl FnMut(Transaction) -> F) -> Result<T, E>
+where
+    F: Future<Output = Result<T, E>>,
+    E: From<SaveError>,
+{
+    let (started, mut conflicts) = (Instant::now(), 0);
+    loop {
+        let open = Open::begin(db).await?;
+        let result = match work(open.transaction().clone()).await {
+            Ok(value) => open.commit().await.map(|()| value).map_err(E::from),
+            Err(error) => Err(open.abort().await.map_or_else(E::from, |()| error)),
+        };
+        if result.is_ok() || !open.can_repeat() || started.elapsed() >= PATIENCE {
+            return result;
+        }
+        drop(result);
+        conflicts += 1;
+        pause_after_conflict(conflicts).await;
+    }
+}

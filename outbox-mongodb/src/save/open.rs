@@ -1,0 +1,126 @@
+//! Begins and ends the transaction of an application.
+
+use super::{
+    error::SaveError,
+    transaction::{Failure, Transaction},
+};
+use crate::{
+    db::{CommitError, DUPLICATE_KEY, Db, code_of},
+    rows::{insert_events, of_messages},
+    setup::check_server,
+};
+use outbox_core::{MessageId, StoreError, StoreErrorKind, spi::delivery::Table, wake_relays};
+use std::{
+    collections::BTreeSet,
+    sync::atomic::{AtomicBool, Ordering::SeqCst},
+    time::Duration,
+};
+use tokio::{runtime::Handle, time::Instant};
+
+/// A transaction that has failed after this time isn't repeated. It may have reached the server's limit, and would do so again.
+const LONGEST_REPEATED: Duration = Duration::from_secs(45);
+
+/// Owns a transaction. Dropping it aborts that, even if a task of the application still has it.
+pub(crate) struct Open {
+    tx: Transaction,
+    began: Instant,
+    has_ended: AtomicBool,
+}
+
+impl Open {
+    /// Its events go to the outbox of `db`.
+    pub(crate) async fn begin(db: &Db) -> Result<Self, SaveError> {
+        match db.begin().await {
+            Ok(db) => Ok(Self { tx: Transaction::new(db), began: Instant::now(), has_ended: false.into() }),
+            Err(error) => Err(explained(db, error).await.into()),
+        }
+    }
+
+    pub(crate) fn transaction(&self) -> &Transaction {
+        &self.tx
+    }
+
+    /// Waits for the application's last request, and refuses further ones. Returns the transaction if nothing has failed in it.
+    pub(crate) async fn close(&self) -> Result<&Db, SaveError> {
+        self.tx.state().is_over = true;
+        drop(self.tx.db.session().await);
+        self.tx.state().check().map(|()| &self.tx.db)
+    }
+
+    /// Remembers that a request of the outbox has failed.
+    pub(crate) fn failed(&self, error: StoreError) -> SaveError {
+        self.tx.failed(error.into())
+    }
+
+    /// Inserts the events, and commits.
+    pub(crate) async fn commit(&self) -> Result<(), SaveError> {
+        let events = match self.store_events().await {
+            Ok(events) => events,
+            Err(error) => return self.abort().await.and(Err(error)),
+        };
+        let committed = self.tx.db.commit().await;
+        self.has_ended.store(true, SeqCst);
+        match committed {
+            Ok(()) if events.is_empty() => {}
+            Ok(()) => wake_relays(),
+            Err(CommitError::Aborted(error)) => return Err(self.failed(error)),
+            Err(CommitError::Unknown(error)) => return Err(SaveError::CommitUnknown { events, error }),
+        }
+        Ok(())
+    }
+
+    async fn store_events(&self) -> Result<Vec<MessageId>, SaveError> {
+        let tx = self.close().await?;
+        let events = std::mem::take(&mut self.tx.state().events);
+        let (ids, mut seen): (Vec<_>, _) =
+            (events.iter().map(|event| event.message_id).collect(), BTreeSet::new());
+        if let Some(twice) = ids.iter().find(|id| !seen.insert(**id)) {
+            return Err(SaveError::AlreadyStored(*twice));
+        }
+        let Err(error) = insert_events(tx, events).await else { return Ok(ids) };
+        // Otherwise the duplicate is the id of a row, which a failover has given out twice.
+        if code_of(&error) == Some(DUPLICATE_KEY)
+            && let Some(stored) = of_messages(&tx.outside(), Table::Outbox, ids).await?.first()
+        {
+            return Err(SaveError::AlreadyStored(stored.row.envelope.message_id));
+        }
+        Err(self.failed(explained(tx, error).await))
+    }
+
+    /// It is an error if the application has ended the transaction itself.
+    pub(crate) async fn abort(&self) -> Result<(), SaveError> {
+        let closed = self.close().await.map(drop);
+        self.tx.db.abort().await;
+        self.has_ended.store(true, SeqCst);
+        closed.or_else(|error| if error.is_unknown() { Err(error) } else { Ok(()) })
+    }
+
+    /// Whether it has stored nothing because of a conflict or a failover.
+    pub(crate) fn can_repeat(&self) -> bool {
+        matches!(self.tx.state().failure, Some(Failure::Error { can_repeat: true, .. }))
+            && self.began.elapsed() < LONGEST_REPEATED
+    }
+
+    /// Whether the application has committed or aborted the session.
+    pub(crate) fn was_ended(&self) -> bool {
+        matches!(self.tx.state().failure, Some(Failure::Ended))
+    }
+}
+
+/// Replaces an error whose reason is the kind of server, because the driver's text has no remedy.
+async fn explained(db: &Db, error: StoreError) -> StoreError {
+    if error.kind() != StoreErrorKind::Other {
+        return error;
+    }
+    check_server(db).await.err().filter(|refusal| refusal.kind() == StoreErrorKind::Setup).unwrap_or(error)
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        self.tx.state().is_over = true;
+        if let Some(runtime) = Handle::try_current().ok().filter(|_| !*self.has_ended.get_mut()) {
+            let db = self.tx.db.clone();
+            runtime.spawn(async move { db.abort().await });
+        }
+    }
+}

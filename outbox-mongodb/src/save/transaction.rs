@@ -1,0 +1,185 @@
+//! The transaction that applications use.
+
+use super::error::SaveError;
+use crate::db::{Db, Session, is_transient, to_its_end};
+use futures_util::future::BoxFuture;
+use mongodb::{ClientSession, Database, error::ErrorKind};
+use outbox_core::{Envelope, MessageId, Raisable, spi::with_time_limit};
+use std::{
+    fmt,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+/// The time limit of a request. By default, the server ends a transaction after a minute.
+const REQUEST_LIMIT: Duration = Duration::from_secs(90);
+
+/// A transaction that stores documents and their events together. [`MongoStore::transaction`](crate::MongoStore::transaction) and
+/// [`Tx`](crate::Tx) begin and commit it.
+///
+/// **After any error it stores nothing,** also if you ignore the error.
+#[derive(Clone)]
+pub struct Transaction {
+    pub(super) db: Db,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) events: Vec<Envelope>,
+    pub(super) failure: Option<Failure>,
+    pub(super) is_over: bool,
+    /// Whether a request with the bare session has begun and not ended.
+    is_cut_short: bool,
+}
+
+/// The first thing that went wrong. Later requests only report that the transaction is gone, as if after a conflict.
+pub(super) enum Failure {
+    Error {
+        text: String,
+        can_repeat: bool,
+    },
+    /// The application has committed or aborted the session.
+    Ended,
+}
+
+impl Transaction {
+    pub(super) fn new(db: Db) -> Self {
+        Self { db, state: Arc::default() }
+    }
+
+    /// The database of the outbox. Requests through it are in the transaction only with [`with_session`](Self::with_session).
+    pub fn database(&self) -> &Database {
+        self.db.database()
+    }
+
+    /// Adds an event of an aggregate, such as the order with this id. By default, the events of an aggregate are delivered in the order
+    /// of their commits.
+    ///
+    /// # Errors
+    ///
+    /// [`SaveError::Event`]; [`SaveError::Over`].
+    #[allow(clippy::needless_pass_by_value)] // The caller should not use an event after raising it.
+    pub fn append_for(
+        &self,
+        aggregate: &str,
+        id: impl fmt::Display,
+        event: impl Raisable,
+    ) -> Result<MessageId, SaveError> {
+        let envelope = Envelope::new(&event).map_err(|error| self.failed(error.into()))?;
+        self.append_envelope(envelope.with_aggregate(aggregate, &id.to_string()))
+    }
+
+    /// Adds an event that has `ordering = none` or `ordering = key(…)`, or a [`Scheduled`](crate::Scheduled) one.
+    ///
+    /// # Errors
+    ///
+    /// [`SaveError::Event`], also if the event is ordered by its aggregate; [`SaveError::Over`].
+    #[allow(clippy::needless_pass_by_value)]
+    pub fn append(&self, event: impl Raisable) -> Result<MessageId, SaveError> {
+        self.append_envelope(Envelope::new(&event).map_err(|error| self.failed(error.into()))?)
+    }
+
+    /// Adds an event with your own id, headers or ordering key.
+    ///
+    /// # Errors
+    ///
+    /// As [`append`](Self::append).
+    pub fn append_envelope(&self, envelope: Envelope) -> Result<MessageId, SaveError> {
+        envelope.check().map_err(|error| self.failed(error.into()))?;
+        let (id, mut state) = (envelope.message_id, self.state());
+        if state.is_over {
+            return Err(SaveError::Over);
+        }
+        state.events.push(envelope);
+        Ok(id)
+    }
+
+    /// Runs any request of the driver in the transaction. **Pass the session to it:** otherwise it runs outside. Return its error,
+    /// and don't commit or abort the session.
+    ///
+    /// ```no_run
+    /// # use outbox_mongodb::{Transaction, mongodb::bson::Document, prelude::*};
+    /// # async fn example(tx: Transaction) -> Result<(), SaveError> {
+    /// let orders = tx.database().collection::<Document>("orders");
+    /// let cities = tx.with_session(async |session| orders.distinct("city", doc! {}).session(session).await).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// That of the request; [`SaveError::Ended`]; [`SaveError::Over`].
+    pub async fn with_session<T>(
+        &self,
+        request: impl AsyncFnOnce(&mut ClientSession) -> mongodb::error::Result<T>,
+    ) -> Result<T, SaveError> {
+        let mut session = self.usable_session().await?;
+        // It stays if this future is dropped, because the session is then in an unknown state.
+        self.state().is_cut_short = true;
+        let result = request(&mut session).await;
+        self.state().is_cut_short = false;
+        // The driver doesn't tell whether a transaction is open, but it must refuse to begin another one.
+        let refusal = session.start_transaction().await.err();
+        if !refusal.is_some_and(|error| matches!(*error.kind, ErrorKind::Transaction { .. })) {
+            self.state().failure = Some(Failure::Ended);
+            return Err(SaveError::Ended);
+        }
+        result.map_err(|error| self.failed(error.into()))
+    }
+
+    /// Runs a request to its end, and remembers its error, also if the caller is dropped.
+    pub(super) async fn send<T: Send + 'static>(
+        &self,
+        request: impl for<'s> FnOnce(&'s mut ClientSession) -> BoxFuture<'s, mongodb::error::Result<T>>
+        + Send
+        + 'static,
+    ) -> Result<T, SaveError> {
+        let (mut session, this) = (self.usable_session().await?, self.clone());
+        // The session is free only when the error is known, so that no commit comes between.
+        to_its_end(async move {
+            let answer = with_time_limit(REQUEST_LIMIT, async { Ok(request(&mut session).await) }).await;
+            answer.map_err(SaveError::from).and_then(|result| Ok(result?)).map_err(|error| this.failed(error))
+        })
+        .await?
+    }
+
+    async fn usable_session(&self) -> Result<Session, SaveError> {
+        let session = self.db.session().await;
+        let state = self.state();
+        state.check()?;
+        session.filter(|_| !state.is_over).ok_or(SaveError::Over)
+    }
+
+    /// Remembers the first error, and returns it.
+    pub(super) fn failed(&self, error: SaveError) -> SaveError {
+        let can_repeat = match &error {
+            SaveError::Database(error) => is_transient(error),
+            SaveError::Store(error) => crate::db::can_repeat(error),
+            _ => false,
+        };
+        self.state().failure.get_or_insert_with(|| Failure::Error { text: error.to_string(), can_repeat });
+        error
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    pub(super) fn check(&self) -> Result<(), SaveError> {
+        match &self.failure {
+            None if self.is_cut_short => Err(SaveError::Ignored("a request was cancelled".to_owned())),
+            None => Ok(()),
+            Some(Failure::Error { text, .. }) => Err(SaveError::Ignored(text.clone())),
+            Some(Failure::Ended) => Err(SaveError::Ended),
+        }
+    }
+}
+
+impl fmt::Debug for Transaction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Transaction").field("events", &self.state().events.len()).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,187 @@
+//! Creates the collections, and checks them and the server.
+
+use crate::db::{Db, NAMESPACE_EXISTS, Name, Result, Update, code_of, number};
+use mongodb::bson::{Bson, Document, doc};
+use outbox_core::{StoreError, StoreErrorKind, spi::delivery::Table};
+use std::time::Duration;
+
+/// The format of the collections that this version reads and writes.
+pub(crate) const FORMAT: i64 = 1;
+
+/// The document of `outbox_control` with the format, and the last id of each table.
+pub(crate) const FORMAT_ID: &str = "format";
+
+/// The document with the registry, the queues, the fence and their version.
+pub(crate) const REGISTRY_ID: &str = "registry";
+
+/// The wire version of MongoDB 7.0.
+const OLDEST_SERVER: i64 = 21;
+
+/// How long the renewal of a lease is kept after its end.
+const LEASE_KEPT_SECONDS: i32 = 3_600;
+
+const CREATE_LIMIT: Duration = Duration::from_secs(25);
+
+/// The names of the indexes.
+pub(crate) mod index {
+    pub(crate) const ID: &str = "_id_";
+    /// Unfinished rows by their queue and turn.
+    pub(crate) const QUEUE: &str = "queue";
+    /// Unfinished rows by their ordering key, without replays.
+    pub(crate) const KEY: &str = "key";
+    /// Those of them that have lost their turn.
+    pub(crate) const BEHIND: &str = "behind";
+    pub(crate) const MESSAGE: &str = "message";
+    /// Unresolved dead letters by their ordering key.
+    pub(crate) const DEAD: &str = "dead";
+    pub(crate) const FAILING: &str = "failing";
+    pub(crate) const FINISHED: &str = "finished";
+    pub(crate) const RESOLVED: &str = "resolved";
+    /// Failed attempts by their row.
+    pub(crate) const ROW: &str = "row";
+    /// The time by which a collection is purged.
+    pub(crate) const TIME: &str = "time";
+}
+
+fn collections() -> Vec<(Name, Vec<Document>)> {
+    let plain = |name: &str, key: Document| doc! { "name": name, "key": key };
+    let mut collections = vec![
+        (Name::Control, Vec::new()),
+        (Name::Keys, vec![plain(index::TIME, doc! { "locked_at": 1 })]),
+        (
+            Name::Leases,
+            vec![
+                doc! { "name": index::TIME, "key": { "until": 1 }, "expireAfterSeconds": LEASE_KEPT_SECONDS },
+            ],
+        ),
+        (
+            Name::Effects,
+            vec![
+                plain(index::MESSAGE, doc! { "message_id": 1 }),
+                plain(index::TIME, doc! { "started_at": 1 }),
+            ],
+        ),
+        (Name::Inbox, vec![plain(index::TIME, doc! { "received_at": 1 })]),
+    ];
+    for table in Table::ALL {
+        let of_attempts =
+            vec![plain(index::ROW, doc! { "row": 1 }), plain(index::TIME, doc! { "failed_at": 1 })];
+        collections
+            .extend([(Name::Rows(table), indexes_of_rows(table)), (Name::Attempts(table), of_attempts)]);
+    }
+    collections
+}
+
+fn indexes_of_rows(table: Table) -> Vec<Document> {
+    let partial = |name: &str, key: Document, fields: &[&str]| {
+        let filter: Document =
+            fields.iter().map(|field| ((*field).to_owned(), doc! { "$exists": true }.into())).collect();
+        doc! { "name": name, "key": key, "partialFilterExpression": filter }
+    };
+    let message = match table {
+        Table::Outbox => doc! { "message_id": 1, "replay": 1 },
+        Table::Deliveries => doc! { "message_id": 1, "event_type": 1, "replay": 1 },
+    };
+    vec![
+        partial(index::QUEUE, doc! { "queue": 1, "turn_at": 1, "_id": 1 }, &["queue"]),
+        partial(index::KEY, doc! { "live_key": 1, "_id": 1 }, &["live_key"]),
+        partial(index::BEHIND, doc! { "live_key": 1 }, &["behind"]),
+        partial(index::DEAD, doc! { "ordering_key": 1, "_id": 1 }, &["unresolved"]),
+        partial(index::FAILING, doc! { "failing_since": 1 }, &["failing_since", "queue"]),
+        partial(index::FINISHED, doc! { "finished_at": 1 }, &["finished_at"]),
+        partial(index::RESOLVED, doc! { "resolved_at": 1 }, &["resolved_at"]),
+        doc! { "name": index::MESSAGE, "key": message, "unique": true },
+    ]
+}
+
+/// Creates what is missing. The format comes last, so that nothing uses collections that are incomplete.
+pub(crate) async fn migrate(db: &Db) -> Result<()> {
+    if is_migrated(db).await? {
+        return Ok(());
+    }
+    for (name, indexes) in collections() {
+        let created = db.write(CREATE_LIMIT, doc! { "create": db.name(name) }).await;
+        created
+            .or_else(|error| if code_of(&error) == Some(NAMESPACE_EXISTS) { Ok(0) } else { Err(error) })?;
+        if !indexes.is_empty() {
+            db.write(CREATE_LIMIT, doc! { "createIndexes": db.name(name), "indexes": indexes }).await?;
+        }
+    }
+    let registry = Update::upsert(REGISTRY_ID, doc! { "$setOnInsert": { "version": 0_i64 } });
+    let format = Update::upsert(FORMAT_ID, doc! { "$setOnInsert": { "format": FORMAT } });
+    db.update(Name::Control, vec![registry, format]).await.map(drop)
+}
+
+pub(crate) async fn is_migrated(db: &Db) -> Result<bool> {
+    check_server(db).await?;
+    Ok(has_format(db).await? && missing_index(db).await?.is_none())
+}
+
+pub(crate) async fn check(db: &Db) -> Result<()> {
+    check_server(db).await?;
+    if !has_format(db).await? {
+        return Err(not_migrated(db));
+    }
+    missing_index(db).await?.map_or(Ok(()), |index| {
+        Err(refusal(format!(
+            "the index {index} is missing; call `MongoStore::migrate`, or run `outbox migrate up`"
+        )))
+    })
+}
+
+pub(crate) fn not_migrated(db: &Db) -> StoreError {
+    refusal(format!(
+        "the database {} has no collection {} of an outbox; call `MongoStore::migrate`, or run `outbox migrate up`",
+        db.database().name(),
+        db.name(Name::Control)
+    ))
+}
+
+pub(crate) async fn check_server(db: &Db) -> Result<()> {
+    let hello = db.hello().await?;
+    let problem = if hello.get("msg").and_then(Bson::as_str) == Some("isdbgrid") {
+        "this MongoDB is a sharded cluster, on which the order of events isn't certain; connect to a replica set"
+    } else if !hello.contains_key("setName") {
+        "this MongoDB is a standalone server, which has no transactions; start it with `--replSet rs0` and run \
+         `rs.initiate()` once. One member is enough"
+    } else if hello.get("maxWireVersion").and_then(number) < Some(OLDEST_SERVER) {
+        "this MongoDB is too old for the outbox; upgrade it to 7.0 or newer"
+    } else {
+        return Ok(());
+    };
+    Err(refusal(problem.to_owned()))
+}
+
+/// Whether the collections were created. It is an error if they have another format.
+async fn has_format(db: &Db) -> Result<bool> {
+    let Some(stored) = db.by_id(Name::Control, FORMAT_ID).await? else { return Ok(false) };
+    match stored.get("format") {
+        Some(format) if number(format) == Some(FORMAT) => Ok(true),
+        other => Err(refusal(format!(
+            "the collections of the outbox in {} have the format {}, and this version knows only {FORMAT}; upgrade this program",
+            db.database().name(),
+            other.unwrap_or(&Bson::Null)
+        ))),
+    }
+}
+
+async fn missing_index(db: &Db) -> Result<Option<String>> {
+    /// A collection that doesn't exist.
+    const NAMESPACE_NOT_FOUND: i32 = 26;
+    for (name, indexes) in collections() {
+        let collection = db.database().collection::<Document>(&db.name(name));
+        let found = match db.send(|_| async move { collection.list_index_names().await }).await {
+            Err(error) if code_of(&error) == Some(NAMESPACE_NOT_FOUND) => Vec::new(),
+            found => found?,
+        };
+        let mut wanted = indexes.iter().filter_map(|index| index.get("name")?.as_str());
+        if let Some(missing) = wanted.find(|wanted| found.iter().all(|found| found != wanted)) {
+            return Ok(Some(format!("`{missing}` of {}", db.name(name))));
+        }
+    }
+    Ok(None)
+}
+
+fn refusal(text: String) -> StoreError {
+    StoreError::new(StoreErrorKind::Setup, text)
+}

@@ -1,0 +1,184 @@
+//! The steps of catch-ups.
+//!
+//! No relay may claim a row of a key between the snapshot of a step and its commit: it would call the handler before the past events.
+//! So a step writes the first live row of each key and its replays, which a claim needs first. It also locks the key, against new rows.
+
+use super::{
+    control::{self, CATCH_UP, to_json},
+    deliveries, purge, turns,
+};
+use crate::{
+    db::{Db, Name, Result, Time, Update},
+    rows::{
+        Fields, Stored, by_ids, copies_of, date, first_rows, ids, lock, of_messages, read, touched,
+        unresolved,
+    },
+    setup::index,
+};
+use mongodb::bson::doc;
+use outbox_core::{
+    RowId,
+    operate::HeaderFilter,
+    spi::{
+        catch_up::{PastRow, Reached, Step},
+        delivery::{Table, queue_key, queue_name},
+        whole_rows::{new_delivery, operated, past, past_row},
+    },
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A step ends after this many bytes of payload. The server has to keep a whole transaction in its cache.
+const MAX_BYTES: u64 = 16 * 1024 * 1024;
+
+pub(super) async fn step(db: &Db, step: &mut Step) -> Result<()> {
+    let (now, before) = (db.clock(step.now).await?, &*step);
+    *step = db.transaction(|tx| make(tx, before.clone(), now)).await?;
+    Ok(())
+}
+
+async fn make(tx: Db, mut step: Step, now: Time) -> Result<Step> {
+    let entry = control::id(CATCH_UP, &step.job.id);
+    if step.is_stored
+        && !tx.query(Name::Control, doc! { "_id": &entry, "token": &step.job.token }).exists().await?
+    {
+        step.reached = Reached::TakenOver;
+        return Ok(step);
+    }
+    if !step.is_stored && !step.dry_run {
+        lock(&tx, [purge::LOCK].into()).await?;
+    }
+    let rows_of_a_step = step.rows;
+    let (firsts, rows) = next_rows(&tx, &mut step).await?;
+    let wanted: Vec<_> =
+        firsts.iter().zip(&rows).filter(|(_, row)| step.wants(row)).map(|(stored, _)| &stored.row).collect();
+    let keys: BTreeSet<_> = wanted.iter().filter_map(|row| row.envelope.ordering_key.clone()).collect();
+    let (busy, replays) = busy_keys(&tx, &keys).await?;
+    let mixed = mixed_keys(&tx, &step.job.handler, step.job.header.as_ref(), &keys).await?;
+    let copies = deliveries_of(&tx, &step.job.handler, &firsts).await?;
+    let delivery = |id| copies.get(&id).and_then(|copies| copies.last()).map(|copy| past(&copy.row));
+    let chosen = step.choose(&rows, &busy, &mixed, purge::deleted_until(&tx).await?, delivery);
+    if !step.dry_run {
+        let replaced = chosen.iter().filter_map(|id| copies.get(id)).flatten().map(Stored::id);
+        tx.delete(Name::Rows(Table::Deliveries), ids(replaced), doc! {}).await?;
+        add(&tx, &step, chosen, &replays, now).await?;
+    }
+    step.advance(&rows);
+    step.rows = rows_of_a_step;
+    if step.is_stored {
+        step.job.stored_at = now;
+        let job = doc! { "token": &step.job.token, "job": to_json(&step.job), "at": date(now) };
+        tx.update(Name::Control, vec![Update::upsert(entry, doc! { "$set": job })]).await?;
+    } else if !step.dry_run {
+        control::remove(&tx, CATCH_UP, &step.job.id).await?;
+    }
+    Ok(step)
+}
+
+/// The first rows of the next messages, and their states. If they are too large for one step, it lowers the rows of the step.
+async fn next_rows(tx: &Db, step: &mut Step) -> Result<(Vec<Stored>, Vec<PastRow>)> {
+    let next = tx.query(
+        Name::Rows(Table::Outbox),
+        doc! { "_id": { "$gt": step.job.after.unwrap_or(0) }, "replay": 0 },
+    );
+    let mut firsts =
+        read(next.index(index::ID).sort(doc! { "_id": 1 }).limit(step.rows), Fields::WithoutPayload).await?;
+    let bytes_before =
+        firsts.iter().scan(0, |bytes, stored| Some(std::mem::replace(bytes, *bytes + stored.bytes)));
+    let fitting = bytes_before.take_while(|bytes| *bytes < MAX_BYTES).count();
+    if fitting < firsts.len() {
+        firsts.truncate(fitting);
+        step.rows = u32::try_from(fitting).unwrap_or(step.rows);
+    }
+    let replays = copies_of(tx, Table::Outbox, &firsts).await?;
+    let state = |Stored { row, .. }: &Stored| {
+        let has_header = step.job.header.as_ref().is_none_or(|header| header.matches(&row.envelope.headers));
+        past_row(row, Stored::copies(&replays, row).last().copied().unwrap_or(row), has_header)
+    };
+    let rows = firsts.iter().map(state).collect();
+    Ok((firsts, rows))
+}
+
+/// Returns the keys of which a relay has a row, and the unfinished replays of all keys.
+async fn busy_keys(tx: &Db, keys: &BTreeSet<String>) -> Result<(BTreeSet<String>, Vec<Stored>)> {
+    let keys = Vec::from_iter(keys.clone());
+    let dead = read(
+        unresolved(tx, Table::Outbox, doc! { "ordering_key": { "$in": &keys } }),
+        Fields::WithoutPayload,
+    )
+    .await?;
+    let mut replays =
+        of_messages(tx, Table::Outbox, dead.iter().map(|dead| dead.row.envelope.message_id).collect())
+            .await?;
+    replays.retain(|stored| stored.row.finished_at.is_none());
+    let leased = first_rows(tx, Table::Outbox, keys, doc! { "lease": { "$exists": true } }, 1).await?;
+    let replaying =
+        replays.iter().filter(|stored| stored.row.lease.is_some()).filter_map(Stored::key).map(str::to_owned);
+    Ok((leased.into_keys().chain(replaying).collect(), replays))
+}
+
+/// The keys of which the handler has an unfinished delivery without the header.
+async fn mixed_keys(
+    tx: &Db,
+    handler: &str,
+    header: Option<&HeaderFilter>,
+    keys: &BTreeSet<String>,
+) -> Result<BTreeSet<String>> {
+    let Some(header) = header else { return Ok(BTreeSet::new()) };
+    let lacks =
+        doc! { "headers": { "$not": { "$elemMatch": { "name": header.name(), "value": header.value() } } } };
+    let queued: Vec<_> = keys.iter().map(|key| queue_key(handler, key)).collect();
+    let mut found: BTreeSet<_> =
+        first_rows(tx, Table::Deliveries, queued.clone(), lacks.clone(), 1).await?.into_keys().collect();
+    let mut dead = lacks;
+    dead.insert("ordering_key", doc! { "$in": queued });
+    let dead = read(unresolved(tx, Table::Deliveries, dead), Fields::WithoutPayload).await?;
+    let copies =
+        of_messages(tx, Table::Deliveries, dead.iter().map(|dead| dead.row.envelope.message_id).collect())
+            .await?;
+    found.extend(
+        copies
+            .into_iter()
+            .filter(|copy| copy.row.finished_at.is_none())
+            .filter_map(|copy| copy.row.envelope.ordering_key),
+    );
+    Ok(keys.iter().filter(|key| found.contains(&queue_key(handler, key))).cloned().collect())
+}
+
+/// The deliveries that a handler has of these rows, with their replays.
+async fn deliveries_of(tx: &Db, handler: &str, rows: &[Stored]) -> Result<BTreeMap<RowId, Vec<Stored>>> {
+    let events: BTreeMap<_, _> =
+        rows.iter().map(|stored| (stored.row.envelope.message_id, &stored.row)).collect();
+    let mut by_row: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for copy in of_messages(tx, Table::Deliveries, events.keys().copied().collect()).await? {
+        let (own, event) = (&copy.row.envelope, events[&copy.row.envelope.message_id]);
+        if own.occurred_at == event.envelope.occurred_at
+            && own.event_type == queue_name(handler, &event.envelope.event_type)
+        {
+            by_row.entry(event.id).or_default().push(copy);
+        }
+    }
+    Ok(by_row)
+}
+
+/// Adds the deliveries, and keeps relays away from their keys until the commit.
+async fn add(tx: &Db, step: &Step, chosen: Vec<RowId>, replays: &[Stored], now: Time) -> Result<()> {
+    let rows = by_ids(tx, Table::Outbox, chosen, doc! {}, Fields::All).await?;
+    let keys: BTreeSet<_> = rows.iter().filter_map(Stored::key).map(str::to_owned).collect();
+    lock(tx, keys.iter().map(String::as_str).collect()).await?;
+    let firsts = first_rows(tx, Table::Outbox, Vec::from_iter(keys.clone()), doc! {}, 1).await?;
+    let replays = replays.iter().filter(|replay| replay.key().is_some_and(|key| keys.contains(key)));
+    tx.update(
+        Name::Rows(Table::Outbox),
+        vec![touched(firsts.values().flatten().chain(replays).map(Stored::id))],
+    )
+    .await?;
+    let (handler, action) = (&step.job.handler, operated(&step.job.by, step.job.reason.as_deref()));
+    let delivery = |stored: Stored| {
+        let mut delivery = new_delivery(handler, &stored.whole()?, Some(action.clone()), now);
+        delivery.give_up_at = None;
+        Ok(delivery)
+    };
+    deliveries::add(tx, rows.into_iter().map(delivery).collect::<Result<_>>()?, now).await?;
+    // A delivery of an earlier step can have lost its turn behind one that is now replaced.
+    turns::pass_on(tx, Table::Deliveries, keys.iter().map(|key| queue_key(handler, key)).collect(), now).await
+}

@@ -1,0 +1,58 @@
+//! Rows that another transaction has locked. They are the oldest, so each claim would find them again, and nothing behind them.
+
+use crate::rows::Stored;
+use mongodb::bson::{Document, doc};
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::time::Instant;
+
+/// How long claims pass a row that was locked. Each further time it is twice as long, because most locks end at once.
+const FIRST_TIME: Duration = Duration::from_millis(250);
+const LONGEST_TIME: Duration = Duration::from_secs(16);
+
+/// How long a lock is remembered after that time.
+const REMEMBERED: Duration = Duration::from_secs(30);
+
+/// An ordering key, or a row without one.
+type Locked = Result<String, i64>;
+
+/// Since when and for how long each is avoided.
+#[derive(Default)]
+pub(super) struct Avoided(Mutex<BTreeMap<Locked, (Instant, Duration)>>);
+
+impl Avoided {
+    pub(super) fn add<'a>(&self, rows: impl Iterator<Item = &'a Stored>) {
+        let (mut all, now) = (self.current(), Instant::now());
+        for stored in rows {
+            let locked = stored.key().map(str::to_owned).ok_or(stored.id().0);
+            let (since, time) = all.entry(locked).or_insert((now, FIRST_TIME));
+            if now >= *since + *time {
+                (*since, *time) = (now, (*time * 2).min(LONGEST_TIME));
+            }
+        }
+    }
+
+    /// The conditions that leave them out of a query.
+    pub(super) fn filter(&self) -> Document {
+        let (mut keys, mut rows) = (Vec::new(), Vec::new());
+        for (locked, _) in self.current().iter().filter(|(_, (since, time))| since.elapsed() < *time) {
+            match locked {
+                Ok(key) => keys.push(key.clone()),
+                Err(row) => rows.push(*row),
+            }
+        }
+        if keys.is_empty() && rows.is_empty() {
+            return Document::new();
+        }
+        doc! { "$nor": [{ "ordering_key": { "$in": keys } }, { "_id": { "$in": rows } }] }
+    }
+
+    fn current(&self) -> MutexGuard<'_, BTreeMap<Locked, (Instant, Duration)>> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, (since, time)| since.elapsed() < *time + REMEMBERED);
+        all
+    }
+}

@@ -1,0 +1,215 @@
+//! Claims rows without a transaction. One would be all or nothing among several relays, and would stay open after a crash.
+//!
+//! A claim reads rows, updates those that are still free, and reads back which ones it has won.
+
+mod avoided;
+mod ordered;
+mod recover;
+mod unordered;
+
+pub(super) use ordered::ordered;
+pub(super) use recover::recover;
+pub(super) use unordered::unordered;
+
+use super::{control, history, leases::hold_expired};
+use crate::{
+    db::{Db, Name, Result, TIME_LIMIT, Time, Update, code_of},
+    rows::{Fields, Stored, binary, by_ids, date, ids, queue_of, read, touched},
+    setup::index,
+};
+use avoided::Avoided;
+use mongodb::bson::{Document, doc, oid::ObjectId};
+use outbox_core::{
+    EventName, RowId, Status,
+    spi::{
+        ClaimRequest, Claimed,
+        delivery::Table,
+        whole_rows::{after, claimed, is_expired, lose_attempt, reset},
+    },
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Mutex,
+    time::Duration,
+};
+
+/// Queues in one query. The server merges at most 200 sorted ranges of an index; with more, it sorts all their rows.
+const QUEUES: usize = 100;
+
+/// How long a claim waits for a row that a transaction has written, and for a majority.
+const WRITE_LIMIT: Duration = Duration::from_secs(10);
+
+/// What the claims from one table remember.
+#[derive(Default)]
+pub(super) struct Memory {
+    avoided: Avoided,
+    /// A relay makes several unordered claims at once. They would all choose the same rows.
+    choosing: tokio::sync::Mutex<()>,
+    /// Where the last search for hidden ordering keys ended.
+    searched_key: Mutex<String>,
+}
+
+/// One claim.
+pub(super) struct Claim<'a> {
+    db: &'a Db,
+    table: Table,
+    request: &'a ClaimRequest<'a>,
+    now: Time,
+    memory: &'a Memory,
+    /// Marks the rows that it has won. Other claims can have the same token.
+    id: ObjectId,
+}
+
+impl<'a> Claim<'a> {
+    pub(super) async fn new(
+        db: &'a Db,
+        memory: &'a [Memory; 2],
+        request: &'a ClaimRequest<'a>,
+    ) -> Result<Self> {
+        let (table, now) = (Table::of_events(request.routes), db.clock(request.now).await?);
+        Ok(Self { db, table, request, now, memory: &memory[table as usize], id: ObjectId::new() })
+    }
+
+    /// The range of `turn_at` in which it looks for rows.
+    fn turns_until(&self, last: Time) -> Document {
+        doc! { "$gte": date(self.request.since.unwrap_or_default()), "$lte": date(last) }
+    }
+
+    /// The rows of some events that have their turn and match a filter, the oldest first. The filter can have another
+    /// range of turns.
+    async fn oldest(
+        &self,
+        events: &[EventName],
+        is_ordered: bool,
+        filter: &Document,
+        limit: usize,
+    ) -> Result<Vec<Stored>> {
+        let mut rows = Vec::new();
+        for events in events.chunks(QUEUES) {
+            let queues: Vec<_> = events.iter().map(|event| queue_of(event, is_ordered)).collect();
+            let mut all = doc! { "queue": { "$in": queues }, "turn_at": self.turns_until(self.now) };
+            all.extend(filter.clone());
+            all.extend(self.memory.avoided.filter());
+            let query = self.db.query(Name::Rows(self.table), all).index(index::QUEUE);
+            rows.extend(read(query.sort(doc! { "turn_at": 1, "_id": 1 }).limit(limit), Fields::State).await?);
+        }
+        rows.sort_by_key(|stored| (stored.row.turn_at, stored.id()));
+        rows.truncate(limit);
+        Ok(rows)
+    }
+
+    /// Claims those of the rows that are still due, free and have the same number of crashes. Returns how many it has won.
+    async fn take(&self, rows: &[&Stored]) -> Result<usize> {
+        let mut by_crashes: BTreeMap<u32, Vec<RowId>> = BTreeMap::new();
+        for stored in rows {
+            by_crashes.entry(stored.row.crashes).or_default().push(stored.id());
+        }
+        let ClaimRequest { token, claimed_by, lease, .. } = *self.request;
+        let lease = doc! { "token": binary(token.0), "relay": claimed_by, "until": date(after(self.now, lease)), "claim": self.id };
+        let change = doc! {
+            "$set": { "status": Status::Claimed.as_str(), "lease": lease }, "$inc": { "attempts": 1, "claims": 1 },
+            "$min": { "turn_at": date(self.now) }, "$unset": { "behind": true },
+        };
+        let update = |(crashes, rows): (u32, Vec<RowId>)| {
+            let filter = doc! {
+                "_id": { "$in": ids(rows) }, "queue": { "$exists": true }, "lease": { "$exists": false },
+                "available_at": { "$lte": date(self.now) }, "crashes": i64::from(crashes),
+            };
+            Update::many(filter, change.clone()).by_id()
+        };
+        let updates = by_crashes.into_iter().map(update).collect();
+        match self.db.update_within(WRITE_LIMIT, Name::Rows(self.table), updates).await {
+            // What it has won until then counts, as far as a majority has it.
+            Err(error)
+                if code_of(&error) == Some(TIME_LIMIT) && Box::pin(self.avoid_locked(rows)).await? =>
+            {
+                Ok(0)
+            }
+            won => Ok(usize::try_from(won?).unwrap_or(usize::MAX)),
+        }
+    }
+
+    /// Finds the rows that a transaction has locked, and lets the next claims pass them. Returns whether there are some.
+    async fn avoid_locked(&self, rows: &[&Stored]) -> Result<bool> {
+        let touch = |tx: Db, rows: &[&Stored]| {
+            let update = touched(rows.iter().map(|stored| stored.id()));
+            async move { tx.update(Name::Rows(self.table), vec![update]).await }
+        };
+        let (_, locked) = self.db.around_locks(rows, touch).await?;
+        self.memory.avoided.add(locked.iter().copied().copied());
+        Ok(!locked.is_empty())
+    }
+
+    /// Those of the rows that it has won, in the order of their ids.
+    async fn won(&self, rows: &[&Stored], fields: Fields) -> Result<Vec<Stored>> {
+        let rows = rows.iter().map(|stored| stored.id()).collect();
+        by_ids(self.db, self.table, rows, doc! { "lease.claim": self.id }, fields).await
+    }
+
+    /// Gives back rows that it has won and can't use.
+    async fn release(&self, rows: Vec<RowId>) -> Result<()> {
+        if rows.is_empty() {
+            return Ok(());
+        }
+        let filter = doc! { "_id": { "$in": ids(rows) }, "lease.claim": self.id };
+        let change = doc! { "$set": { "status": Status::Pending.as_str() }, "$inc": { "attempts": -1 }, "$unset": { "lease": true } };
+        self.db.update(Name::Rows(self.table), vec![Update::many(filter, change).by_id()]).await.map(drop)
+    }
+
+    /// Makes rows of crashed relays pending, if their leases are still the same and expired. Those that were running get a crash, and
+    /// `unstarted` ones get their attempt back. Each part is written as a whole or not at all.
+    async fn take_back(&self, parts: &[Vec<&Stored>], crashed: &[RowId], unstarted: &[RowId]) -> Result<()> {
+        let (crashed, unstarted) = (&BTreeSet::from_iter(crashed), &BTreeSet::from_iter(unstarted));
+        let write = |tx: Db, parts: &[Vec<&Stored>]| {
+            let seen: BTreeMap<_, _> =
+                parts.iter().flatten().map(|stored| (stored.id(), stored.row.claims)).collect();
+            async move {
+                let mut rows =
+                    by_ids(&tx, self.table, seen.keys().copied().collect(), doc! {}, Fields::State).await?;
+                hold_expired(&tx, self.table, &mut rows, self.now).await?;
+                rows.retain(|stored| {
+                    is_expired(&stored.row, self.now) && seen.get(&stored.id()) == Some(&stored.row.claims)
+                });
+                let (mut updates, mut entries) = (Vec::new(), Vec::new());
+                for stored in &rows {
+                    let mut row = stored.row.clone();
+                    if crashed.contains(&row.id) {
+                        entries.push(lose_attempt(&mut row, self.now));
+                        row.crashes += 1;
+                    }
+                    if unstarted.contains(&row.id) {
+                        reset(&mut row);
+                    }
+                    updates.extend(stored.changed_to(&row));
+                }
+                tx.update(Name::Rows(self.table), updates).await?;
+                history::record(&tx, self.table, entries).await
+            }
+        };
+        let (_, locked) = self.db.around_locks(parts, write).await?;
+        // Usually another relay is recovering them. But a killed one can have left its transaction open.
+        self.memory.avoided.add(locked.into_iter().flatten().copied());
+        Ok(())
+    }
+
+    /// Completes the result with the rows that it has won.
+    async fn result(&self, rows: Vec<Stored>, mut result: Claimed) -> Result<Claimed> {
+        for stored in rows {
+            match stored.readable() {
+                Ok(row) => result.rows.push(claimed(row, self.now)),
+                Err(row) => result.unreadable.push(row),
+            }
+        }
+        if !result.rows.is_empty() {
+            result.relays_version = Some(control::version(self.db).await?);
+        }
+        Ok(self.table.claimed(result))
+    }
+}
+
+/// The row as it is after [`Claim::take_back`].
+fn taken_back(stored: &Stored, crashed: &[RowId]) -> Stored {
+    let mut stored = stored.clone();
+    stored.row.crashes += u32::from(crashed.contains(&stored.id()));
+    stored
+}

@@ -1,0 +1,245 @@
+//! Claims rows with an ordering key: the first rows first.
+//!
+//! An update of many documents is atomic only for each of them, so two relays could split the run of a key. So a claim first takes only
+//! the first row of each key. Whoever wins it owns the key, because ids follow the commits, and no earlier row can appear. Then it
+//! takes the rows behind those, keeps the unbroken run of each key, and releases the rest.
+
+use super::{Claim, taken_back};
+use crate::{
+    db::{Name, Result},
+    rows::{Fields, Stored, date, first_of_keys, first_rows, read},
+    setup::index,
+    store::{
+        leases::add_renewals,
+        turns::{self, Stuck},
+    },
+};
+use mongodb::bson::doc;
+use outbox_core::{
+    RowId,
+    spi::{
+        Claimed, LockedRow, MAX_LOOKS, MAX_RUN, MAX_WINDOW, Queue, QueuedRow, Recovery, Selection,
+        key_order::rows_per_key,
+        whole_rows::{behind, is_expired, locked},
+    },
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::PoisonError,
+};
+
+type ByKey = BTreeMap<String, Vec<Stored>>;
+
+/// The keys of a window are read at once if they have at most so many times its rows.
+const MAX_SPREAD: usize = 4;
+
+/// What a claim has read of the queue.
+#[derive(Default)]
+struct Look {
+    queue: Queue,
+    /// The rows of the queue.
+    rows: Vec<Stored>,
+    /// The first live rows of each of its keys, and whether these are all.
+    firsts: ByKey,
+    has_all: bool,
+    /// Whether more rows may follow the window.
+    is_full: bool,
+    /// Whether other relays have finished some of the rows meanwhile.
+    is_stale: bool,
+}
+
+pub(in crate::store) async fn ordered(claim: &Claim<'_>, recovery: Recovery) -> Result<Claimed> {
+    let (mut result, mut won) = (Claimed::default(), Vec::new());
+    let mut window = (claim.request.limit as usize * 2).min(MAX_WINDOW);
+    for _ in 0..if window == 0 { 0 } else { MAX_LOOKS } {
+        let look = read_queue(claim, window).await?;
+        result.oldest = result.oldest.or(look.queue.oldest);
+        let (needs_claim, is_full, mut has_collided) =
+            (look.queue.needs_claim(), look.is_full, look.is_stale);
+        if needs_claim {
+            let wanted;
+            (won, wanted) = claim_keys(claim, recovery, look, &mut result).await?;
+            has_collided |= wanted > 0;
+        }
+        if !won.is_empty() || !(is_full || has_collided) {
+            break;
+        }
+        if is_full && !needs_claim && window == MAX_WINDOW {
+            (won, _) = claim_keys(claim, recovery, hidden_keys(claim).await?, &mut result).await?;
+            break;
+        }
+        window = if has_collided { window } else { MAX_WINDOW };
+    }
+    claim.result(won, result).await
+}
+
+async fn read_queue(claim: &Claim<'_>, window: usize) -> Result<Look> {
+    let now = claim.now;
+    let not_held = doc! { "lease.until": { "$not": { "$gt": date(now) } } };
+    let mut rows = claim.oldest(claim.request.routes, true, &not_held, window).await?;
+    let is_full = rows.len() >= window;
+    add_renewals(claim.db, claim.table, &mut rows, Some(now)).await?;
+    rows.retain(|stored| stored.row.lease.is_none() || is_expired(&stored.row, now));
+    let (firsts, has_all) = read_keys(claim, &rows, window, is_full).await?;
+    let (mut queue, mut is_stale) = (Queue::default(), false);
+    for stored in &rows {
+        let (id, key, is_replay) =
+            (stored.id(), stored.key().unwrap_or_default().to_owned(), stored.row.replay > 0);
+        let first = firsts.get(&key).map(|rows| &rows[0].row);
+        if is_replay || first.is_some_and(|first| first.id <= id) {
+            let behind = behind(id, first, claim.request, now);
+            queue.add(QueuedRow { id, key, turn_at: stored.row.turn_at, is_replay, behind });
+        } else {
+            is_stale = true;
+        }
+    }
+    Ok(Look { queue, rows, firsts, has_all, is_full, is_stale })
+}
+
+/// Reads the first live rows of the keys in a window, and tells whether these are all of their rows.
+///
+/// A search for each key costs the server ten times as much as a row. So it first tries one range for all keys, which ends with the
+/// window. That has too many rows only if many of them are claimed or have lost their turns.
+async fn read_keys(
+    claim: &Claim<'_>,
+    rows: &[Stored],
+    window: usize,
+    is_full: bool,
+) -> Result<(ByKey, bool)> {
+    let keys: BTreeSet<_> =
+        rows.iter().filter(|stored| stored.row.replay == 0).filter_map(Stored::key).collect();
+    let keys: Vec<_> = keys.into_iter().map(str::to_owned).collect();
+    if keys.is_empty() {
+        return Ok((ByKey::new(), true));
+    }
+    let last = rows.iter().map(Stored::id).max().filter(|_| is_full).map_or(i64::MAX, |last| last.0);
+    let range = claim
+        .db
+        .query(Name::Rows(claim.table), doc! { "live_key": { "$in": &keys }, "_id": { "$lte": last } });
+    let range = range.index(index::KEY).sort(doc! { "live_key": 1, "_id": 1 }).limit(window * MAX_SPREAD);
+    let found = read(range, Fields::State).await?;
+    if found.len() < window * MAX_SPREAD {
+        return Ok((by_key(claim, found).await?, !is_full));
+    }
+    Ok((read_firsts(claim, keys, 1).await?, false))
+}
+
+async fn read_firsts(claim: &Claim<'_>, keys: Vec<String>, depth: usize) -> Result<ByKey> {
+    by_key(
+        claim,
+        first_rows(claim.db, claim.table, keys, doc! {}, depth).await?.into_values().flatten().collect(),
+    )
+    .await
+}
+
+async fn by_key(claim: &Claim<'_>, mut rows: Vec<Stored>) -> Result<ByKey> {
+    add_renewals(claim.db, claim.table, &mut rows, Some(claim.now)).await?;
+    let mut by_key: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for stored in rows {
+        by_key.entry(stored.key().unwrap_or_default().to_owned()).or_default().push(stored);
+    }
+    Ok(by_key)
+}
+
+/// Searches by key, because keys with many rows fill the window. Each search goes on where the last one has ended.
+async fn hidden_keys(claim: &Claim<'_>) -> Result<Look> {
+    let searched = || claim.memory.searched_key.lock().unwrap_or_else(PoisonError::into_inner);
+    let after = searched().clone();
+    let mut firsts = first_of_keys(claim.db, claim.table, &after, MAX_WINDOW).await?;
+    let last = firsts.last().and_then(Stored::key).filter(|_| firsts.len() == MAX_WINDOW);
+    last.unwrap_or_default().clone_into(&mut searched());
+    firsts.retain(|Stored { row, .. }| {
+        row.lease.is_none()
+            && row.turn_at <= claim.now
+            && claim.request.routes.contains(&row.envelope.event_name())
+    });
+    firsts.sort_by_key(|first| (first.row.turn_at, first.id()));
+    let keys = firsts.into_iter().filter_map(|first| first.row.envelope.ordering_key).collect();
+    Ok(Look { queue: Queue::of_keys(keys), ..Look::default() })
+}
+
+/// Returns the rows that it has won, and how many it has wanted.
+async fn claim_keys(
+    claim: &Claim<'_>,
+    recovery: Recovery,
+    mut look: Look,
+    result: &mut Claimed,
+) -> Result<(Vec<Stored>, usize)> {
+    let keys: Vec<String> = look.queue.keys.iter().take(claim.request.limit as usize).cloned().collect();
+    let each = rows_per_key(claim.request.limit, keys.len()).min(MAX_RUN);
+    let known: usize =
+        keys.iter().filter_map(|key| look.firsts.get(key)).map(|rows| rows.len().min(each)).sum();
+    if !look.has_all && known * 2 <= (keys.len() * each).min(claim.request.limit as usize) {
+        look.firsts = read_firsts(claim, keys.clone(), each + 1).await?;
+    }
+    let blocked = turns::blocked(claim.db, claim.table, keys.clone(), claim.request.proceed).await?;
+    let open = keys.iter().filter(|key| !blocked.contains(*key)).filter_map(|key| look.firsts.get(key));
+    let replays = look.rows.iter().filter(|stored| stored.row.replay > 0);
+    let candidates: BTreeMap<_, _> = open
+        .flat_map(|rows| rows.iter().take(each + 1))
+        .chain(replays)
+        .map(|stored| (stored.id(), stored))
+        .collect();
+    let states = candidates
+        .values()
+        .map(|stored| LockedRow { bytes: stored.bytes, ..locked(&stored.row, claim.now) })
+        .collect();
+    let mut selection = Selection::new(claim.request, recovery);
+    selection.choose(&keys.iter().collect::<Vec<_>>(), states, each);
+    result.needs_idle_relay |= selection.needs_idle_relay;
+
+    let waiting: Vec<&String> = keys.iter().chain(&look.queue.behind).collect();
+    let stuck: Vec<&String> =
+        waiting.iter().copied().filter(|key| !selection.served.contains(*key)).collect();
+    let mut known: BTreeMap<_, _> = look.rows.iter().map(|stored| (stored.id(), stored)).collect();
+    known.extend(candidates);
+    // A crashed relay had claimed some of them, and not started.
+    let is_left = |id: &RowId| is_expired(&known[id].row, claim.now) && !selection.crashed.contains(id);
+    let unstarted: Vec<_> =
+        look.queue.rows_behind(&stuck).filter(is_left).chain(selection.reset.iter().copied()).collect();
+    let expired: BTreeSet<_> = selection.crashed.iter().chain(&unstarted).collect();
+    claim.take_back(&runs(expired.into_iter().map(|id| known[id])), &selection.crashed, &unstarted).await?;
+
+    let chosen: Vec<_> =
+        selection.claimed.iter().map(|id| taken_back(known[id], &selection.crashed)).collect();
+    let won = take_runs(claim, &runs(&chosen)).await?;
+    let moving = waiting.iter().copied().filter(|key| !blocked.contains(*key)).cloned().collect();
+    turns::restore(claim.db, claim.table, moving, claim.now).await?;
+    let (keys, rows) = (stuck.iter().copied().cloned().collect(), look.queue.rows_of(&stuck).collect());
+    turns::take(
+        claim.db,
+        claim.table,
+        Stuck { keys, rows, blocked: &blocked, proceed: claim.request.proceed },
+        claim.now,
+    )
+    .await?;
+    Ok((won, chosen.len()))
+}
+
+/// Groups rows by their keys, and keeps their order. A replay doesn't wait for its key, so it is a run of its own.
+fn runs<'a>(rows: impl IntoIterator<Item = &'a Stored>) -> Vec<Vec<&'a Stored>> {
+    let mut runs: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for stored in rows {
+        runs.entry((stored.key(), (stored.row.replay > 0).then_some(stored.id()))).or_default().push(stored);
+    }
+    runs.into_values().collect()
+}
+
+/// Returns an unbroken beginning of each run that it has won, in the order of the ids.
+async fn take_runs(claim: &Claim<'_>, runs: &[Vec<&Stored>]) -> Result<Vec<Stored>> {
+    let mut runs: Vec<_> = runs.iter().collect();
+    let firsts: Vec<_> = runs.iter().map(|run| run[0]).collect();
+    if claim.take(&firsts).await? < firsts.len() {
+        let won: BTreeSet<_> = claim.won(&firsts, Fields::State).await?.iter().map(Stored::id).collect();
+        runs.retain(|run| won.contains(&run[0].id()));
+    }
+    claim.take(&runs.iter().flat_map(|run| &run[1..]).copied().collect::<Vec<_>>()).await?;
+    let wanted: Vec<_> = runs.iter().copied().flatten().copied().collect();
+    let won = claim.won(&wanted, Fields::All).await?;
+    let ids: BTreeSet<_> = won.iter().map(Stored::id).collect();
+    let unbroken =
+        runs.iter().flat_map(|run| run.iter().map(|stored| stored.id()).take_while(|id| ids.contains(id)));
+    let unbroken: BTreeSet<_> = unbroken.collect();
+    claim.release(ids.difference(&unbroken).copied().collect()).await?;
+    Ok(won.into_iter().filter(|stored| unbroken.contains(&stored.id())).collect())
+}

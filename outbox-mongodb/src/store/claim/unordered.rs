@@ -1,0 +1,77 @@
+//! Claims due rows without an ordering key.
+
+use super::Claim;
+use crate::{
+    db::Result,
+    rows::{Fields, Stored},
+};
+use mongodb::bson::{Document, doc};
+use outbox_core::{
+    EventName,
+    spi::{Claimed, MAX_LOOKS},
+};
+use std::collections::HashMap;
+
+/// Rows that no relay has, and that weren't running in a crash.
+pub(super) fn free() -> Document {
+    doc! { "lease": { "$exists": false }, "crashes": 0 }
+}
+
+pub(in crate::store) async fn unordered(claim: &Claim<'_>) -> Result<Claimed> {
+    let mut result = Claimed::default();
+    // It looks again if other relays have won all rows.
+    for _ in 0..MAX_LOOKS {
+        let alone = claim.memory.choosing.lock().await;
+        let chosen = choose(claim).await?;
+        let Some(first) = chosen.first() else { break };
+        result.oldest = result.oldest.or(Some(first.row.turn_at));
+        let chosen: Vec<_> = chosen.iter().collect();
+        claim.take(&chosen).await?;
+        drop(alone);
+        let mut won = claim.won(&chosen, Fields::All).await?;
+        if !won.is_empty() {
+            won.sort_by_key(|stored| (stored.row.turn_at, stored.id()));
+            return claim.result(won, result).await;
+        }
+    }
+    Ok(result)
+}
+
+/// Takes the share of each event, beginning with the one whose first row is the oldest.
+async fn choose(claim: &Claim<'_>) -> Result<Vec<Stored>> {
+    let (limit, share) = (claim.request.limit as usize, claim.request.event_limit as usize);
+    let (mut events, mut chosen) = (claim.request.routes.to_vec(), Vec::new());
+    while chosen.len() < limit && !events.is_empty() {
+        let room = limit - chosen.len();
+        let mut found = claim.oldest(&events, false, &free(), room).await?;
+        if found.len() < room {
+            chosen.extend(within_shares(found, share));
+            break;
+        }
+        let (event, wanted) = (found[0].row.envelope.event_name(), room.min(share));
+        found.retain(|stored| stored.row.envelope.event_name() == event);
+        if found.len() < wanted {
+            found = claim.oldest(std::slice::from_ref(&event), false, &free(), wanted).await?;
+        }
+        chosen.extend(found.into_iter().take(wanted));
+        events.retain(|other| *other != event);
+    }
+    chosen.sort_by_key(|stored| (stored.row.turn_at, stored.id()));
+    let mut bytes = 0;
+    chosen.retain(|stored| {
+        let has_room = bytes < claim.request.max_bytes || bytes == 0;
+        bytes += stored.bytes;
+        has_room
+    });
+    Ok(chosen)
+}
+
+fn within_shares(mut rows: Vec<Stored>, share: usize) -> Vec<Stored> {
+    let mut counts: HashMap<EventName, usize> = HashMap::new();
+    rows.retain(|stored| {
+        let count = counts.entry(stored.row.envelope.event_name()).or_default();
+        *count += 1;
+        *count <= share
+    });
+    rows
+}

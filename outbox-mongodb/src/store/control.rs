@@ -1,0 +1,174 @@
+//! Pauses, announcements, catch-ups and permits: the documents of `outbox_control`. Values of the core are stored as JSON texts.
+
+use crate::{
+    db::{Db, Name, Result, Time, Update},
+    rows::{Reader, date},
+    setup::{REGISTRY_ID, not_migrated},
+};
+use mongodb::bson::{Bson, Document, doc};
+use outbox_core::{
+    StoreError, StoreErrorKind,
+    spi::{
+        Announcement, Control, FENCE, LiveRelay, Pause, PauseEntry, PermitRequest, Permits, catch_up::Job,
+        whole_rows::after,
+    },
+};
+use serde::{Serialize, de::DeserializeOwned};
+use std::collections::BTreeSet;
+
+// The kinds of documents. An id is a kind, a colon and a name.
+pub(super) const RELAY: &str = "relay";
+pub(super) const PROGRAM: &str = "program";
+pub(super) const PAUSE: &str = "pause";
+pub(super) const CATCH_UP: &str = "catch-up";
+const PERMIT: &str = "permit";
+
+pub(super) fn id(kind: &str, name: &str) -> String {
+    format!("{kind}:{name}")
+}
+
+/// Selects the documents of a kind. `;` follows `:`.
+pub(super) fn of_kind(kind: &str) -> Document {
+    doc! { "_id": { "$gte": id(kind, ""), "$lt": format!("{kind};") } }
+}
+
+pub(super) fn to_json(value: &impl Serialize) -> String {
+    serde_json::json!(value).to_string()
+}
+
+/// A field that is missing has its default.
+fn from_json<T: DeserializeOwned + Default>(entry: &Reader<'_>, field: &'static str) -> Result<T> {
+    entry.text(field).map_or_else(|| Ok(T::default()), |json| serde_json::from_str(&json)).map_err(|error| {
+        let text = format!(
+            "cannot read `{field}` of the entry {:?} of the outbox",
+            entry.text("_id").unwrap_or_default()
+        );
+        StoreError::new(StoreErrorKind::UnreadableRow, text).with_source(error)
+    })
+}
+
+async fn registry_entry(db: &Db) -> Result<Document> {
+    db.by_id(Name::Control, REGISTRY_ID).await?.ok_or_else(|| not_migrated(db))
+}
+
+/// Reads what is stored; [`Control::completed`] adds the rest. The version comes first, so it is never newer than the others.
+pub(super) async fn read(db: &Db, now: Time) -> Result<Control> {
+    let registry = registry_entry(db).await?;
+    let kinds = [RELAY, PROGRAM, PAUSE, CATCH_UP].map(of_kind).to_vec();
+    let entries = db.query(Name::Control, doc! { "$or": kinds }).sort(doc! { "_id": 1 }).all().await?;
+    let (mut control, registry) = (Control::default(), Reader::new(&registry));
+    (control.version, control.at) = (registry.number::<i64>("version").unwrap_or_default().to_string(), now);
+    (control.registry, control.queues) = (from_json(&registry, "handlers")?, from_json(&registry, "queues")?);
+    control.programs.insert(FENCE.to_owned(), from_json(&registry, "fence")?);
+    entries.iter().try_for_each(|entry| add(&mut control, &Reader::new(entry)))?;
+    control.pauses.sort_by(|a, b| a.pause.cmp(&b.pause));
+    Ok(control)
+}
+
+fn add(control: &mut Control, entry: &Reader<'_>) -> Result<()> {
+    let (id, at) = (entry.text("_id").unwrap_or_default(), entry.time("at").unwrap_or_default());
+    match id.split_once(':') {
+        Some((RELAY, name)) if entry.time("until") > Some(control.at) => control.relays.push(LiveRelay {
+            name: name.to_owned(),
+            program: entry.text("program").unwrap_or_default(),
+            handlers: from_json(entry, "handlers")?,
+            publications: from_json(entry, "publications")?,
+            proceed: from_json(entry, "proceed")?,
+        }),
+        Some((PROGRAM, name)) => {
+            control.programs.insert(name.to_owned(), from_json(entry, "handlers")?);
+        }
+        Some((PAUSE, name)) => {
+            let (by, reason) = (entry.text("by").unwrap_or_default(), entry.text("reason"));
+            control.pauses.extend(pause_of(name).map(|pause| PauseEntry { pause, by, reason, since: at }));
+        }
+        Some((CATCH_UP, _)) => {
+            let mut job: Job = from_json(entry, "job")?;
+            job.stored_at = at;
+            control.catch_ups.push(job);
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// The version of the announcements and the registry.
+pub(super) async fn version(db: &Db) -> Result<String> {
+    let query =
+        db.query(Name::Control, doc! { "_id": REGISTRY_ID }).then(doc! { "$project": { "version": 1 } });
+    let entry = query.all().await?.pop().ok_or_else(|| not_migrated(db))?;
+    Ok(Reader::new(&entry).number::<i64>("version").unwrap_or_default().to_string())
+}
+
+/// The handlers that can have deliveries.
+pub(super) async fn queues(db: &Db) -> Result<BTreeSet<String>> {
+    let entry = registry_entry(db).await?;
+    from_json(&Reader::new(&entry), "queues")
+}
+
+pub(super) async fn announce(db: &Db, announcement: &Announcement<'_>) -> Result<()> {
+    let Announcement { relay, program, handlers, publications, proceed, lasts, is_new, now } = *announcement;
+    let now = db.clock(now).await?;
+    let own = || {
+        let fields = doc! {
+            "program": program, "handlers": to_json(handlers), "publications": to_json(&publications),
+            "proceed": to_json(&proceed), "until": date(after(now, lasts)),
+        };
+        Update::upsert(id(RELAY, relay), doc! { "$set": fields })
+    };
+    if !is_new {
+        return db.update(Name::Control, vec![own()]).await.map(drop);
+    }
+    let write = |tx: Db| {
+        let mut updates =
+            vec![Update::one(doc! { "_id": REGISTRY_ID }, doc! { "$inc": { "version": 1 } }), own()];
+        let remembered =
+            Update::upsert(id(PROGRAM, program), doc! { "$set": { "handlers": to_json(handlers) } });
+        updates.extend((!program.is_empty()).then_some(remembered));
+        async move { tx.update(Name::Control, updates).await }
+    };
+    db.transaction(write).await?;
+    // Relays that were killed leave their announcements behind.
+    let mut expired = of_kind(RELAY);
+    expired.insert("until", doc! { "$lte": date(now) });
+    db.delete(Name::Control, db.query(Name::Control, expired.clone()).ids().await?, expired).await.map(drop)
+}
+
+/// Returns whether the entry existed.
+pub(super) async fn remove(db: &Db, kind: &str, name: &str) -> Result<bool> {
+    Ok(db.delete(Name::Control, vec![Bson::from(id(kind, name))], doc! {}).await? > 0)
+}
+
+/// The name of a header can contain `=`, so a header is stored as two texts.
+pub(super) fn pause_name(pause: &Pause) -> String {
+    to_json(&(pause.kind(), pause.name(), pause.header()))
+}
+
+fn pause_of(stored: &str) -> Option<Pause> {
+    let (kind, name, header): (String, String, _) = serde_json::from_str(stored).ok()?;
+    Option::map(header, Pause::Header).or_else(|| Pause::from_parts(&kind, &name))
+}
+
+/// Writes the time of the last permit only if no other relay has changed it, and otherwise decides again.
+pub(super) async fn take_permits(db: &Db, request: &PermitRequest<'_>) -> Result<Permits> {
+    let id = id(PERMIT, request.handler);
+    loop {
+        let stored = db.by_id(Name::Control, &id).await?;
+        let last =
+            stored.as_ref().map(|stored| Reader::new(stored).number::<i64>("last").unwrap_or_default());
+        let (permits, taken_until) = request.answer(last.unwrap_or_default(), db.clock(request.now).await?);
+        if permits.taken == 0 {
+            return Ok(permits);
+        }
+        let mut updates = Vec::from_iter(
+            last.is_none().then(|| Update::upsert(&id, doc! { "$setOnInsert": { "last": 0_i64 } })),
+        );
+        updates.push(Update::one(
+            doc! { "_id": &id, "last": last.unwrap_or_default() },
+            doc! { "$set": { "last": taken_until } },
+        ));
+        if updates.len() as u64 == db.update(Name::Control, updates).await? {
+            return Ok(permits);
+        }
+    }
+}

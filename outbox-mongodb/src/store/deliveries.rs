@@ -1,0 +1,100 @@
+//! Adds deliveries, and finds the keys that have open ones.
+
+use super::effects;
+use crate::{
+    db::{Db, Name, Result, Time},
+    rows::{Fields, Stored, first_rows, insert, lock, of_messages, read, unresolved},
+};
+use mongodb::bson::doc;
+use outbox_core::{
+    MessageId, OutboxRow,
+    spi::{
+        HandlerState,
+        delivery::{Table, split_queue_name},
+        whole_rows::set_uncertain,
+    },
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A transaction that adds deliveries locks one of so many names, and one that closes a queue locks all. With a single name, all
+/// hand-overs would conflict.
+const GUARDS: u32 = 64;
+
+/// No ordering key begins like this.
+fn guard(number: u32) -> String {
+    format!("\0queues:{number}")
+}
+
+/// Makes the transaction conflict with all that add deliveries meanwhile.
+pub(super) async fn exclude_hand_overs(tx: &Db) -> Result<()> {
+    let guards: Vec<_> = (0..GUARDS).map(guard).collect();
+    lock(tx, guards.iter().map(String::as_str).collect()).await
+}
+
+/// Stores new deliveries, except those whose handlers have one of the message.
+pub(super) async fn add(tx: &Db, mut new: Vec<OutboxRow>, now: Time) -> Result<()> {
+    if new.is_empty() {
+        return Ok(());
+    }
+    lock(tx, [guard(fastrand::u32(..GUARDS)).as_str()].into()).await?;
+    let times: BTreeMap<_, _> =
+        new.iter().map(|row| (row.envelope.message_id, row.envelope.occurred_at)).collect();
+    let stored = of_messages(tx, Table::Deliveries, times.keys().copied().collect()).await?;
+    let is_same = |stored: &Stored| {
+        times.get(&stored.row.envelope.message_id) == Some(&stored.row.envelope.occurred_at)
+    };
+    let (same, older): (Vec<_>, Vec<_>) = stored.into_iter().partition(is_same);
+    free_ids(tx, older, now).await?;
+    let mut updates = Vec::new();
+    for stored in &same {
+        let is_copy = |row: &mut OutboxRow| {
+            let (own, other) = (&row.envelope, &stored.row.envelope);
+            (own.message_id, &own.event_type) == (other.message_id, &other.event_type)
+        };
+        // A new delivery that is refused has an uncertain effect, and so has the one that stays.
+        for copy in new.extract_if(.., is_copy).filter(|_| stored.row.finished_at.is_none()) {
+            let refused = copy.progress.iter().find(|(_, state)| **state == HandlerState::Refused);
+            if let Some(((handler, _), (_, error))) = refused.zip(copy.last_error.as_ref()) {
+                let mut changed = stored.row.clone();
+                set_uncertain(&mut changed, handler, error);
+                updates.extend(stored.changed_to(&changed));
+            }
+        }
+    }
+    tx.update(Name::Rows(Table::Deliveries), updates).await?;
+    insert(tx, Table::Deliveries, new).await.map(drop)
+}
+
+/// Gives the deliveries of purged events other message ids, because new events have taken theirs. They keep the records of their
+/// calls, and their other calls that mustn't repeat need an operator's consent.
+async fn free_ids(tx: &Db, deliveries: Vec<Stored>, now: Time) -> Result<()> {
+    let mut by_message: BTreeMap<MessageId, Vec<Stored>> = BTreeMap::new();
+    for stored in deliveries {
+        by_message.entry(stored.row.envelope.message_id).or_default().push(stored);
+    }
+    for (old_id, deliveries) in by_message {
+        let (new_id, mut updates, mut handlers) = (MessageId::new(), Vec::new(), Vec::new());
+        for stored in &deliveries {
+            let mut changed = stored.row.clone();
+            changed.envelope.message_id = new_id;
+            updates.extend(stored.changed_to(&changed));
+            handlers.extend(
+                split_queue_name(&changed.envelope.event_type).map(|(handler, _)| handler.to_owned()),
+            );
+        }
+        tx.update(Name::Rows(Table::Deliveries), updates).await?;
+        effects::copy(tx, old_id, new_id).await?;
+        effects::forbid_calls(tx, new_id, &handlers, now).await?;
+    }
+    Ok(())
+}
+
+/// The dead letters are read last, because a live row can become one. A live replay has an unresolved dead letter.
+pub(super) async fn open_keys(db: &Db, keys: &BTreeSet<String>) -> Result<BTreeSet<String>> {
+    let keys = Vec::from_iter(keys.clone());
+    let live = first_rows(db, Table::Deliveries, keys.clone(), doc! {}, 1).await?;
+    let dead =
+        read(unresolved(db, Table::Deliveries, doc! { "ordering_key": { "$in": keys } }), Fields::State)
+            .await?;
+    Ok(live.into_keys().chain(dead.into_iter().filter_map(|dead| dead.row.envelope.ordering_key)).collect())
+}

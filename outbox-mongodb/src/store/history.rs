@@ -1,0 +1,42 @@
+//! The history of failures: one document for all equal failures of a row.
+
+use crate::{
+    db::{Db, Name, Query, Result, Update},
+    rows::{Reader, binary, date},
+};
+use mongodb::bson::{Document, doc};
+use outbox_core::{
+    ErrorClass, RowId,
+    spi::{FailedAttempt, delivery::Table, whole_rows::HistoryEntry},
+};
+use uuid::Uuid;
+
+pub(super) async fn record(tx: &Db, table: Table, entries: Vec<HistoryEntry>) -> Result<()> {
+    let update = |entry: HistoryEntry| {
+        let (id, at) = (format!("{}:{:x}", entry.id, entry.failed.fingerprint()), date(entry.failed_at[1]));
+        let FailedAttempt { handler, class, error } = entry.failed;
+        // `place` sorts failures of the same millisecond.
+        let first = doc! {
+            "row": entry.id.0, "handler": handler, "class": class.as_str(), "error": error, "first_failed_at": &at,
+            "place": binary(Uuid::now_v7()),
+        };
+        let last = doc! { "attempt": i64::from(entry.attempt), "relay": entry.relay, "failed_at": at };
+        Update::upsert(id, doc! { "$setOnInsert": first, "$set": last, "$inc": { "times": 1 } })
+    };
+    tx.update(Name::Attempts(table), entries.into_iter().map(update).collect()).await.map(drop)
+}
+
+pub(super) async fn read(query: Query<'_>) -> Result<Vec<HistoryEntry>> {
+    Ok(query.all().await?.iter().filter_map(entry).collect())
+}
+
+fn entry(document: &Document) -> Option<HistoryEntry> {
+    let reader = Reader::new(document);
+    // Unknown classes come from a newer version.
+    let class = reader.text("class")?.parse().unwrap_or(ErrorClass::Unreadable);
+    let failed = FailedAttempt { handler: reader.text("handler"), class, error: reader.text("error")? };
+    let (row, first) = (RowId(reader.number("row")?), reader.time("first_failed_at")?);
+    let mut entry = HistoryEntry::new(row, reader.number("attempt")?, reader.text("relay")?, failed, first);
+    (entry.times, entry.failed_at) = (reader.number("times")?, [first, reader.time("failed_at")?]);
+    Some(entry)
+}

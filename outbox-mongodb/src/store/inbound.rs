@@ -1,0 +1,112 @@
+//! Stores messages that a consumer has received.
+
+use super::{MongoStore, control};
+use crate::{
+    db::{Db, Name, Result, Update},
+    rows::{Reader, binary, insert_events, of_messages},
+    setup::index,
+};
+use mongodb::bson::doc;
+use outbox_core::{
+    Envelope, MessageId, StoreError, StoreErrorKind,
+    consume::{InboundStore, KnownEvents, PositionChange, Positions, Records},
+    spi::delivery::Table,
+};
+use std::sync::atomic::Ordering::Relaxed;
+
+const POSITION: &str = "position";
+
+/// A document has at most 16 MiB, and the rest is for headers, errors and progress.
+const MAX_PAYLOAD_BYTES: usize = 15 * 1024 * 1024;
+
+impl InboundStore for MongoStore {
+    async fn store_received(
+        &self,
+        subscription: &str,
+        events: &[Envelope],
+        positions: &PositionChange,
+    ) -> Result<Option<u64>> {
+        let invalid = events.iter().try_for_each(Envelope::check);
+        invalid.map_err(|error| StoreError::new(StoreErrorKind::Other, error.to_string()))?;
+        let keeps_records = self.shared.keeps_records.load(Relaxed);
+        let store = |tx: Db| async move {
+            if !move_positions(&tx, subscription, positions).await? {
+                return Ok(None);
+            }
+            let mut known = KnownEvents::default();
+            let events = if keeps_records { add_records(&tx, events).await? } else { events.to_vec() };
+            for stored in of_messages(&tx, Table::Outbox, KnownEvents::ids_of(&events)).await? {
+                known.add(stored.row.envelope.message_id, &stored.row.envelope.headers);
+            }
+            Ok(Some(insert_events(&tx, known.without_copies(&events)).await?.len() as u64))
+        };
+        self.db.transaction(store).await
+    }
+
+    fn keep_records(&self) {
+        self.shared.keeps_records.store(true, Relaxed);
+    }
+
+    async fn positions(&self, subscription: &str) -> Result<Positions> {
+        positions(&self.db, subscription).await
+    }
+
+    async fn max_payload_bytes(&self) -> Result<usize> {
+        Ok(MAX_PAYLOAD_BYTES)
+    }
+
+    async fn unfinished(&self, limit: u32) -> Result<u32> {
+        let mut rows = 0;
+        for table in Table::ALL {
+            rows += self
+                .db
+                .query(Name::Rows(table), doc! { "queue": { "$gt": "" } })
+                .index(index::QUEUE)
+                .limit(limit)
+                .count()
+                .await?;
+        }
+        Ok(u32::try_from(rows).unwrap_or(limit).min(limit))
+    }
+}
+
+async fn positions(db: &Db, subscription: &str) -> Result<Positions> {
+    let mut filter = control::of_kind(POSITION);
+    filter.insert("subscription", subscription);
+    let entries = db.query(Name::Control, filter).all().await?;
+    // A position can be too large for the numbers of BSON.
+    let position = |entry: Reader<'_>| Some((entry.text("partition")?, entry.text("next")?.parse().ok()?));
+    Ok(entries.iter().map(Reader::new).filter_map(position).collect())
+}
+
+/// Moves the positions if all are the expected ones, and returns whether they are.
+async fn move_positions(tx: &Db, subscription: &str, change: &PositionChange) -> Result<bool> {
+    if change.to.is_empty() {
+        return Ok(true);
+    }
+    let stored = positions(tx, subscription).await?;
+    if change.to.keys().any(|partition| stored.get(partition) != change.from.get(partition)) {
+        return Ok(false);
+    }
+    let update = |(partition, next): (&String, &u64)| {
+        let fields = doc! { "subscription": subscription, "partition": partition, "next": next.to_string() };
+        Update::upsert(
+            control::id(POSITION, &control::to_json(&[subscription, partition])),
+            doc! { "$set": fields, "$inc": { "moves": 1_i64 } },
+        )
+    };
+    tx.update(Name::Control, change.to.iter().map(update).collect()).await.map(|_| true)
+}
+
+/// Returns the events that have no record, and stores theirs.
+async fn add_records(tx: &Db, events: &[Envelope]) -> Result<Vec<Envelope>> {
+    let ids: Vec<_> = Records::ids_of(events).into_iter().map(|id| binary(id.as_uuid())).collect();
+    let stored = tx.query(Name::Inbox, doc! { "_id": { "$in": ids } }).all().await?;
+    let stored =
+        stored.iter().filter_map(|record| Reader::new(record).uuid("_id").map(MessageId::from)).collect();
+    let (new, records) = Records { stored }.without_copies(events);
+    let record = |id: MessageId| {
+        Update::upsert(binary(id.as_uuid()), doc! { "$currentDate": { "received_at": true } })
+    };
+    tx.update(Name::Inbox, records.into_iter().map(record).collect()).await.map(|_| new)
+}

@@ -1,0 +1,91 @@
+//! Renews leases, and ends those that have expired.
+//!
+//! A claim writes the first end of a lease into the row. A renewal must not write the row: the transaction of a running handler would
+//! then conflict when it stores its progress. So it writes a document of its own, and then checks that the row still has its token.
+//! Whoever ends an expired lease writes the same document in its transaction. So one of the two sees the other.
+
+use crate::{
+    db::{Db, Name, Result, Time, Update},
+    rows::{Fields, Reader, Stored, binary, by_ids, date},
+};
+use mongodb::bson::doc;
+use outbox_core::{
+    RowId,
+    spi::{
+        LeaseToken, Renewal, RenewalReport,
+        delivery::Table,
+        whole_rows::{after, is_expired},
+    },
+};
+use std::collections::{BTreeSet, HashMap};
+
+/// `row` is the id that operators see.
+fn lease_id(row: RowId, token: LeaseToken) -> String {
+    format!("{row}:{}", token.0)
+}
+
+fn id_of(table: Table, stored: &Stored) -> Option<String> {
+    Some(lease_id(table.id(stored.id()), stored.row.lease.as_ref()?.token))
+}
+
+fn lasts_until(id: String, until: Time) -> Update {
+    Update::upsert(id, doc! { "$max": { "until": date(until) }, "$inc": { "writes": 1 } })
+}
+
+pub(super) async fn renew(db: &Db, renewal: &Renewal<'_>) -> Result<RenewalReport> {
+    let until = after(db.clock(renewal.now).await?, renewal.lease);
+    let renewals = renewal.rows.iter().map(|(row, token)| lasts_until(lease_id(*row, *token), until));
+    db.update(Name::Leases, renewals.collect()).await?;
+    let tokens: BTreeSet<_> = renewal.rows.iter().map(|(_, token)| token.0).collect();
+    let filter = doc! { "lease.token": { "$in": tokens.into_iter().map(binary).collect::<Vec<_>>() } };
+    let mut held = BTreeSet::new();
+    for table in Table::ALL {
+        let own = renewal
+            .rows
+            .iter()
+            .filter(|(row, _)| Table::of(*row) == table)
+            .map(|(row, _)| table.id(*row))
+            .collect();
+        for Stored { row, .. } in by_ids(db, table, own, filter.clone(), Fields::State).await? {
+            held.extend(row.lease.map(|lease| (table.id(row.id), lease.token)));
+        }
+    }
+    let lost = renewal.rows.iter().filter(|lease| !held.contains(lease)).copied().collect();
+    Ok(RenewalReport { lost, skipped: Vec::new() })
+}
+
+/// Gives rows the ends of their renewed leases. With a time, only those that seem to be expired then.
+pub(super) async fn add_renewals(
+    db: &Db,
+    table: Table,
+    rows: &mut [Stored],
+    expired_at: Option<Time>,
+) -> Result<()> {
+    let is_wanted = |stored: &&Stored| expired_at.is_none_or(|now| is_expired(&stored.row, now));
+    let ids: Vec<_> = rows.iter().filter(is_wanted).filter_map(|stored| id_of(table, stored)).collect();
+    if ids.is_empty() {
+        return Ok(());
+    }
+    let renewals = db.query(Name::Leases, doc! { "_id": { "$in": ids } }).all().await?;
+    let renewals: HashMap<_, _> = renewals
+        .iter()
+        .map(Reader::new)
+        .filter_map(|lease| lease.text("_id").zip(lease.time("until")))
+        .collect();
+    for stored in rows {
+        let until = id_of(table, stored).and_then(|id| renewals.get(&id));
+        if let Some((lease, until)) = stored.row.lease.as_mut().zip(until) {
+            lease.expires_at = lease.expires_at.max(*until);
+        }
+    }
+    Ok(())
+}
+
+/// The same in a transaction, which then keeps the expired leases from being renewed until it has ended.
+pub(super) async fn hold_expired(tx: &Db, table: Table, rows: &mut [Stored], now: Time) -> Result<()> {
+    add_renewals(tx, table, rows, Some(now)).await?;
+    let expired = rows.iter().filter(|stored| is_expired(&stored.row, now));
+    let held = expired
+        .filter_map(|stored| Some(lasts_until(id_of(table, stored)?, stored.row.lease.as_ref()?.expires_at)));
+    tx.update(Name::Leases, held.collect()).await.map(drop)
+}

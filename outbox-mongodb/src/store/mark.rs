@@ -1,0 +1,188 @@
+//! Writes the results of claimed rows. It needs a transaction: an update of many documents is atomic only for each of them, and a later
+//! row of a key must not be marked without the earlier ones.
+
+use super::{control, deliveries, history, turns};
+use crate::{
+    db::{Db, Name, Result, Time, Update, can_repeat, pause_after_conflict},
+    rows::{Fields, Stored, binary, by_ids, dispatched, ids, of_messages},
+};
+use mongodb::bson::doc;
+use outbox_core::{
+    OutboxRow, RowId, StoreError, StoreErrorKind,
+    spi::{
+        LeaseToken, Mark, MarkReport, MarksHeldUp, Transition,
+        delivery::{MarkedRow, Table, writable_marks},
+        whole_rows::{HistoryEntry, apply, new_delivery, owed_deliveries, resolve_if_earlier, set_uncertain},
+    },
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How often all marks are tried together, before those of each key are tried alone.
+const TRIES: u32 = 3;
+
+pub(super) async fn mark(db: &Db, marks: &[Mark], now: Time) -> Result<MarkReport> {
+    let (mut lost, mut held_up) = (0, BTreeSet::new());
+    for table in Table::ALL {
+        let marks = table.marks(marks);
+        if marks.is_empty() || write_successes(db, table, &marks, now).await? {
+            continue;
+        }
+        let (lost_here, locked) = Box::pin(write_around_locks(db, table, &marks, now)).await?;
+        lost += lost_here;
+        held_up.extend(locked.into_iter().map(|id| table.id(id)));
+    }
+    if held_up.is_empty() {
+        return Ok(MarkReport { marked: marks.len() as u64 - lost, lost });
+    }
+    Err(StoreError::new(StoreErrorKind::Conflict, "cannot mark all rows")
+        .with_source(MarksHeldUp { rows: held_up, lost }))
+}
+
+fn by_token<'a>(marks: impl IntoIterator<Item = &'a Mark>) -> BTreeMap<LeaseToken, Vec<&'a Mark>> {
+    let mut claims: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for mark in marks {
+        claims.entry(mark.token).or_default().push(mark);
+    }
+    claims
+}
+
+/// The usual case needs no row to be read: all have succeeded, and no lease is lost. Returns `false` if it has written nothing.
+async fn write_successes(db: &Db, table: Table, marks: &[Mark], now: Time) -> Result<bool> {
+    let are_all =
+        |transition: Transition| marks.iter().all(|mark| mark.transition == transition && !mark.is_replay);
+    let deletes = are_all(Transition::Deleted);
+    if !deletes && !are_all(Transition::Dispatched) {
+        return Ok(false);
+    }
+    let write = |tx: Db| async move {
+        let mut written = 0;
+        for (token, marks) in by_token(marks) {
+            let (rows, mut filter) =
+                (ids(marks.iter().map(|mark| mark.id)), doc! { "lease.token": binary(token.0) });
+            written += if deletes {
+                tx.delete(Name::Rows(table), rows, filter).await?
+            } else {
+                filter.insert("_id", doc! { "$in": rows });
+                tx.update(Name::Rows(table), vec![Update::many(filter, dispatched(Some(now))).by_id()])
+                    .await?
+            };
+        }
+        if written == marks.len() as u64 {
+            Ok(())
+        } else {
+            Err(StoreError::new(StoreErrorKind::Conflict, "a lease is lost"))
+        }
+    };
+    match db.try_transaction(write).await {
+        Err(error) if error.kind() == StoreErrorKind::Conflict => Ok(false),
+        written => written.map(|()| true),
+    }
+}
+
+/// Returns the number of lost results, and the rows that are locked or have the key of a locked one.
+async fn write_around_locks(db: &Db, table: Table, marks: &[Mark], now: Time) -> Result<(u64, Vec<RowId>)> {
+    for conflicts in 1..=TRIES {
+        match db.try_transaction(|tx| write(tx, table, marks.iter().collect(), now)).await {
+            Err(error) if can_repeat(&error) => pause_after_conflict(conflicts).await,
+            written => return Ok((written?, Vec::new())),
+        }
+    }
+    let rows = by_ids(db, table, marks.iter().map(|mark| mark.id).collect(), doc! {}, Fields::State).await?;
+    let keys: BTreeMap<_, _> = rows.iter().map(|stored| (stored.id(), stored.key())).collect();
+    // A row that was deleted can have had any key.
+    let has_all = marks.iter().all(|mark| keys.contains_key(&mark.id));
+    let mut parts: BTreeMap<Result<&str, RowId>, Vec<&Mark>> = BTreeMap::new();
+    for mark in marks {
+        let part = match keys.get(&mark.id) {
+            Some(None) => Err(mark.id),
+            Some(Some(key)) if has_all => Ok(*key),
+            _ => Ok(""),
+        };
+        parts.entry(part).or_default().push(mark);
+    }
+    let parts: Vec<_> = parts.into_values().collect();
+    let (lost, locked) = db.around_locks(&parts, |tx, parts| write(tx, table, parts.concat(), now)).await?;
+    Ok((lost.into_iter().sum(), locked.into_iter().flatten().map(|mark| mark.id).collect()))
+}
+
+/// What the marks of a transaction change.
+#[derive(Default)]
+struct Changes {
+    updates: Vec<Update>,
+    deleted: Vec<RowId>,
+    history: Vec<HistoryEntry>,
+    deliveries: Vec<OutboxRow>,
+    /// Replays that have succeeded.
+    replays: Vec<OutboxRow>,
+}
+
+/// Returns the number of lost results.
+async fn write(tx: Db, table: Table, mut marks: Vec<&Mark>, now: Time) -> Result<u64> {
+    marks.sort_by_key(|mark| mark.id);
+    let hands_over = marks.iter().any(|mark| !mark.transition.handed_over().is_empty());
+    let (fields, queues) = if hands_over {
+        (Fields::All, control::queues(&tx).await?)
+    } else {
+        (Fields::WithoutPayload, BTreeSet::new())
+    };
+    let rows = by_ids(&tx, table, marks.iter().map(|mark| mark.id).collect(), doc! {}, fields).await?;
+    let rows: BTreeMap<_, _> = rows.into_iter().map(|stored| (stored.id(), stored)).collect();
+    let (mut changes, mut lost) = (Changes::default(), 0);
+    for (token, marks) in by_token(marks) {
+        let state = |stored: &Stored| MarkedRow {
+            key: stored.key().map(str::to_owned),
+            is_leased: stored.row.lease.as_ref().is_some_and(|lease| lease.token == token),
+        };
+        let (writable, dropped) = writable_marks(&marks, |id| rows.get(&id).map(state), &queues);
+        lost += dropped;
+        for mark in &writable {
+            changes.add(&rows[&mark.id], mark, now);
+        }
+    }
+    tx.update(Name::Rows(table), changes.updates).await?;
+    tx.delete(Name::Rows(table), ids(changes.deleted), doc! {}).await?;
+    history::record(&tx, table, changes.history).await?;
+    resolve_earlier(&tx, table, &changes.replays, now).await?;
+    deliveries::add(&tx, changes.deliveries, now).await?;
+    Ok(lost)
+}
+
+impl Changes {
+    fn add(&mut self, stored: &Stored, Mark { transition, is_replay, .. }: &Mark, now: Time) {
+        for handler in owed_deliveries(&stored.row, transition) {
+            let mut delivery = new_delivery(handler, &stored.row, None, now);
+            if let Some(error) = transition.uncertain(handler) {
+                set_uncertain(&mut delivery, handler, error);
+            }
+            self.deliveries.push(delivery);
+        }
+        let mut row = stored.row.clone();
+        self.history.extend(apply(&mut row, transition, now));
+        match transition.of_row() {
+            Transition::Deleted => self.deleted.push(row.id),
+            _ => self.updates.extend(stored.changed_to(&row)),
+        }
+        if *is_replay && matches!(transition.of_row(), Transition::Dispatched | Transition::Deleted) {
+            self.replays.push(row);
+        }
+    }
+}
+
+/// Resolves the dead letters that these rows replay, and gives the turns of their keys to the next rows.
+pub(super) async fn resolve_earlier(tx: &Db, table: Table, ended: &[OutboxRow], now: Time) -> Result<()> {
+    let replays: BTreeMap<_, _> =
+        ended.iter().map(|row| ((row.envelope.message_id, &*row.envelope.event_type), row.replay)).collect();
+    let resolved = |stored: &Stored| {
+        let mut row = stored.row.clone();
+        resolve_if_earlier(
+            &mut row,
+            *replays.get(&(stored.row.envelope.message_id, &*stored.row.envelope.event_type))?,
+            now,
+        );
+        stored.changed_to(&row)
+    };
+    let copies = of_messages(tx, table, replays.keys().map(|(message, _)| *message).collect()).await?;
+    tx.update(Name::Rows(table), copies.iter().filter_map(resolved).collect()).await?;
+    turns::pass_on(tx, table, ended.iter().filter_map(|row| row.envelope.ordering_key.clone()).collect(), now)
+        .await
+}

@@ -1,0 +1,286 @@
+//! The store of the relay and the operators. `outbox-core` decides what happens to a row; this module reads and writes it.
+
+mod catch_up;
+mod claim;
+mod control;
+mod deliveries;
+mod effects;
+mod history;
+mod inbound;
+mod leases;
+mod mark;
+mod operate;
+mod purge;
+mod registry;
+mod retry;
+mod turns;
+mod wake;
+
+use crate::{
+    db::{Db, Name, Result, Time},
+    rows::{Fields, Stored, binary, by_ids, live_queues, queued_event, read},
+    save::{self, SaveError, Transaction},
+    setup::{self, index},
+};
+use mongodb::{Database, bson::doc};
+use outbox_core::{
+    Archive, EventName, MessageId, OutboxRow, OutboxStore, RowId, StoreError, StoreErrorKind,
+    spi::{
+        Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, Mark, MarkReport, PermitRequest,
+        Permits, Purge, PurgeReport, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
+        RetryReport, States, catch_up::Step, delivery::Table, whole_rows::age,
+    },
+};
+use std::{
+    collections::BTreeSet,
+    fmt,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
+
+/// The outbox in a database of MongoDB: for saves, for a [`Relay`](outbox_core::Relay), and for an operator's tool. Clones share the
+/// client.
+#[derive(Clone)]
+pub struct MongoStore {
+    db: Db,
+    /// The prefix of the collections that get the events of its transactions.
+    outbox_prefix: Arc<str>,
+    archive: Option<Archive>,
+    shared: Arc<Shared>,
+}
+
+/// What the clones of a store remember together.
+#[derive(Default)]
+struct Shared {
+    /// For the outbox and for the deliveries.
+    claims: [claim::Memory; 2],
+    deletions: purge::Deletions,
+    /// Whether it keeps records of received events.
+    keeps_records: AtomicBool,
+    watcher: wake::Watcher,
+}
+
+impl MongoStore {
+    /// The outbox in the collections `outbox` and `outbox_…` of this database.
+    #[allow(clippy::needless_pass_by_value)] // `client.database(…)` returns a value.
+    pub fn new(database: Database) -> Self {
+        Self::with_prefix(database, "")
+    }
+
+    /// An outbox whose collections have a prefix. The command line needs the same `--prefix`.
+    #[allow(clippy::needless_pass_by_value)]
+    pub fn with_prefix(database: Database, prefix: &str) -> Self {
+        Self {
+            db: Db::new(&database, prefix),
+            outbox_prefix: prefix.into(),
+            archive: None,
+            shared: Arc::default(),
+        }
+    }
+
+    /// The store of a [consumer](crate::consume): further collections, with the prefix `in_`. Events that its handlers add to their
+    /// [`Tx`](crate::Tx) go to this outbox. Call [`migrate`](Self::migrate) on it too.
+    #[must_use]
+    pub fn received(&self) -> Self {
+        let db = self.db.with_prefix(&format!("in_{}", self.db.prefix()));
+        Self { db, outbox_prefix: self.outbox_prefix.clone(), archive: None, shared: Arc::default() }
+    }
+
+    /// Creates the collections and their indexes, if they are missing. Several processes can call it at once.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreErrorKind::Setup`] for a standalone server, a sharded cluster, a server before 7.0, and collections of an unknown
+    /// format; the database's error.
+    pub async fn migrate(&self) -> Result<(), StoreError> {
+        setup::migrate(&self.db).await
+    }
+
+    /// Whether [`migrate`](Self::migrate) has nothing to do.
+    ///
+    /// # Errors
+    ///
+    /// Those of `migrate`.
+    pub async fn is_migrated(&self) -> Result<bool, StoreError> {
+        setup::is_migrated(&self.db).await
+    }
+
+    /// Runs a function in a transaction. If it returns `Ok`, its changes and its events are committed together.
+    ///
+    /// **The function runs again** after a conflict with another transaction, and after a failover, for up to 30 seconds. So it should
+    /// change nothing outside the transaction.
+    ///
+    /// # Errors
+    ///
+    /// That of the function, or a [`SaveError`]. Nothing is stored then, unless [`SaveError::is_unknown`].
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the transaction is aborted. If its commit was already sent, it can be committed all the same.
+    pub async fn transaction<T, E, F>(&self, work: impl FnMut(Transaction) -> F) -> Result<T, E>
+    where
+        F: Future<Output = Result<T, E>>,
+        E: From<SaveError>,
+    {
+        save::run(&self.outbox(), work).await
+    }
+
+    pub(crate) fn db(&self) -> &Db {
+        &self.db
+    }
+
+    pub(crate) fn outbox(&self) -> Db {
+        self.db.with_prefix(&self.outbox_prefix)
+    }
+}
+
+impl OutboxStore for MongoStore {
+    async fn check(&self) -> Result<()> {
+        setup::check(&self.db).await
+    }
+
+    /// A relay calls it when it starts, so this also begins to watch for new events.
+    async fn check_states(&self, states: &States) -> Result<()> {
+        let control = |store: &Self| {
+            format!("{}.{}", store.db.database().name(), store.db.name(Name::Rows(Table::Outbox)))
+        };
+        if let Some(other) = states.required::<Self>().filter(|other| control(other) != control(self)) {
+            let (own, other) = (control(self), control(&other));
+            let text = format!(
+                "the relay reads {own}, and its router has the store of {other} for `Tx`; give both the same store"
+            );
+            return Err(StoreError::new(StoreErrorKind::Setup, text));
+        }
+        self.shared.watcher.start(&self.db);
+        Ok(())
+    }
+
+    async fn claim(&self, request: &ClaimRequest<'_>) -> Result<Claimed> {
+        claim::unordered(&claim::Claim::new(&self.db, &self.shared.claims, request).await?).await
+    }
+
+    fn claims_at_once(&self) -> bool {
+        true
+    }
+
+    async fn claim_ordered(&self, request: &ClaimRequest<'_>, recovery: Recovery) -> Result<Claimed> {
+        Box::pin(claim::ordered(&claim::Claim::new(&self.db, &self.shared.claims, request).await?, recovery))
+            .await
+    }
+
+    async fn recover(&self, request: &ClaimRequest<'_>, recovery: Recovery) -> Result<Claimed> {
+        claim::recover(&claim::Claim::new(&self.db, &self.shared.claims, request).await?, recovery).await
+    }
+
+    async fn mark(&self, marks: &[Mark], now: Option<Time>) -> Result<MarkReport> {
+        let now = self.db.clock(now).await?;
+        let marks = self.shared.deletions.before_marks(&self.db, self.archive.is_some(), marks, now).await?;
+        mark::mark(&self.db, &marks, now).await
+    }
+
+    async fn renew(&self, renewal: &Renewal<'_>) -> Result<RenewalReport> {
+        leases::renew(&self.db, renewal).await
+    }
+
+    async fn retry_failing(&self, request: &RetryFailing<'_>) -> Result<RetryReport> {
+        retry::retry_failing(&self.db, request).await
+    }
+
+    async fn purge(&self, purge: &Purge) -> Result<PurgeReport> {
+        purge::purge(&self.db, self.archive.as_ref(), purge).await
+    }
+
+    fn has_archive(&self) -> bool {
+        self.archive.is_some()
+    }
+
+    async fn catch_up_step(&self, step: &mut Step) -> Result<()> {
+        catch_up::step(&self.db, step).await
+    }
+
+    async fn announce(&self, announcement: &Announcement<'_>) -> Result<()> {
+        control::announce(&self.db, announcement).await
+    }
+
+    async fn withdraw(&self, relay: &str) -> Result<()> {
+        control::remove(&self.db, control::RELAY, relay).await.map(drop)
+    }
+
+    async fn control(&self, now: Option<Time>) -> Result<Control> {
+        Ok(control::read(&self.db, self.db.clock(now).await?).await?.completed())
+    }
+
+    async fn update_registry(&self, update: &RegistryUpdate<'_>) -> Result<u64> {
+        let now = self.db.clock(update.now).await?;
+        self.db.transaction(|tx| async move { registry::update(&tx, update, now).await }).await
+    }
+
+    async fn open_queue_keys(&self, keys: &BTreeSet<String>) -> Result<BTreeSet<String>> {
+        deliveries::open_keys(&self.db, keys).await
+    }
+
+    async fn take_permits(&self, request: &PermitRequest<'_>) -> Result<Permits> {
+        control::take_permits(&self.db, request).await
+    }
+
+    async fn change_effect(&self, change: &EffectChange<'_>) -> Result<Option<Effect>> {
+        effects::change(&self.db, change).await
+    }
+
+    async fn unfinished_events(&self) -> Result<BTreeSet<EventName>> {
+        let mut events = BTreeSet::new();
+        for table in Table::ALL {
+            events.extend(live_queues(&self.db, table).await?.iter().filter_map(|queue| queued_event(queue)));
+        }
+        Ok(events)
+    }
+
+    async fn correct_due_times(&self, now: Option<Time>) -> Result<u64> {
+        retry::correct_due_times(&self.db, self.db.clock(now).await?).await
+    }
+
+    async fn age_of(&self, id: RowId, now: Option<Time>) -> Result<Option<Duration>> {
+        let (now, table) = (self.db.clock(now).await?, Table::of(id));
+        let stored = by_ids(&self.db, table, vec![table.id(id)], doc! {}, Fields::WithoutPayload).await?;
+        Ok(stored.first().map(|stored| age(&stored.row, id.is_delivery(), now)))
+    }
+
+    async fn find(&self, id: MessageId) -> Result<Option<OutboxRow>> {
+        let query = self.db.query(Name::Rows(Table::Outbox), doc! { "message_id": binary(id.as_uuid()) });
+        let mut newest =
+            read(query.index(index::MESSAGE).sort(doc! { "replay": -1 }).limit(1), Fields::All).await?;
+        leases::add_renewals(&self.db, Table::Outbox, &mut newest, None).await?;
+        newest.pop().map(Stored::whole).transpose()
+    }
+}
+
+#[cfg(feature = "testing")]
+impl outbox_core::testing::Inspect for MongoStore {
+    async fn all_rows(&self) -> Result<Vec<OutboxRow>> {
+        all_rows(&self.db, Table::Outbox).await
+    }
+
+    async fn all_deliveries(&self) -> Result<Vec<OutboxRow>> {
+        all_rows(&self.db, Table::Deliveries).await
+    }
+}
+
+#[cfg(feature = "testing")]
+async fn all_rows(db: &Db, table: Table) -> Result<Vec<OutboxRow>> {
+    let mut rows = read(db.query(Name::Rows(table), doc! {}).sort(doc! { "_id": 1 }), Fields::All).await?;
+    leases::add_renewals(db, table, &mut rows, None).await?;
+    for stored in &mut rows {
+        stored.row.id = table.id(stored.id());
+    }
+    rows.into_iter().map(Stored::whole).collect()
+}
+
+impl fmt::Debug for MongoStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (database, prefix) = (self.db.database().name(), self.db.prefix());
+        f.debug_struct("MongoStore")
+            .field("database", &database)
+            .field("prefix", &prefix)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,156 @@
+//! Lets the console and the command line work with the store, and has the doctor's checks of MongoDB.
+
+use super::signals;
+use crate::{
+    db::{Db, Name, Result, Time, number},
+    rows::{Reader, Stored},
+    store::{MongoStore, control, purge, retry},
+};
+use futures_util::TryStreamExt;
+use mongodb::{
+    bson::{Document, doc},
+    options::ReadConcern,
+};
+use outbox_core::{
+    Archive, OutboxStore, OutboxTools, RowId, StoreErrorKind,
+    doctor::{self, CheckResult, Context, Diagnosis, DoctorOptions, Finding},
+    operate::{EventSignals, Purge, PurgeTarget, Signals},
+    spi::{command_line, delivery::Table, forget_handlers, whole_rows::before},
+};
+use std::time::Duration;
+
+/// A transaction that is open for this long is reported. By default the server ends it after a minute or a little more.
+const LONG_TRANSACTION: Duration = Duration::from_secs(20);
+
+impl OutboxTools for MongoStore {
+    async fn clock(&self) -> Result<Time> {
+        self.db.clock(None).await
+    }
+
+    async fn purgeable(&self, purge: &Purge) -> Result<u64> {
+        purge::purgeable(&self.db, purge).await
+    }
+
+    async fn forget_program(&self, program: &str) -> Result<bool> {
+        let is_known = forget_handlers(self, program).await?;
+        control::remove(&self.db, control::PROGRAM, program).await.map(|_| is_known)
+    }
+
+    fn archived_to(self, archive: Archive) -> Self {
+        Self { archive: Some(archive), ..self }
+    }
+
+    async fn end_archive(&self) -> Result<()> {
+        purge::end_archive(&self.db).await
+    }
+
+    fn command(&self, arguments: &str) -> String {
+        command_line(None, self.db.prefix(), arguments)
+    }
+
+    async fn examine(&self, options: &DoctorOptions) -> Result<Diagnosis> {
+        let cx = Context { store: self, options, at: self.db.clock(options.now).await? };
+        let mut diagnosis = Diagnosis::new(cx.at);
+        match self.check().await {
+            Err(error) if error.kind() == StoreErrorKind::Setup => {
+                let (what, fix) = error
+                    .to_string()
+                    .split_once("; ")
+                    .map(|(what, fix)| (what.to_owned(), fix.to_owned()))
+                    .unzip();
+                let fix = fix.unwrap_or_default().replace("outbox migrate up", &self.command("migrate up"));
+                let finding =
+                    Finding::error("mongodb-setup", what.unwrap_or_default(), "no relay can start", fix);
+                diagnosis.add("the server and the collections", Ok(vec![finding]));
+                return Ok(diagnosis);
+            }
+            checked => diagnosis.add("the server and the collections", Ok(checked.map(|()| Vec::new())?)),
+        }
+        diagnosis.add("long transactions", long_transactions(&cx).await);
+        diagnosis.add("purges", purges(&cx).await);
+        doctor::check_delivery(&cx, &mut diagnosis).await;
+        doctor::check_catch_ups(&cx, &mut diagnosis).await;
+        diagnosis.sort();
+        Ok(diagnosis)
+    }
+
+    async fn signals_up_to(&self, limit: u32) -> Result<Signals> {
+        signals::signals(&self.db, self.control(None).await?, limit).await
+    }
+
+    async fn stored_ahead(&self, now: Option<Time>) -> Result<Vec<RowId>> {
+        let (now, mut rows) = (self.db.clock(now).await?, Vec::new());
+        for table in Table::ALL {
+            rows.extend(
+                retry::stored_ahead(&self.db, table, now)
+                    .await?
+                    .iter()
+                    .map(|stored| table.id(Stored::id(stored))),
+            );
+        }
+        Ok(rows)
+    }
+}
+
+async fn purges(cx: &Context<'_, MongoStore>) -> CheckResult {
+    let until = before(cx.at, cx.options.retention.saturating_add(Duration::from_hours(24)));
+    let old = purge::old(&cx.store.db, Name::Rows(Table::Outbox), PurgeTarget::Dispatched, until)
+        .limit(EventSignals::MAX_COUNTED);
+    let counted = old
+        .then(doc! { "$group": { "_id": null, "rows": { "$sum": 1 }, "since": { "$min": "$finished_at" } } })
+        .all()
+        .await?;
+    let finding = |counted: Reader<'_>| {
+        let rows: u64 = counted.number("rows")?;
+        Some(doctor::purge_behind(
+            cx,
+            rows,
+            rows == u64::from(EventSignals::MAX_COUNTED),
+            counted.time("since")?,
+        ))
+    };
+    Ok(counted.iter().map(Reader::new).filter_map(finding).collect())
+}
+
+async fn long_transactions(cx: &Context<'_, MongoStore>) -> CheckResult {
+    let micros =
+        i64::try_from(cx.options.long_transaction.min(LONG_TRANSACTION).as_micros()).unwrap_or(i64::MAX);
+    // Those of other logins need the right `inprog`.
+    let open = match open_transactions(&cx.store.db, micros, true).await {
+        Err(error) if error.kind() == StoreErrorKind::Denied => {
+            open_transactions(&cx.store.db, micros, false).await?
+        }
+        open => open?,
+    };
+    let finding = |operation: &Document| {
+        let seconds =
+            number(operation.get("transaction")?.as_document()?.get("timeOpenMicros")?)? / 1_000_000;
+        let operation = Reader::new(operation);
+        let (session, client) = (
+            operation.inner("lsid", |session| session.uuid("id"))?,
+            operation.text("client").unwrap_or_default(),
+        );
+        Some(Finding::warning(
+            "long-transaction",
+            format!("the transaction of session {session} from {client} has been open for {seconds} seconds"),
+            "rows and ordering keys that it has written wait until it ends; the server ends it after about a minute",
+            format!(
+                "if its process is gone, run `db.adminCommand({{ killSessions: [{{ id: UUID(\"{session}\") }}] }})` as its login"
+            ),
+        ))
+    };
+    Ok(open.iter().filter_map(finding).collect())
+}
+
+async fn open_transactions(db: &Db, micros: i64, of_all_logins: bool) -> Result<Vec<Document>> {
+    let admin = Db::new(&db.database().client().database("admin"), "").database().clone();
+    let stages = [
+        doc! { "$currentOp": { "allUsers": of_all_logins, "idleSessions": true } },
+        doc! { "$match": { "transaction.timeOpenMicros": { "$gte": micros } } },
+    ];
+    // The stage accepts no other read concern.
+    db.send(|_| async move {
+        admin.aggregate(stages).read_concern(ReadConcern::local()).await?.try_collect().await
+    })
+    .await
+}

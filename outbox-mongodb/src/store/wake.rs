@@ -1,0 +1,58 @@
+//! Wakes the relays of this process when any process has saved an event. They still poll, so a lost wake-up only costs time.
+
+use crate::db::{Db, Name};
+use mongodb::{
+    Collection,
+    bson::{Document, doc},
+};
+use outbox_core::spi::{delivery::Table, wake_local_relays};
+use std::{
+    sync::{Arc, Mutex, PoisonError, Weak},
+    time::Duration,
+};
+use tokio::{task::JoinHandle, time::sleep};
+
+/// How long the server waits for an event before it answers. The task notices within this time that the store is gone.
+const WAIT: Duration = Duration::from_secs(1);
+
+const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(5);
+
+/// The task with the change stream. It ends by itself when this is dropped, because the driver's futures must not be cancelled.
+#[derive(Default)]
+pub(super) struct Watcher(Arc<Mutex<Option<JoinHandle<()>>>>);
+
+impl Watcher {
+    pub(super) fn start(&self, db: &Db) {
+        let mut task = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if task.as_ref().is_none_or(JoinHandle::is_finished) {
+            let events = db.database().collection(&db.name(Name::Rows(Table::Outbox)));
+            *task = Some(tokio::spawn(watch(events, Arc::downgrade(&self.0))));
+        }
+    }
+}
+
+async fn watch<T>(events: Collection<Document>, owner: Weak<T>) {
+    let mut has_warned = false;
+    while owner.strong_count() > 0 {
+        if let Err(error) = follow(&events, &owner).await {
+            if !std::mem::replace(&mut has_warned, true) {
+                tracing::warn!(error = %error.kind, "the change stream has failed; until it is back, relays find new events by polling");
+            }
+            sleep(PAUSE_AFTER_ERROR).await;
+        }
+    }
+}
+
+async fn follow<T>(events: &Collection<Document>, owner: &Weak<T>) -> mongodb::error::Result<()> {
+    let only_inserts = [doc! { "$match": { "operationType": "insert" } }, doc! { "$project": { "_id": 1 } }];
+    let mut stream =
+        events.watch().pipeline(only_inserts).max_await_time(WAIT).await?.with_type::<Document>();
+    // For the events that were saved while there was no stream.
+    wake_local_relays();
+    while stream.is_alive() && owner.strong_count() > 0 {
+        if stream.next_if_any().await?.is_some() {
+            wake_local_relays();
+        }
+    }
+    Ok(())
+}

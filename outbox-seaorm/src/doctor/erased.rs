@@ -1,0 +1,53 @@
+//! Finds deliveries whose events were deleted by hand.
+
+use super::{CheckResult, Context, Finding};
+use crate::sql::template::Params;
+use outbox_core::RowId;
+use sea_orm::ConnectionTrait;
+
+/// Maximum number of deliveries whose events are looked up, and of events in one finding.
+const MAX_READ: i64 = 200_000;
+const MAX_NAMED: i64 = 20;
+
+/// Purges and marks record up to when they have deleted events, so they haven't deleted a later one. And a purge deletes the oldest
+/// rows first, so it hasn't deleted an event that was stored after a kept one was dispatched.
+const ERASED: &str = "SELECT d.id,
+        CASE WHEN d.resolved_at IS NULL AND (SELECT 1 FROM {deliveries} AS r WHERE {open_replay d}) IS NULL
+             THEN d.id END AS open_id
+      FROM {deliveries} AS d JOIN (
+        SELECT DISTINCT f.message_id
+          FROM (SELECT message_id, replay, created_at FROM {deliveries} ORDER BY id LIMIT :read) AS f
+         WHERE f.replay = 0 AND NOT EXISTS (SELECT 1 FROM {outbox} AS o WHERE o.message_id = f.message_id)
+           AND (NOT EXISTS (SELECT 1 FROM {control} AS c
+                             WHERE c.kind = 'deleted' AND c.name <> 'erase' AND c.updated_at >= f.created_at)
+                OR f.created_at > (SELECT finished_at FROM {outbox} WHERE finished_at IS NOT NULL AND status = 'dispatched'
+                                    ORDER BY finished_at LIMIT 1))
+         LIMIT :limit) AS gone ON gone.message_id = d.message_id
+     ORDER BY d.id";
+
+/// Finds the copies of events that were deleted by hand, usually to erase personal data.
+pub(super) async fn erased(cx: &Context<'_>) -> CheckResult {
+    let params = Params::default().with("read", MAX_READ).with("limit", MAX_NAMED);
+    let (mut all, mut open) = (Vec::new(), Vec::new());
+    for row in cx.store.db.query_all_raw(cx.store.statement(ERASED, &params)).await? {
+        all.push(row.try_get::<i64>("", "id")?);
+        open.extend(row.try_get::<Option<i64>>("", "open_id")?.map(|id| (-id).to_string()));
+    }
+    if all.is_empty() {
+        return Ok(Vec::new());
+    }
+    let ids = all.iter().map(i64::to_string).collect::<Vec<_>>().join(", ");
+    let erase = cx.store.names.fill(&format!(
+        "DELETE FROM {{delivery_attempts}} WHERE outbox_id IN ({ids}); DELETE FROM {{deliveries}} WHERE id IN ({ids}) AND resolved_at IS NOT NULL"
+    ));
+    // Deleting an open delivery wouldn't give the next one of its key its turn.
+    let skip = cx.store.command(&format!("skip {} --reason '…'", open.join(" ")));
+    let skip = if open.is_empty() { String::new() } else { format!("`{skip}`, and then ") };
+    let finding = Finding::warning(
+        "event-erased",
+        format!("deliveries whose events were deleted from the outbox, but not by a purge: {}", all.len()),
+        "each still has a copy of the payload, and its handler gets it unless you skip it",
+        format!("to erase them too, run {skip}`{erase}`. Examine again for more"),
+    );
+    Ok(vec![finding.about(all.iter().map(|id| RowId(-id)).collect::<Vec<_>>())])
+}

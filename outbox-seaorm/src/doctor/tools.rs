@@ -1,0 +1,113 @@
+//! Lets the console and the command line work with the store.
+
+use super::{Diagnosis, DoctorOptions, examine};
+use crate::{
+    sql::template::Params,
+    store::{SeaOrmStore, ahead, clock::clock, convert::store_error},
+};
+use chrono::{DateTime, Utc};
+use outbox_core::{
+    Archive, ErrorClass, EventName, OutboxTools, RowId, StoreError,
+    doctor::ExpiredLease,
+    operate::{EventSignals, ListRequest, Purge, Signals},
+    spi::{command_line, delivery::Table},
+};
+use sea_orm::{ConnectionTrait, DbErr, QueryResult};
+
+const UNAVAILABLE: &str = "SELECT f.last_error FROM {outbox} AS f
+         WHERE {failing f} AND f.error_class = :class AND f.event_type = :event_type AND f.event_version = :event_version
+         LIMIT 1";
+
+/// These rows are among the oldest of their event.
+const EXPIRED: &str = "SELECT id, claimed_by, lease_expires_at
+          FROM (SELECT id, claimed_by, lease_expires_at FROM {outbox} {live_index}
+                 WHERE finished_at IS NULL AND event_type = :event_type AND event_version = :event_version
+                 LIMIT :rows) AS oldest
+         WHERE lease_expires_at <= :before
+         LIMIT :limit";
+
+impl SeaOrmStore {
+    /// Writes an `outbox` command with the flags for these tables: `outbox --prefix in_ replay 17`.
+    pub fn command(&self, arguments: &str) -> String {
+        let tables = self.names.names();
+        command_line(tables.schema_name(), tables.prefix_text(), arguments)
+    }
+}
+
+impl OutboxTools for SeaOrmStore {
+    async fn clock(&self) -> Result<DateTime<Utc>, StoreError> {
+        clock(self, None).await.map_err(|error| store_error("read the clock", error))
+    }
+
+    async fn purgeable(&self, purge: &Purge) -> Result<u64, StoreError> {
+        Self::purgeable(self, purge).await
+    }
+
+    async fn forget_program(&self, program: &str) -> Result<bool, StoreError> {
+        Self::forget_program(self, program).await
+    }
+
+    fn archived_to(mut self, archive: Archive) -> Self {
+        self.archive = Some(archive);
+        self
+    }
+
+    async fn end_archive(&self) -> Result<(), StoreError> {
+        Self::end_archive(self).await
+    }
+
+    fn command(&self, arguments: &str) -> String {
+        Self::command(self, arguments)
+    }
+
+    async fn examine(&self, options: &DoctorOptions) -> Result<Diagnosis, StoreError> {
+        examine(self, options).await
+    }
+
+    async fn signals_up_to(&self, limit: u32) -> Result<Signals, StoreError> {
+        Self::signals_up_to(self, limit).await
+    }
+
+    async fn unavailable_error(&self, stored: &EventName) -> Result<Option<String>, StoreError> {
+        let params = Params::default().with("class", ErrorClass::Unavailable.as_str());
+        Ok(of_event(self, stored, UNAVAILABLE, params, |_, row| row.try_get("", "last_error")).await?.pop())
+    }
+
+    async fn expired_leases(
+        &self,
+        stored: &EventName,
+        at: DateTime<Utc>,
+    ) -> Result<Vec<ExpiredLease>, StoreError> {
+        let params = Params::default()
+            .with("rows", i64::from(EventSignals::MAX_COUNTED))
+            .with("before", self.dialect.time(at))
+            .with("limit", i64::from(ListRequest::MAX_LIMIT));
+        let read = |table: Table, row: &QueryResult| {
+            Ok(ExpiredLease {
+                id: table.id(RowId(row.try_get("", "id")?)),
+                relay: row.try_get("", "claimed_by")?,
+                expired: row.try_get("", "lease_expires_at")?,
+            })
+        };
+        of_event(self, stored, EXPIRED, params, read).await
+    }
+
+    async fn stored_ahead(&self, now: Option<DateTime<Utc>>) -> Result<Vec<RowId>, StoreError> {
+        ahead::find(self, now).await.map_err(|error| store_error("read due times", error))
+    }
+}
+
+/// Runs a query on the table of a stored event.
+async fn of_event<T>(
+    store: &SeaOrmStore,
+    stored: &EventName,
+    sql: &str,
+    params: Params,
+    read: fn(Table, &QueryResult) -> Result<T, DbErr>,
+) -> Result<Vec<T>, StoreError> {
+    let table = Table::of_events(std::slice::from_ref(stored));
+    let params = params.with("event_type", &*stored.name).with("event_version", i32::from(stored.version));
+    let rows = store.db.query_all_raw(store.of(table).statement(sql, &params)).await;
+    let rows = rows.and_then(|rows| rows.iter().map(|row| read(table, row)).collect());
+    rows.map_err(|error| store_error("read rows", error))
+}

@@ -1,0 +1,63 @@
+# shellcheck shell=bash
+# shellcheck disable=SC2154 # servers.sh sets the variables
+# A member of a replica set, in the oldest version that is supported. Debian has no package, so it comes from conda-forge.
+# That has no shell, so the tests initiate the set.
+#
+# For own.sh: OWN_SETTINGS has further arguments, in which {key} stands for a key file. With OWN_STANDALONE=1 the server has no
+# replica set, and with OWN_SERVER=host:port it is the router of a sharded cluster with that config server.
+
+mongodb_version=7.0.34
+mongodb_cache=${XDG_CACHE_HOME:-$HOME/.cache}/outbox-tests/mongodb-$mongodb_version
+
+mongodb_title() { echo MongoDB; }
+mongodb_usual_port() { echo 27017; }
+mongodb_image() { echo "${OUTBOX_TEST_MONGODB_IMAGE:-mongo:7}"; }
+mongodb_is_installed() { mongodb_tool mongod >/dev/null || conda_client >/dev/null; }
+mongodb_url() { echo "mongodb://127.0.0.1:$port/?directConnection=true"; }
+# It tells clients of HTTP that this is the wrong port.
+mongodb_is_ready() { replies 'GET / HTTP/1.1\r\nhost: 127.0.0.1\r\n\r\n'; }
+
+conda_client() { command -v micromamba || command -v mamba || command -v conda; }
+
+mongodb_tool() { # NAME
+  if [ -n "${OUTBOX_TEST_MONGODB_HOME:-}" ]; then
+    tool "$OUTBOX_TEST_MONGODB_HOME/bin/$1"
+  else
+    tool "$1" || { [ -e "$mongodb_cache/installed" ] && tool "$mongodb_cache/bin/$1"; }
+  fi
+}
+
+install_mongodb() {
+  if mongodb_tool mongod >/dev/null; then return 0; fi
+  say "installing MongoDB $mongodb_version from conda-forge into $mongodb_cache"
+  rm -rf "$mongodb_cache"
+  "$(conda_client)" create --quiet --yes --prefix "$mongodb_cache" --override-channels --channel conda-forge \
+    "mongodb=$mongodb_version" >&2 && touch "$mongodb_cache/installed"
+}
+
+prepare_mongodb() {
+  install_mongodb && mkdir -p "$directory/data" && (umask 077 && echo "$password" >"$directory/key")
+}
+
+mongodb_settings() {
+  [ -n "${OWN_STANDALONE:-}" ] || echo --replSet outbox
+  # Dropped collections keep their files for as long as old snapshots are kept.
+  echo --wiredTigerCacheSizeGB 0.25 --oplogSize 100 --setParameter minSnapshotHistoryWindowInSeconds=5 \
+    --setParameter diagnosticDataCollectionEnabled=false --quiet
+  own_settings 127.0.0.1 | sed "s|{key}|${directory:-}/key|"
+}
+
+# As the caller, because its programs can be in the caller's cache.
+serve_mongodb() {
+  local address=(--bind_ip 127.0.0.1 --port "$port" --nounixsocket)
+  # Each index is a file.
+  ulimit -n "$(ulimit -Hn)" || :
+  if [ -n "${OWN_SERVER:-}" ]; then exec "$(mongodb_tool mongos)" "${address[@]}" --configdb "outbox/$OWN_SERVER"; fi
+  # shellcheck disable=SC2046 # one word for each argument
+  exec "$(mongodb_tool mongod)" "${address[@]}" --dbpath "$directory/data" $(mongodb_settings)
+}
+
+contain_mongodb() { # IMAGE
+  # shellcheck disable=SC2046 # one word for each argument
+  contain 27017 "$1" $(mongodb_settings)
+}

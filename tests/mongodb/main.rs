@@ -1,0 +1,15 @@
+//! Tests of `outbox-mongodb`, on the replica set in `OUTBOX_TEST_MONGODB_URL` and on servers of their own.
+
+mod conformance;
+mod faults;
+mod harness;
+mod kill;
+mod ledger;
+mod locks;
+mod plans;
+mod relay;
+mod save;
+mod setups;
+mod simulation;
+mod tools;
+mod tx;

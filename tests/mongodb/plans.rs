@@ -1,0 +1,69 @@
+//! The work of a relay doesn't grow with the backlog or the history.
+
+use crate::harness::{Mongo, save};
+use outbox_conformance::{
+    BESIDE, at, claim,
+    events::{OrderPlaced, OrderShipped, placed, placed_many, route},
+    mark, request,
+};
+use outbox_core::spi::{ClaimRequest, Purge, PurgeTarget, RetryFailing, Transition};
+use outbox_mongodb::{OutboxStore, mongodb::bson::doc};
+use std::time::Duration;
+
+const ROWS: i32 = 600;
+
+#[tokio::test]
+async fn no_request_of_a_relay_reads_the_backlog_or_the_history() {
+    let (mongo, minute) = (Mongo::new().await, Duration::from_mins(1));
+    let (store, routes) = (&mongo.store, [route::<OrderPlaced>(), route::<OrderShipped>()]);
+    let work = async |second| {
+        let own = ClaimRequest { routes: &routes, ..request(5, at(second)) };
+        let mut rows = store.claim(&own).await.unwrap().rows;
+        rows.extend(store.claim_ordered(&own, BESIDE).await.unwrap().rows);
+        assert_eq!(store.recover(&own, BESIDE).await.unwrap().rows, []);
+        mark(&mongo, own.token, &rows, &Transition::Dispatched, at(second)).await;
+        let retry = RetryFailing {
+            handler: "a.b",
+            events: &routes,
+            failing_for: minute,
+            longest_delay: minute,
+            limit: 5,
+            now: at(second),
+        };
+        store.retry_failing(&retry).await.unwrap();
+        for target in
+            [PurgeTarget::Dispatched, PurgeTarget::Resolved, PurgeTarget::History, PurgeTarget::Keys]
+        {
+            store.purge(&Purge { target, older_than: minute, limit: 5, now: at(second) }).await.unwrap();
+        }
+        store.correct_due_times(at(second)).await.unwrap();
+        store.unfinished_events().await.unwrap();
+        store.open_queue_keys(&["@a:b".to_owned()].into()).await.unwrap();
+        rows.len()
+    };
+    // The server remembers the plans that it has chosen for these few rows.
+    save(store, &[placed(1), placed(1).with_ordering_key("0")]).await.unwrap();
+    assert_eq!(work(0).await, 2);
+    save(store, &placed_many(ROWS)).await.unwrap();
+    let (token, old) = claim(&mongo, 1_000, at(0)).await;
+    mark(&mongo, token, &old, &Transition::Dispatched, at(0)).await;
+    let ordered = (0..ROWS).map(|n| placed(n).with_ordering_key(&(n % 3).to_string()));
+    save(store, &ordered.chain(placed_many(ROWS)).collect::<Vec<_>>()).await.unwrap();
+    mongo.db.run_command(doc! { "profile": 2 }).await.unwrap();
+    assert_eq!(work(100).await, 10);
+    mongo.db.run_command(doc! { "profile": 0 }).await.unwrap();
+    let requests = mongo.all("system.profile", doc! {}).await;
+    assert!(requests.len() > 30, "{}", requests.len());
+    let read =
+        |request: &outbox_mongodb::mongodb::bson::Document, field| request.get_i32(field).unwrap_or_default();
+    let large: Vec<_> = requests
+        .iter()
+        .filter(|request| read(request, "keysExamined").max(read(request, "docsExamined")) > 40)
+        .collect();
+    assert!(
+        large.is_empty(),
+        "{:#?}",
+        large.iter().map(|request| request.get("command").unwrap().to_string()).collect::<Vec<_>>()
+    );
+    mongo.drop().await;
+}

@@ -1,0 +1,173 @@
+//! Relays on MongoDB.
+
+use crate::{
+    harness::{Mongo, save},
+    ledger,
+};
+use outbox_conformance::{
+    events::{OrderNumbered, OrderPlaced, placed},
+    subject::Subject,
+    wait::until,
+};
+use outbox_mongodb::{
+    AtMostOnce, ErrorClass, OutboxOperator, RelayConfig, RetryPolicy, Router, State, Status,
+    operate::CatchUp, prelude::*,
+};
+use outbox_tests::{command::outbox_at, running::fast};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+type Seen = Arc<Mutex<BTreeMap<String, Vec<u32>>>>;
+
+fn quick_retries() -> RelayConfig {
+    let soon = Duration::from_millis(5);
+    RelayConfig {
+        retry: RetryPolicy { base: soon, cap: soon, ..RetryPolicy::default() },
+        batch_size: 7,
+        ..fast()
+    }
+}
+
+async fn note(
+    event: OrderNumbered,
+    cx: MessageContext,
+    State(seen): State<Seen>,
+) -> Result<(), HandlerError> {
+    if fastrand::u8(..10) == 0 {
+        return Err(HandlerError::transient("not now"));
+    }
+    seen.lock().unwrap().entry(cx.aggregate_id().unwrap().to_owned()).or_default().push(event.number);
+    Ok(())
+}
+
+fn numbered(keys: u32, each: u32) -> Vec<outbox_mongodb::Envelope> {
+    let event = |n: u32| {
+        outbox_mongodb::Envelope::new(&OrderNumbered { number: n / keys })
+            .unwrap()
+            .with_aggregate("order", &(n % keys).to_string())
+    };
+    (0..keys * each).map(event).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn three_relays_with_failures_deliver_each_key_once_and_in_order() {
+    let (mongo, seen) = (Mongo::new().await, Seen::default());
+    mongo.append(&numbered(4, 60)).await;
+    let relays = [(); 3].map(|()| {
+        mongo.relay_with(Router::builder().state(seen.clone()).on("tests.note", note), quick_retries())
+    });
+    mongo.until_drained().await;
+    for relay in relays {
+        relay.stop().await;
+    }
+    assert_eq!(
+        seen.lock().unwrap().values().cloned().collect::<Vec<_>>(),
+        vec![(0..60).collect::<Vec<_>>(); 4]
+    );
+    mongo.drop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_handler_ends_on_the_newest_event_although_it_catches_up_while_events_arrive() {
+    let (mongo, seen) = (Mongo::new().await, Seen::default());
+    let relay =
+        mongo.relay_with(Router::builder().state(seen.clone()).on("tests.note", note), quick_retries());
+    ledger::count(&mongo.store, "ann").await.unwrap();
+    mongo.until_drained().await;
+    for round in 1..=5 {
+        let request = CatchUp::new("tests.note", chrono::DateTime::UNIX_EPOCH);
+        let saves = async {
+            for _ in 0..4 {
+                ledger::count(&mongo.store, "ann").await.unwrap();
+            }
+        };
+        assert!(tokio::join!(mongo.store.catch_up(&request, "bob", None), saves).0.unwrap().is_complete());
+        mongo.until_drained().await;
+        assert_eq!(seen.lock().unwrap()["ann"].last(), Some(&(1 + 4 * round)));
+    }
+    relay.stop().await;
+    mongo.drop().await;
+}
+
+/// Another process stores the event, so only the change stream can wake the relay before its next poll.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_stream_wakes_the_relay() {
+    let mongo = Mongo::new().await;
+    let hour = Duration::from_hours(1);
+    let config = RelayConfig { poll_min: hour, poll_max: hour, ..RelayConfig::default() };
+    save(&mongo.store, &[placed(1)]).await.unwrap();
+    let relay = mongo.relay_with(
+        Router::builder().on("tests.none", async |_: OrderPlaced| Ok::<_, HandlerError>(())),
+        config,
+    );
+    for rows in 2..5 {
+        mongo.until_drained().await;
+        outbox_at(&crate::tools::url(&mongo), &["process-again", "1", "--reason", "test", "--yes"])
+            .await
+            .success();
+        until("the new event is dispatched", async || {
+            mongo.count("outbox", doc! { "status": "dispatched" }).await == rows
+        })
+        .await;
+    }
+    relay.stop().await;
+    mongo.drop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_call_with_at_most_once_is_repeated_only_after_a_replay() {
+    let (mongo, calls) = (Mongo::new().await, Arc::new(Mutex::new(0_u32)));
+    let charge = async |_: OrderPlaced, once: AtMostOnce, State(calls): State<Arc<Mutex<u32>>>| {
+        let call = *calls
+            .lock()
+            .map(|mut calls| {
+                *calls += 1;
+                calls
+            })
+            .unwrap();
+        assert!(call > 1, "the first call is cut short");
+        once.receipt("$paid");
+        Ok::<_, HandlerError>(())
+    };
+    let id = mongo.append(&[placed(1)]).await[0];
+    let router = Router::builder().state(calls.clone()).on("bank.charge", charge);
+    let relay = mongo.relay_with(router, quick_retries());
+    mongo.until_drained().await;
+    let dead = mongo.row_by_id(id).await;
+    assert_eq!(
+        (dead.status, dead.last_error.unwrap().0, *calls.lock().unwrap()),
+        (Status::Dead, ErrorClass::Uncertain, 1)
+    );
+    let new = mongo.store.replay(id, "ann", None).await.unwrap();
+    mongo.until_drained().await;
+    relay.stop().await;
+    let effects = mongo.store.show(new, false).await.unwrap().effects;
+    assert_eq!((effects[0].receipt.as_deref(), *calls.lock().unwrap()), (Some("$paid"), 2));
+    mongo.drop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_row_with_an_unknown_value_fails_alone_and_keeps_it() {
+    let mongo = Mongo::new().await;
+    mongo.append(&[placed(1), placed(2)]).await;
+    let newer = doc! { "progress": [{ "handler": "a.b", "state": "newer" }] };
+    mongo.collection("outbox").update_one(doc! { "_id": 1 }, doc! { "$set": &newer }).await.unwrap();
+    let config = RelayConfig { retry: RetryPolicy { max_attempts: 1, ..RetryPolicy::default() }, ..fast() };
+    let relay = mongo.relay_with(
+        Router::builder().on("tests.none", async |_: OrderPlaced| Ok::<_, HandlerError>(())),
+        config,
+    );
+    mongo.until_drained().await;
+    relay.stop().await;
+    assert_eq!(
+        mongo
+            .count("outbox", doc! { "$and": [newer, { "error.class": "unreadable", "status": "dead" }] })
+            .await,
+        1
+    );
+    assert_eq!(mongo.count("outbox", doc! { "status": "dispatched" }).await, 1);
+    mongo.drop().await;
+}
