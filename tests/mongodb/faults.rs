@@ -1,20 +1,15 @@
-//! Lost answers, slow requests and silent networks, on a server of their own.
+//! Lost answers and silent networks, on servers of their own.
 
 use crate::harness::{Mongo, own_server, save};
-use outbox_conformance::{
-    BESIDE, at, events::placed, ids, mark, request, run_program, subject::Subject, wait::until,
-};
-use outbox_core::spi::{AttemptOutcome, ClaimRequest, Transition};
+use outbox_conformance::{at, events::placed, request, subject::Subject, wait::until};
 use outbox_mongodb::{
-    MongoStore, OutboxOperator, OutboxStore, RowId, SaveError, Status, StoreErrorKind,
+    MongoStore, OutboxStore, SaveError, Status, StoreErrorKind,
     mongodb::{
         Client,
         bson::{Document, doc},
     },
-    operate::CatchUp,
 };
 use outbox_tests::{own_server::OwnServer, proxy::Proxy};
-use std::time::Duration;
 
 async fn start() -> (OwnServer, Mongo) {
     let server = own_server("--setParameter enableTestCommands=1");
@@ -32,31 +27,9 @@ async fn unlucky(server: &OwnServer, mongo: &Mongo) -> MongoStore {
     )
 }
 
-/// Returns how often the fail point was reached before.
-async fn fail(mongo: &Mongo, mode: Document, mut data: Document) -> i64 {
+async fn fail(mongo: &Mongo, mode: Document, mut data: Document) {
     data.insert("appName", "unlucky");
-    let answer = mongo.admin(doc! { "configureFailPoint": "failCommand", "mode": mode, "data": data }).await;
-    answer.get_i64("count").or_else(|_| answer.get_i32("count").map(i64::from)).unwrap()
-}
-
-/// Stops the next such request of the unlucky client for three seconds, and runs something else meanwhile.
-async fn while_stopped<T>(
-    mongo: &Mongo,
-    (skip, command): (i32, &str),
-    stopped: impl Future<Output = T>,
-    meanwhile: impl Future<Output = ()>,
-) -> T {
-    let data = doc! { "failCommands": [command], "blockConnection": true, "blockTimeMS": 3_000 };
-    let reached = fail(mongo, doc! { "skip": skip }, data).await;
-    let other = async {
-        mongo
-            .admin(
-                doc! { "waitForFailPoint": "failCommand", "timesEntered": reached + 1, "maxTimeMS": 120_000 },
-            )
-            .await;
-        meanwhile.await;
-    };
-    tokio::join!(stopped, other).0
+    mongo.admin(doc! { "configureFailPoint": "failCommand", "mode": mode, "data": data }).await;
 }
 
 #[tokio::test]
@@ -70,6 +43,7 @@ async fn a_commit_without_an_answer_is_repeated_and_one_that_stays_unknown_is_re
         without_majority(189),
         doc! { "failCommands": ["commitTransaction"], "closeConnection": true },
         doc! { "failCommands": ["insert"], "closeConnection": true },
+        doc! { "failCommands": ["findAndModify"], "errorCode": 10_107 },
         doc! { "failCommands": ["commitTransaction"], "errorCode": 251, "errorLabels": ["TransientTransactionError"] },
     ];
     for (saves, fault) in (1..).zip(faults) {
@@ -99,76 +73,8 @@ async fn a_claim_that_lacks_a_majority_returns_no_row() {
     .await;
     let error = unlucky(&server, &mongo).await.claim(&request(1, at(0))).await.unwrap_err();
     assert_eq!(error.kind(), StoreErrorKind::Unavailable);
-}
-
-#[tokio::test]
-async fn a_claim_that_stalls_between_the_first_row_and_the_others_keeps_none() {
-    let (server, mongo) = start().await;
-    mongo.append(&["a"; 3].map(|key| placed(1).with_ordering_key(key))).await;
-    let (slow, own) = (unlucky(&server, &mongo).await, request(9, at(0)));
-    let recover = async {
-        assert_eq!(
-            ids(&mongo.store.claim_ordered(&request(9, at(100)), BESIDE).await.unwrap().rows),
-            [RowId(1)]
-        );
-    };
-    assert_eq!(
-        while_stopped(&mongo, (1, "update"), slow.claim_ordered(&own, BESIDE), recover).await.unwrap().rows,
-        []
-    );
-    let states: Vec<_> = mongo.rows().await.iter().map(|row| (row.status, row.attempts)).collect();
-    assert_eq!(states, [(Status::Claimed, 2), (Status::Pending, 0), (Status::Pending, 0)]);
-}
-
-#[tokio::test]
-async fn a_row_that_becomes_the_first_while_it_loses_its_turn_gets_it_back() {
-    let (server, mongo) = start().await;
-    mongo.append(&["a"; 2].map(|key| placed(1).with_ordering_key(key))).await;
-    let claim = async |store: &MongoStore, request: ClaimRequest<'_>| {
-        (request.token, store.claim_ordered(&request, BESIDE).await.unwrap().rows)
-    };
-    let (token, first) = claim(&mongo.store, request(1, at(0))).await;
-    mark(
-        &mongo,
-        token,
-        &first,
-        &Transition::Retry { delay: Duration::from_secs(10), outcome: AttemptOutcome::default() },
-        at(0),
-    )
-    .await;
-    let finish_the_first = async {
-        let (token, first) = claim(&mongo.store, request(1, at(10))).await;
-        assert_eq!(mark(&mongo, token, &first, &Transition::Dispatched, at(10)).await.marked, 1);
-    };
-    let slow = unlucky(&server, &mongo).await;
-    while_stopped(&mongo, (0, "update"), claim(&slow, request(1, at(9))), finish_the_first).await;
-    assert_eq!(ids(&claim(&mongo.store, request(1, at(11))).await.1), [RowId(2)]);
-}
-
-#[tokio::test]
-async fn no_relay_gets_a_row_of_a_key_before_the_deliveries_of_a_catch_up_are_committed() {
-    let (server, mongo) = start().await;
-    mongo.append(&["a"; 2].map(|key| placed(1).with_ordering_key(key))).await;
-    let own = request(1, at(0));
-    mark(
-        &mongo,
-        own.token,
-        &mongo.store.claim_ordered(&own, BESIDE).await.unwrap().rows,
-        &Transition::Dispatched,
-        at(0),
-    )
-    .await;
-    run_program(&mongo.store, "shop", "search.index").await;
-    let claim = async {
-        let claimed = mongo.store.claim_ordered(&request(1, at(1)), BESIDE).await.unwrap();
-        assert_eq!(
-            (ids(&claimed.rows), mongo.count("outbox_deliveries", doc! {}).await),
-            (vec![RowId(2)], 1)
-        );
-    };
-    let (slow, request) =
-        (unlucky(&server, &mongo).await, CatchUp::new("search.index", chrono::DateTime::UNIX_EPOCH));
-    while_stopped(&mongo, (0, "insert"), slow.catch_up(&request, "ann", None), claim).await.unwrap();
+    let row = mongo.rows().await.remove(0);
+    assert_eq!((row.status, row.attempts), (Status::Pending, 0));
 }
 
 #[tokio::test]

@@ -12,6 +12,7 @@ use outbox_mongodb::{
     mongodb::{
         Client, Collection, Database,
         bson::{Document, doc, oid::ObjectId},
+        options::{CollectionOptions, ReadConcern, WriteConcern},
     },
 };
 use outbox_tests::{
@@ -85,8 +86,12 @@ impl Mongo {
         self.db.drop().await.unwrap();
     }
 
+    /// It reads what a majority has, like the store. Otherwise a test could see a change before the store does.
     pub(crate) fn collection(&self, name: &str) -> Collection<Document> {
-        self.db.collection(name)
+        let options = CollectionOptions::builder()
+            .read_concern(ReadConcern::majority())
+            .write_concern(WriteConcern::majority());
+        self.db.collection_with_options(name, options.build())
     }
 
     pub(crate) async fn count(&self, name: &str, filter: Document) -> u64 {

@@ -7,6 +7,7 @@ mod kill;
 mod ledger;
 mod locks;
 mod plans;
+mod races;
 mod relay;
 mod save;
 mod setups;

@@ -15,8 +15,12 @@ use outbox_mongodb::{
 };
 use outbox_tests::{command::outbox_at, running::fast};
 use std::{
+    cell::Cell,
     collections::BTreeMap,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU32, Ordering::SeqCst},
+    },
     time::Duration,
 };
 
@@ -75,18 +79,34 @@ async fn a_handler_ends_on_the_newest_event_although_it_catches_up_while_events_
     let (mongo, seen) = (Mongo::new().await, Seen::default());
     let relay =
         mongo.relay_with(Router::builder().state(seen.clone()).on("tests.note", note), quick_retries());
-    ledger::count(&mongo.store, "ann").await.unwrap();
-    mongo.until_drained().await;
-    for round in 1..=5 {
-        let request = CatchUp::new("tests.note", chrono::DateTime::UNIX_EPOCH);
+    let mut saves = 0;
+    let mut save = async || {
+        ledger::count(&mongo.store, &(saves % 3).to_string()).await.unwrap();
+        saves += 1;
+    };
+    for _ in 0..3 {
+        for _ in 0..9 {
+            save().await;
+        }
+        mongo.until_drained().await;
+        // One of the keys is always being saved.
+        let (request, has_ended) =
+            (CatchUp::new("tests.note", chrono::DateTime::UNIX_EPOCH), Cell::new(false));
+        let catch_up = async {
+            assert!(mongo.store.catch_up(&request, "bob", None).await.unwrap().is_complete());
+            has_ended.set(true);
+        };
         let saves = async {
-            for _ in 0..4 {
-                ledger::count(&mongo.store, "ann").await.unwrap();
+            while !has_ended.get() {
+                save().await;
             }
         };
-        assert!(tokio::join!(mongo.store.catch_up(&request, "bob", None), saves).0.unwrap().is_complete());
+        tokio::join!(catch_up, saves);
         mongo.until_drained().await;
-        assert_eq!(seen.lock().unwrap()["ann"].last(), Some(&(1 + 4 * round)));
+        for account in mongo.all("accounts", doc! {}).await {
+            let last = *seen.lock().unwrap()[account.get_str("_id").unwrap()].last().unwrap();
+            assert_eq!(last, account.get_i32("number").unwrap().cast_unsigned());
+        }
     }
     relay.stop().await;
     mongo.drop().await;
@@ -119,16 +139,9 @@ async fn a_change_stream_wakes_the_relay() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_call_with_at_most_once_is_repeated_only_after_a_replay() {
-    let (mongo, calls) = (Mongo::new().await, Arc::new(Mutex::new(0_u32)));
-    let charge = async |_: OrderPlaced, once: AtMostOnce, State(calls): State<Arc<Mutex<u32>>>| {
-        let call = *calls
-            .lock()
-            .map(|mut calls| {
-                *calls += 1;
-                calls
-            })
-            .unwrap();
-        assert!(call > 1, "the first call is cut short");
+    let (mongo, calls) = (Mongo::new().await, Arc::new(AtomicU32::new(0)));
+    let charge = async |_: OrderPlaced, once: AtMostOnce, State(calls): State<Arc<AtomicU32>>| {
+        assert!(calls.fetch_add(1, SeqCst) > 0, "the first call is cut short");
         once.receipt("$paid");
         Ok::<_, HandlerError>(())
     };
@@ -138,14 +151,14 @@ async fn a_call_with_at_most_once_is_repeated_only_after_a_replay() {
     mongo.until_drained().await;
     let dead = mongo.row_by_id(id).await;
     assert_eq!(
-        (dead.status, dead.last_error.unwrap().0, *calls.lock().unwrap()),
+        (dead.status, dead.last_error.unwrap().0, calls.load(SeqCst)),
         (Status::Dead, ErrorClass::Uncertain, 1)
     );
     let new = mongo.store.replay(id, "ann", None).await.unwrap();
     mongo.until_drained().await;
     relay.stop().await;
     let effects = mongo.store.show(new, false).await.unwrap().effects;
-    assert_eq!((effects[0].receipt.as_deref(), *calls.lock().unwrap()), (Some("$paid"), 2));
+    assert_eq!((effects[0].receipt.as_deref(), calls.load(SeqCst)), (Some("$paid"), 2));
     mongo.drop().await;
 }
 

@@ -44,6 +44,15 @@ async fn a_failed_save_stores_nothing_and_runs_once() {
                 }
                 4 => tx.append(NoteTaken { text: "x".repeat(2 << 20) }).map(drop).or(Ok(())),
                 5 => tx.append(OrderNumbered { number: 1 }).map(drop),
+                6 => {
+                    let orders = tx.database().collection::<Document>("orders");
+                    tx.with_session(async |session| {
+                        Ok(orders.insert_one(doc! { "_id": 1 }).session(session).await.is_ok())
+                    })
+                    .await
+                    .map(drop)
+                }
+                7 => tx.with_session(async |_| Ok(order(&tx, 3).await)).await?,
                 _ => tx.append_envelope(first.clone()).map(drop),
             }
         };
@@ -61,7 +70,9 @@ async fn a_failed_save_stores_nothing_and_runs_once() {
     assert!(matches!(fails(3).await, SaveError::Database(_)));
     assert!(matches!(fails(4).await, SaveError::Ignored(_)));
     assert!(matches!(fails(5).await, SaveError::Event(_)));
-    assert!(matches!(fails(6).await, SaveError::AlreadyStored(id) if id == first.message_id));
+    assert!(matches!(fails(6).await, SaveError::Ignored(_)));
+    assert!(matches!(fails(7).await, SaveError::SessionInUse));
+    assert!(matches!(fails(8).await, SaveError::AlreadyStored(id) if id == first.message_id));
     mongo.drop().await;
 }
 

@@ -65,7 +65,7 @@ async fn each_command_works() {
     ] {
         json(arguments).await;
     }
-    outbox("release 2").await.failed(1, "only a claimed row");
+    outbox("release 2 --yes").await.failed(1, "only a claimed row");
     outbox("publish-again --publication broker.orders --since 1h --dry-run")
         .await
         .failed(1, "no live relay has a publication");

@@ -10,7 +10,7 @@ use std::error::Error as _;
 
 pub(crate) const NAMESPACE_EXISTS: i32 = 48;
 pub(crate) const TIME_LIMIT: i32 = 50;
-pub(super) const NO_SUCH_TRANSACTION: i32 = 251;
+pub(crate) const NO_SUCH_TRANSACTION: i32 = 251;
 pub(crate) const DUPLICATE_KEY: i32 = 11_000;
 const WRITE_CONFLICT: i32 = 112;
 const DENIED: [i32; 2] = [13, 18];
@@ -79,11 +79,21 @@ fn classified(kind: Option<StoreErrorKind>, answer: Answer) -> StoreError {
         }
         StoreErrorKind::Unavailable => "MongoDB has no primary with a majority that answers in time",
         StoreErrorKind::Conflict => {
-            "another transaction has changed the same documents; `outbox doctor` names one that stays open"
+            "another transaction has changed the same documents; `outbox doctor` names one that stays open for ten seconds"
         }
         _ => "MongoDB returned an error",
     };
     StoreError::new(kind, what).with_source(answer)
+}
+
+/// An outage of a request beside a transaction, whose commit wasn't sent. The driver labels only errors within the transaction.
+pub(super) fn before_commit(error: StoreError) -> StoreError {
+    match answer(&error).filter(|_| error.kind() == StoreErrorKind::Unavailable) {
+        Some(Answer { code, text, .. }) => {
+            classified(Some(error.kind()), Answer { code: *code, text: text.clone(), can_repeat: true })
+        }
+        None => error,
+    }
 }
 
 fn answer(error: &StoreError) -> Option<&Answer> {

@@ -1,6 +1,10 @@
 //! Writes documents. Before MongoDB 8, only a command can send several updates at once.
 
-use super::{Db, Name, Result, SERVER_LIMIT, error::error_in, number};
+use super::{
+    Db, Name, Result, SERVER_LIMIT,
+    error::{before_commit, error_in},
+    number,
+};
 use mongodb::bson::{Bson, Document, doc};
 use std::time::Duration;
 
@@ -79,7 +83,7 @@ impl Db {
         .await
     }
 
-    /// Changes one document outside any transaction, and returns it. **It doesn't wait for a majority.**
+    /// Changes one document beside the transaction, and returns it. **It doesn't wait for a majority.**
     pub(crate) async fn change_on_primary(
         &self,
         name: Name,
@@ -90,8 +94,11 @@ impl Db {
             "findAndModify": self.name(name), "query": filter, "update": change, "new": true,
             "writeConcern": { "w": 1, "j": false }, "maxTimeMS": millis(SERVER_LIMIT),
         };
-        let answer = self.outside().command(command).await?;
-        error_in(&answer).map_or_else(|| Ok(answer.get("value").and_then(Bson::as_document).cloned()), Err)
+        let answer = self.outside().command(command).await.map_err(before_commit)?;
+        error_in(&answer).map_or_else(
+            || Ok(answer.get("value").and_then(Bson::as_document).cloned()),
+            |error| Err(before_commit(error)),
+        )
     }
 
     /// Sends a command that writes, and returns the number in its answer.

@@ -26,6 +26,11 @@ pub enum SaveError {
     /// The transaction was used after its end.
     #[error("the transaction is over; await all its requests and tasks before you return")]
     Over,
+    /// The transaction was used while [`with_session`](crate::Transaction::with_session) was running, or after that was cancelled.
+    #[error(
+        "nothing is stored, because a call of `with_session` hasn't ended; inside it, use only its session"
+    )]
+    SessionInUse,
     /// Your code has committed or aborted the session. Your changes may be stored, and the events aren't.
     #[error("{}", Self::ENDED)]
     Ended,

@@ -1,9 +1,9 @@
 //! The transaction that applications use.
 
 use super::error::SaveError;
-use crate::db::{Db, Session, is_transient, to_its_end};
+use crate::db::{Db, NO_SUCH_TRANSACTION, Name, Session, code_of, is_transient, to_its_end};
 use futures_util::future::BoxFuture;
-use mongodb::{ClientSession, Database, error::ErrorKind};
+use mongodb::{ClientSession, Database, bson::doc, error::ErrorKind};
 use outbox_core::{Envelope, MessageId, Raisable, spi::with_time_limit};
 use std::{
     fmt,
@@ -30,7 +30,7 @@ pub(super) struct State {
     pub(super) failure: Option<Failure>,
     pub(super) is_over: bool,
     /// Whether a request with the bare session has begun and not ended.
-    is_cut_short: bool,
+    is_lent: bool,
 }
 
 /// The first thing that went wrong. Later requests only report that the transaction is gone, as if after a conflict.
@@ -96,7 +96,8 @@ impl Transaction {
     }
 
     /// Runs any request of the driver in the transaction. **Pass the session to it:** otherwise it runs outside. Return its error,
-    /// and don't commit or abort the session.
+    /// don't commit or abort the session, and send no other request of this transaction meanwhile.
+    /// One more request then checks that the transaction is still open.
     ///
     /// ```no_run
     /// # use outbox_mongodb::{Transaction, mongodb::bson::Document, prelude::*};
@@ -116,16 +117,26 @@ impl Transaction {
     ) -> Result<T, SaveError> {
         let mut session = self.usable_session().await?;
         // It stays if this future is dropped, because the session is then in an unknown state.
-        self.state().is_cut_short = true;
+        self.state().is_lent = true;
         let result = request(&mut session).await;
-        self.state().is_cut_short = false;
+        self.state().is_lent = false;
         // The driver doesn't tell whether a transaction is open, but it must refuse to begin another one.
         let refusal = session.start_transaction().await.err();
         if !refusal.is_some_and(|error| matches!(*error.kind, ErrorKind::Transaction { .. })) {
             self.state().failure = Some(Failure::Ended);
             return Err(SaveError::Ended);
         }
-        result.map_err(|error| self.failed(error.into()))
+        let value = result.map_err(|error| self.failed(error.into()))?;
+        drop(session);
+        // After an error that the function has ignored, the server would answer each later request as after a conflict.
+        match self.db.query(Name::Control, doc! {}).exists().await {
+            Ok(_) => Ok(value),
+            Err(error) if code_of(&error) == Some(NO_SUCH_TRANSACTION) => {
+                Err(self
+                    .failed(SaveError::Ignored("the server has ended it during `with_session`".to_owned())))
+            }
+            Err(error) => Err(self.failed(error.into())),
+        }
     }
 
     /// Runs a request to its end, and remembers its error, also if the caller is dropped.
@@ -145,6 +156,10 @@ impl Transaction {
     }
 
     async fn usable_session(&self) -> Result<Session, SaveError> {
+        // From inside `with_session`, the wait for the session would never end.
+        if self.state().is_lent {
+            return Err(self.failed(SaveError::SessionInUse));
+        }
         let session = self.db.session().await;
         let state = self.state();
         state.check()?;
@@ -170,7 +185,7 @@ impl Transaction {
 impl State {
     pub(super) fn check(&self) -> Result<(), SaveError> {
         match &self.failure {
-            None if self.is_cut_short => Err(SaveError::Ignored("a request was cancelled".to_owned())),
+            None if self.is_lent => Err(SaveError::Ignored("a request was cancelled".to_owned())),
             None => Ok(()),
             Some(Failure::Error { text, .. }) => Err(SaveError::Ignored(text.clone())),
             Some(Failure::Ended) => Err(SaveError::Ended),

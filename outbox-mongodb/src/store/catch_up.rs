@@ -1,23 +1,22 @@
 //! The steps of catch-ups.
 //!
 //! No relay may claim a row of a key between the snapshot of a step and its commit: it would call the handler before the past events.
-//! So a step writes the first live row of each key and its replays, which a claim needs first. It also locks the key, against new rows.
+//! So a step first reads which keys it needs, and holds them.
 
 use super::{
     control::{self, CATCH_UP, to_json},
-    deliveries, purge, turns,
+    deliveries,
+    holds::Hold,
+    purge, turns,
 };
 use crate::{
-    db::{Db, Name, Result, Time, Update},
-    rows::{
-        Fields, Stored, by_ids, copies_of, date, first_rows, ids, lock, of_messages, read, touched,
-        unresolved,
-    },
+    db::{Db, Name, Result, Time, Update, pause_after_conflict},
+    rows::{Fields, Stored, by_ids, copies_of, date, first_rows, ids, lock, of_messages, read, unresolved},
     setup::index,
 };
 use mongodb::bson::doc;
 use outbox_core::{
-    RowId,
+    RowId, StoreErrorKind,
     operate::HeaderFilter,
     spi::{
         catch_up::{PastRow, Reached, Step},
@@ -25,34 +24,90 @@ use outbox_core::{
         whole_rows::{new_delivery, operated, past, past_row},
     },
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+use tokio::time::{Instant, sleep};
 
 /// A step ends after this many bytes of payload. The server has to keep a whole transaction in its cache.
 const MAX_BYTES: u64 = 16 * 1024 * 1024;
 
+/// How long a step is repeated after conflicts, each time with half of the rows.
+const PATIENCE: Duration = Duration::from_secs(20);
+
+/// How long a step waits for the marks of keys that an earlier round has put off, and how often it looks.
+const WAIT_FOR_MARKS: Duration = Duration::from_secs(1);
+const LOOK: Duration = Duration::from_millis(25);
+
 pub(super) async fn step(db: &Db, step: &mut Step) -> Result<()> {
-    let (now, before) = (db.clock(step.now).await?, &*step);
-    *step = db.transaction(|tx| make(tx, before.clone(), now)).await?;
-    Ok(())
+    let (started, rows, mut conflicts) = (Instant::now(), step.rows, 0);
+    loop {
+        let mut next = step.clone();
+        next.rows = rows.checked_shr(conflicts).unwrap_or(0).max(1);
+        match Box::pin(try_step(db, next)).await {
+            Err(error) if error.kind() == StoreErrorKind::Conflict && started.elapsed() < PATIENCE => {
+                conflicts += 1
+            }
+            made => {
+                *step = made?;
+                step.rows = rows;
+                return Ok(());
+            }
+        }
+        pause_after_conflict(conflicts).await;
+    }
 }
 
-async fn make(tx: Db, mut step: Step, now: Time) -> Result<Step> {
+async fn try_step(db: &Db, mut step: Step) -> Result<Step> {
+    let now = db.clock(step.now).await?;
+    let keys =
+        if step.dry_run { BTreeSet::new() } else { wanted_keys(&next_rows(db, &mut step).await?.1, &step) };
+    let (hold, began) = (Hold::begin(db, &step.job.handler, keys, now).await?, Instant::now());
+    // No relay works while the clock is pinned.
+    let has_relays = step.now.is_none() && !hold.keys.is_empty();
+    let made = async {
+        // A key with many events always has a claimed row, until it is held.
+        while has_relays
+            && step.is_repeated()
+            && began.elapsed() < WAIT_FOR_MARKS
+            && !busy_keys(db, &hold.keys).await?.is_empty()
+        {
+            sleep(LOOK).await;
+        }
+        db.try_transaction(|tx| make(tx, step.clone(), &hold, now)).await
+    };
+    let made = made.await;
+    match &made {
+        // New events of these keys get a third of the time.
+        Ok(made) if has_relays && made.reached != Reached::End => sleep(began.elapsed() / 2).await,
+        Ok(_) => {}
+        // Otherwise it expires.
+        Err(_) => drop(hold.end(db).await),
+    }
+    made
+}
+
+fn wanted_keys(rows: &[PastRow], step: &Step) -> BTreeSet<String> {
+    rows.iter().filter(|row| step.wants(row)).filter_map(|row| row.key.clone()).collect()
+}
+
+async fn make(tx: Db, mut step: Step, hold: &Hold, now: Time) -> Result<Step> {
     let entry = control::id(CATCH_UP, &step.job.id);
     if step.is_stored
         && !tx.query(Name::Control, doc! { "_id": &entry, "token": &step.job.token }).exists().await?
     {
         step.reached = Reached::TakenOver;
-        return Ok(step);
+        return hold.end(&tx).await.map(|()| step);
     }
     if !step.is_stored && !step.dry_run {
         lock(&tx, [purge::LOCK].into()).await?;
     }
-    let rows_of_a_step = step.rows;
     let (firsts, rows) = next_rows(&tx, &mut step).await?;
-    let wanted: Vec<_> =
-        firsts.iter().zip(&rows).filter(|(_, row)| step.wants(row)).map(|(stored, _)| &stored.row).collect();
-    let keys: BTreeSet<_> = wanted.iter().filter_map(|row| row.envelope.ordering_key.clone()).collect();
-    let (busy, replays) = busy_keys(&tx, &keys).await?;
+    let keys = wanted_keys(&rows, &step);
+    let mut busy = busy_keys(&tx, &keys).await?;
+    // Rows of these keys were claimed since the step looked for its keys.
+    busy.extend(keys.difference(&hold.keys).cloned());
     let mixed = mixed_keys(&tx, &step.job.handler, step.job.header.as_ref(), &keys).await?;
     let copies = deliveries_of(&tx, &step.job.handler, &firsts).await?;
     let delivery = |id| copies.get(&id).and_then(|copies| copies.last()).map(|copy| past(&copy.row));
@@ -60,10 +115,9 @@ async fn make(tx: Db, mut step: Step, now: Time) -> Result<Step> {
     if !step.dry_run {
         let replaced = chosen.iter().filter_map(|id| copies.get(id)).flatten().map(Stored::id);
         tx.delete(Name::Rows(Table::Deliveries), ids(replaced), doc! {}).await?;
-        add(&tx, &step, chosen, &replays, now).await?;
+        add(&tx, &step, chosen, now).await?;
     }
     step.advance(&rows);
-    step.rows = rows_of_a_step;
     if step.is_stored {
         step.job.stored_at = now;
         let job = doc! { "token": &step.job.token, "job": to_json(&step.job), "at": date(now) };
@@ -71,7 +125,7 @@ async fn make(tx: Db, mut step: Step, now: Time) -> Result<Step> {
     } else if !step.dry_run {
         control::remove(&tx, CATCH_UP, &step.job.id).await?;
     }
-    Ok(step)
+    hold.end(&tx).await.map(|()| step)
 }
 
 /// The first rows of the next messages, and their states. If they are too large for one step, it lowers the rows of the step.
@@ -98,22 +152,21 @@ async fn next_rows(tx: &Db, step: &mut Step) -> Result<(Vec<Stored>, Vec<PastRow
     Ok((firsts, rows))
 }
 
-/// Returns the keys of which a relay has a row, and the unfinished replays of all keys.
-async fn busy_keys(tx: &Db, keys: &BTreeSet<String>) -> Result<(BTreeSet<String>, Vec<Stored>)> {
+/// Those of the keys of which a relay has a row. A replay is found through its dead letter.
+async fn busy_keys(tx: &Db, keys: &BTreeSet<String>) -> Result<BTreeSet<String>> {
     let keys = Vec::from_iter(keys.clone());
     let dead = read(
         unresolved(tx, Table::Outbox, doc! { "ordering_key": { "$in": &keys } }),
         Fields::WithoutPayload,
     )
     .await?;
-    let mut replays =
+    let replays =
         of_messages(tx, Table::Outbox, dead.iter().map(|dead| dead.row.envelope.message_id).collect())
             .await?;
-    replays.retain(|stored| stored.row.finished_at.is_none());
     let leased = first_rows(tx, Table::Outbox, keys, doc! { "lease": { "$exists": true } }, 1).await?;
     let replaying =
         replays.iter().filter(|stored| stored.row.lease.is_some()).filter_map(Stored::key).map(str::to_owned);
-    Ok((leased.into_keys().chain(replaying).collect(), replays))
+    Ok(leased.into_keys().chain(replaying).collect())
 }
 
 /// The keys of which the handler has an unfinished delivery without the header.
@@ -160,18 +213,9 @@ async fn deliveries_of(tx: &Db, handler: &str, rows: &[Stored]) -> Result<BTreeM
     Ok(by_row)
 }
 
-/// Adds the deliveries, and keeps relays away from their keys until the commit.
-async fn add(tx: &Db, step: &Step, chosen: Vec<RowId>, replays: &[Stored], now: Time) -> Result<()> {
+async fn add(tx: &Db, step: &Step, chosen: Vec<RowId>, now: Time) -> Result<()> {
     let rows = by_ids(tx, Table::Outbox, chosen, doc! {}, Fields::All).await?;
     let keys: BTreeSet<_> = rows.iter().filter_map(Stored::key).map(str::to_owned).collect();
-    lock(tx, keys.iter().map(String::as_str).collect()).await?;
-    let firsts = first_rows(tx, Table::Outbox, Vec::from_iter(keys.clone()), doc! {}, 1).await?;
-    let replays = replays.iter().filter(|replay| replay.key().is_some_and(|key| keys.contains(key)));
-    tx.update(
-        Name::Rows(Table::Outbox),
-        vec![touched(firsts.values().flatten().chain(replays).map(Stored::id))],
-    )
-    .await?;
     let (handler, action) = (&step.job.handler, operated(&step.job.by, step.job.reason.as_deref()));
     let delivery = |stored: Stored| {
         let mut delivery = new_delivery(handler, &stored.whole()?, Some(action.clone()), now);

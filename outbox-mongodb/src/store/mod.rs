@@ -6,6 +6,7 @@ mod control;
 mod deliveries;
 mod effects;
 mod history;
+mod holds;
 mod inbound;
 mod leases;
 mod mark;
@@ -108,7 +109,8 @@ impl MongoStore {
     /// Runs a function in a transaction. If it returns `Ok`, its changes and its events are committed together.
     ///
     /// **The function runs again** after a conflict with another transaction, and after a failover, for up to 30 seconds. So it should
-    /// change nothing outside the transaction.
+    /// change nothing outside the transaction. Write it as `async |tx|`, without `move`, and return values instead of changing
+    /// captured ones: otherwise it doesn't compile.
     ///
     /// # Errors
     ///
@@ -151,12 +153,16 @@ impl OutboxStore for MongoStore {
             );
             return Err(StoreError::new(StoreErrorKind::Setup, text));
         }
+        if self.archive.is_some() {
+            purge::require_archive(&self.db).await?;
+        }
         self.shared.watcher.start(&self.db);
         Ok(())
     }
 
     async fn claim(&self, request: &ClaimRequest<'_>) -> Result<Claimed> {
-        claim::unordered(&claim::Claim::new(&self.db, &self.shared.claims, request).await?).await
+        let claim = claim::Claim::new(&self.db, &self.shared.claims, request).await?;
+        claim.run(Box::pin(claim::unordered(&claim))).await
     }
 
     fn claims_at_once(&self) -> bool {
@@ -164,12 +170,13 @@ impl OutboxStore for MongoStore {
     }
 
     async fn claim_ordered(&self, request: &ClaimRequest<'_>, recovery: Recovery) -> Result<Claimed> {
-        Box::pin(claim::ordered(&claim::Claim::new(&self.db, &self.shared.claims, request).await?, recovery))
-            .await
+        let claim = claim::Claim::new(&self.db, &self.shared.claims, request).await?;
+        claim.run(Box::pin(claim::ordered(&claim, recovery))).await
     }
 
     async fn recover(&self, request: &ClaimRequest<'_>, recovery: Recovery) -> Result<Claimed> {
-        claim::recover(&claim::Claim::new(&self.db, &self.shared.claims, request).await?, recovery).await
+        let claim = claim::Claim::new(&self.db, &self.shared.claims, request).await?;
+        claim.run(Box::pin(claim::recover(&claim, recovery))).await
     }
 
     async fn mark(&self, marks: &[Mark], now: Option<Time>) -> Result<MarkReport> {

@@ -42,8 +42,7 @@ pub(super) async fn purge(db: &Db, archive: Option<&Archive>, purge: &Purge) -> 
         return Ok(BUSY);
     }
     if archive.is_some() && Archive::covers(purge.target) {
-        db.update(Name::Control, vec![Update::upsert(ARCHIVE_ID, doc! { "$set": { "is_required": true } })])
-            .await?;
+        require_archive(db).await?;
     }
     for name in collections(purge.target) {
         let old = old(db, name, purge.target, until).limit(u64::from(purge.limit) - report.rows);
@@ -206,6 +205,12 @@ async fn has_catch_up(db: &Db) -> Result<bool> {
 
 async fn needs_archive(db: &Db) -> Result<bool> {
     Ok(db.by_id(Name::Control, ARCHIVE_ID).await?.is_some())
+}
+
+pub(super) async fn require_archive(db: &Db) -> Result<()> {
+    db.update(Name::Control, vec![Update::upsert(ARCHIVE_ID, doc! { "$set": { "is_required": true } })])
+        .await
+        .map(drop)
 }
 
 pub(super) async fn end_archive(db: &Db) -> Result<()> {

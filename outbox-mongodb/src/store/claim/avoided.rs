@@ -10,8 +10,8 @@ use std::{
 use tokio::time::Instant;
 
 /// How long claims pass a row that was locked. Each further time it is twice as long, because most locks end at once.
-const FIRST_TIME: Duration = Duration::from_millis(250);
-const LONGEST_TIME: Duration = Duration::from_secs(16);
+pub(super) const FIRST_TIME: Duration = Duration::from_millis(250);
+pub(super) const LONGEST_TIME: Duration = Duration::from_secs(16);
 
 /// How long a lock is remembered after that time.
 const REMEMBERED: Duration = Duration::from_secs(30);
@@ -24,11 +24,11 @@ type Locked = Result<String, i64>;
 pub(super) struct Avoided(Mutex<BTreeMap<Locked, (Instant, Duration)>>);
 
 impl Avoided {
-    pub(super) fn add<'a>(&self, rows: impl Iterator<Item = &'a Stored>) {
+    pub(super) fn add<'a>(&self, rows: impl Iterator<Item = &'a Stored>, at_first: Duration) {
         let (mut all, now) = (self.current(), Instant::now());
         for stored in rows {
             let locked = stored.key().map(str::to_owned).ok_or(stored.id().0);
-            let (since, time) = all.entry(locked).or_insert((now, FIRST_TIME));
+            let (since, time) = all.entry(locked).or_insert((now, at_first));
             if now >= *since + *time {
                 (*since, *time) = (now, (*time * 2).min(LONGEST_TIME));
             }

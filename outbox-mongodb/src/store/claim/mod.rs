@@ -17,7 +17,7 @@ use crate::{
     rows::{Fields, Stored, binary, by_ids, date, ids, queue_of, read, touched},
     setup::index,
 };
-use avoided::Avoided;
+use avoided::{Avoided, FIRST_TIME, LONGEST_TIME};
 use mongodb::bson::{Document, doc, oid::ObjectId};
 use outbox_core::{
     EventName, RowId, Status,
@@ -29,7 +29,7 @@ use outbox_core::{
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Mutex,
+    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
@@ -58,6 +58,8 @@ pub(super) struct Claim<'a> {
     memory: &'a Memory,
     /// Marks the rows that it has won. Other claims can have the same token.
     id: ObjectId,
+    /// The rows that it has tried to win.
+    tried: Mutex<Vec<RowId>>,
 }
 
 impl<'a> Claim<'a> {
@@ -67,7 +69,25 @@ impl<'a> Claim<'a> {
         request: &'a ClaimRequest<'a>,
     ) -> Result<Self> {
         let (table, now) = (Table::of_events(request.routes), db.clock(request.now).await?);
-        Ok(Self { db, table, request, now, memory: &memory[table as usize], id: ObjectId::new() })
+        Ok(Self {
+            db,
+            table,
+            request,
+            now,
+            memory: &memory[table as usize],
+            id: ObjectId::new(),
+            tried: Mutex::default(),
+        })
+    }
+
+    /// After an error, gives back what it has won. Otherwise these rows would wait for their leases, and count a crash.
+    pub(super) async fn run(&self, claim: impl Future<Output = Result<Claimed>>) -> Result<Claimed> {
+        let claimed = claim.await;
+        if claimed.is_err() {
+            let tried = std::mem::take(&mut *self.tried.lock().unwrap_or_else(PoisonError::into_inner));
+            drop(self.release(tried).await);
+        }
+        claimed
     }
 
     /// The range of `turn_at` in which it looks for rows.
@@ -100,6 +120,10 @@ impl<'a> Claim<'a> {
 
     /// Claims those of the rows that are still due, free and have the same number of crashes. Returns how many it has won.
     async fn take(&self, rows: &[&Stored]) -> Result<usize> {
+        self.tried
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .extend(rows.iter().map(|stored| stored.id()));
         let mut by_crashes: BTreeMap<u32, Vec<RowId>> = BTreeMap::new();
         for stored in rows {
             by_crashes.entry(stored.row.crashes).or_default().push(stored.id());
@@ -136,7 +160,7 @@ impl<'a> Claim<'a> {
             async move { tx.update(Name::Rows(self.table), vec![update]).await }
         };
         let (_, locked) = self.db.around_locks(rows, touch).await?;
-        self.memory.avoided.add(locked.iter().copied().copied());
+        self.memory.avoided.add(locked.iter().copied().copied(), LONGEST_TIME);
         Ok(!locked.is_empty())
     }
 
@@ -188,7 +212,7 @@ impl<'a> Claim<'a> {
         };
         let (_, locked) = self.db.around_locks(parts, write).await?;
         // Usually another relay is recovering them. But a killed one can have left its transaction open.
-        self.memory.avoided.add(locked.into_iter().flatten().copied());
+        self.memory.avoided.add(locked.into_iter().flatten().copied(), FIRST_TIME);
         Ok(())
     }
 

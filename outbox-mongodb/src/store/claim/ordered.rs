@@ -10,6 +10,7 @@ use crate::{
     rows::{Fields, Stored, date, first_of_keys, first_rows, read},
     setup::index,
     store::{
+        holds::held_keys,
         leases::add_renewals,
         turns::{self, Stuck},
     },
@@ -51,8 +52,10 @@ struct Look {
 pub(in crate::store) async fn ordered(claim: &Claim<'_>, recovery: Recovery) -> Result<Claimed> {
     let (mut result, mut won) = (Claimed::default(), Vec::new());
     let mut window = (claim.request.limit as usize * 2).min(MAX_WINDOW);
+    // Claiming and releasing their rows would make the step of the catch-up conflict.
+    let held = held_keys(claim.db, claim.table, claim.now).await?;
     for _ in 0..if window == 0 { 0 } else { MAX_LOOKS } {
-        let look = read_queue(claim, window).await?;
+        let look = read_queue(claim, window, &held).await?;
         result.oldest = result.oldest.or(look.queue.oldest);
         let (needs_claim, is_full, mut has_collided) =
             (look.queue.needs_claim(), look.is_full, look.is_stale);
@@ -65,7 +68,7 @@ pub(in crate::store) async fn ordered(claim: &Claim<'_>, recovery: Recovery) -> 
             break;
         }
         if is_full && !needs_claim && window == MAX_WINDOW {
-            (won, _) = claim_keys(claim, recovery, hidden_keys(claim).await?, &mut result).await?;
+            (won, _) = claim_keys(claim, recovery, hidden_keys(claim, &held).await?, &mut result).await?;
             break;
         }
         window = if has_collided { window } else { MAX_WINDOW };
@@ -73,10 +76,10 @@ pub(in crate::store) async fn ordered(claim: &Claim<'_>, recovery: Recovery) -> 
     claim.result(won, result).await
 }
 
-async fn read_queue(claim: &Claim<'_>, window: usize) -> Result<Look> {
+async fn read_queue(claim: &Claim<'_>, window: usize, held: &BTreeSet<String>) -> Result<Look> {
     let now = claim.now;
-    let not_held = doc! { "lease.until": { "$not": { "$gt": date(now) } } };
-    let mut rows = claim.oldest(claim.request.routes, true, &not_held, window).await?;
+    let free = doc! { "lease.until": { "$not": { "$gt": date(now) } }, "ordering_key": { "$nin": Vec::from_iter(held) } };
+    let mut rows = claim.oldest(claim.request.routes, true, &free, window).await?;
     let is_full = rows.len() >= window;
     add_renewals(claim.db, claim.table, &mut rows, Some(now)).await?;
     rows.retain(|stored| stored.row.lease.is_none() || is_expired(&stored.row, now));
@@ -142,7 +145,7 @@ async fn by_key(claim: &Claim<'_>, mut rows: Vec<Stored>) -> Result<ByKey> {
 }
 
 /// Searches by key, because keys with many rows fill the window. Each search goes on where the last one has ended.
-async fn hidden_keys(claim: &Claim<'_>) -> Result<Look> {
+async fn hidden_keys(claim: &Claim<'_>, held: &BTreeSet<String>) -> Result<Look> {
     let searched = || claim.memory.searched_key.lock().unwrap_or_else(PoisonError::into_inner);
     let after = searched().clone();
     let mut firsts = first_of_keys(claim.db, claim.table, &after, MAX_WINDOW).await?;
@@ -154,7 +157,11 @@ async fn hidden_keys(claim: &Claim<'_>) -> Result<Look> {
             && claim.request.routes.contains(&row.envelope.event_name())
     });
     firsts.sort_by_key(|first| (first.row.turn_at, first.id()));
-    let keys = firsts.into_iter().filter_map(|first| first.row.envelope.ordering_key).collect();
+    let keys = firsts
+        .into_iter()
+        .filter_map(|first| first.row.envelope.ordering_key)
+        .filter(|key| !held.contains(key))
+        .collect();
     Ok(Look { queue: Queue::of_keys(keys), ..Look::default() })
 }
 
@@ -225,7 +232,7 @@ fn runs<'a>(rows: impl IntoIterator<Item = &'a Stored>) -> Vec<Vec<&'a Stored>> 
     runs.into_values().collect()
 }
 
-/// Returns an unbroken beginning of each run that it has won, in the order of the ids.
+/// Returns an unbroken beginning of each run that it has won and no catch-up holds, in the order of the ids.
 async fn take_runs(claim: &Claim<'_>, runs: &[Vec<&Stored>]) -> Result<Vec<Stored>> {
     let mut runs: Vec<_> = runs.iter().collect();
     let firsts: Vec<_> = runs.iter().map(|run| run[0]).collect();
@@ -236,6 +243,10 @@ async fn take_runs(claim: &Claim<'_>, runs: &[Vec<&Stored>]) -> Result<Vec<Store
     claim.take(&runs.iter().flat_map(|run| &run[1..]).copied().collect::<Vec<_>>()).await?;
     let wanted: Vec<_> = runs.iter().copied().flatten().copied().collect();
     let won = claim.won(&wanted, Fields::All).await?;
+    if !won.is_empty() {
+        let held = held_keys(claim.db, claim.table, claim.now).await?;
+        runs.retain(|run| run[0].key().is_none_or(|key| !held.contains(key)));
+    }
     let ids: BTreeSet<_> = won.iter().map(Stored::id).collect();
     let unbroken =
         runs.iter().flat_map(|run| run.iter().map(|stored| stored.id()).take_while(|id| ids.contains(id)));

@@ -20,7 +20,7 @@ use outbox_core::{
 use std::time::Duration;
 
 /// A transaction that is open for this long is reported. By default the server ends it after a minute or a little more.
-const LONG_TRANSACTION: Duration = Duration::from_secs(20);
+const LONG_TRANSACTION: Duration = Duration::from_secs(10);
 
 impl OutboxTools for MongoStore {
     async fn clock(&self) -> Result<Time> {

@@ -1,0 +1,73 @@
+//! Keeps claims away from the ordering keys of a catch-up's step. Saves of these keys go on.
+//!
+//! The step stores a hold before it takes its snapshot, and deletes it with its commit. A claim reads the holds after it has written
+//! its leases, and releases the rows of these keys. So either the step sees the lease, or the claim sees the hold or the deliveries.
+
+use super::control;
+use crate::{
+    db::{Db, Name, Result, Time, Update},
+    rows::{Reader, date},
+};
+use mongodb::bson::{Bson, doc, oid::ObjectId};
+use outbox_core::{
+    StoreError, StoreErrorKind,
+    spi::{
+        delivery::{Table, queue_key},
+        whole_rows::after,
+    },
+};
+use std::{collections::BTreeSet, time::Duration};
+
+const HOLD: &str = "hold";
+
+/// After this time a claim deletes the hold, because its process may be gone. The step then can't commit.
+const LASTS: Duration = Duration::from_secs(30);
+
+/// The keys that a step holds, in the outbox and among the deliveries of its handler.
+pub(super) struct Hold {
+    id: String,
+    pub(super) keys: BTreeSet<String>,
+}
+
+fn field(table: Table) -> &'static str {
+    if table == Table::Outbox { "events" } else { "deliveries" }
+}
+
+impl Hold {
+    pub(super) async fn begin(db: &Db, handler: &str, keys: BTreeSet<String>, now: Time) -> Result<Self> {
+        let id = control::id(HOLD, &ObjectId::new().to_hex());
+        if !keys.is_empty() {
+            let (events, deliveries): (Vec<_>, Vec<_>) =
+                keys.iter().map(|key| (key, queue_key(handler, key))).unzip();
+            let fields = doc! { field(Table::Outbox): events, field(Table::Deliveries): deliveries, "until": date(after(now, LASTS)) };
+            db.update(Name::Control, vec![Update::upsert(&id, doc! { "$set": fields })]).await?;
+        }
+        Ok(Self { id, keys })
+    }
+
+    /// Deletes it. It is a conflict if a claim has done that, because that claim can have rows of the keys.
+    pub(super) async fn end(&self, db: &Db) -> Result<()> {
+        if self.keys.is_empty() || db.delete(Name::Control, vec![Bson::from(&self.id)], doc! {}).await? == 1 {
+            return Ok(());
+        }
+        Err(StoreError::new(
+            StoreErrorKind::Conflict,
+            "a step of the catch-up took too long to keep its ordering keys",
+        ))
+    }
+}
+
+/// The stored keys of a table that steps hold.
+pub(super) async fn held_keys(db: &Db, table: Table, now: Time) -> Result<BTreeSet<String>> {
+    let mut keys = BTreeSet::new();
+    for hold in db.query(Name::Control, control::of_kind(HOLD)).all().await? {
+        let id = Vec::from_iter(hold.get("_id").cloned());
+        // In a transaction, so that it doesn't wait for a step that is committing.
+        let delete = |tx: Db| async move { tx.delete(Name::Control, id, doc! {}).await };
+        if Reader::new(&hold).time("until") > Some(now) || db.try_transaction(delete).await.is_err() {
+            let own = hold.get(field(table)).and_then(Bson::as_array).into_iter().flatten();
+            keys.extend(own.filter_map(Bson::as_str).map(str::to_owned));
+        }
+    }
+    Ok(keys)
+}
