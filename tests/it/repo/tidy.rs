@@ -77,9 +77,14 @@ fn code(text: &str) -> impl Iterator<Item = (usize, &str)> {
     lines.filter(|(_, line)| !line.trim_start().starts_with("//"))
 }
 
-/// The sources of the published crates.
+/// The published crates, without the one that has only tests. The rules for names and imports don't apply to tests.
+fn libraries() -> impl Iterator<Item = &'static str> {
+    PUBLISHED.into_iter().filter(|package| *package != "outbox-conformance")
+}
+
+/// Their sources.
 fn sources() -> impl Iterator<Item = File> {
-    PUBLISHED.iter().flat_map(|package| files(&format!("{package}/src"), &[".rs"]))
+    libraries().flat_map(|package| files(&format!("{package}/src"), &[".rs"]))
 }
 
 #[track_caller]

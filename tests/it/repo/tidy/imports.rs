@@ -1,4 +1,4 @@
-use super::{File, PUBLISHED, code, files, none};
+use super::{File, code, files, libraries, none};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A module or an item, from the root of its crate.
@@ -129,7 +129,7 @@ fn a_circle_is_found_behind_groups_and_re_exports() {
 #[test]
 fn files_do_not_import_each_other() {
     let mut broken = Vec::new();
-    for package in PUBLISHED {
+    for package in libraries() {
         let folder = format!("{package}/src/");
         let files = files(&folder, &[".rs"]);
         let sources = files.iter().map(|File { path, text }| (&path[folder.len()..], &**text));
