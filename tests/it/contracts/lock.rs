@@ -297,7 +297,7 @@ fn an_invalid_lock_file_is_rejected_and_not_changed() {
 #[test]
 fn a_check_can_be_limited_to_one_crate() {
     let lock = LockFile::new("crates");
-    let check = || ContractCheck::new(&lock.0).only_crate("outbox-tests").update(true).run().unwrap();
+    let check = || ContractCheck::new(&lock.0).only_crate("outbox-conformance").update(true).run().unwrap();
     let events = check().events;
     assert!(events >= 5 && check().recorded.is_empty());
     let text = lock.text();

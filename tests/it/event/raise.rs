@@ -120,7 +120,7 @@ fn a_registered_event_knows_where_it_is_declared() {
     let source = include_str!("raise.rs").lines().nth(here.line as usize - 1).unwrap();
     assert_eq!(source, "struct AddressChanged {");
     let there = descriptor::<OrderNumbered>();
-    assert_eq!((there.module, there.ordering), ("outbox_tests::events", OrderingPolicy::Aggregate));
+    assert_eq!((there.module, there.ordering), ("outbox_conformance::events", OrderingPolicy::Aggregate));
 }
 
 #[test]
