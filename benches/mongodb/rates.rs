@@ -110,9 +110,9 @@ async fn save_all(db: &Database, store: &MongoStore, events: u32, is_bare: bool)
                     tx.append_for("order", number % KEYS, Ordered { number, text: text() })
                 };
                 if is_bare {
-                    bare::save(&db, number).await?
+                    bare::save(&db, number).await?;
                 } else {
-                    store.transaction(save).await.map(drop)?
+                    store.transaction(save).await?;
                 }
             }
             Result::Ok(())

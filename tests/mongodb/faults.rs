@@ -74,7 +74,7 @@ async fn a_claim_that_lacks_a_majority_returns_no_row() {
     let error = unlucky(&server, &mongo).await.claim(&request(1, at(0))).await.unwrap_err();
     assert_eq!(error.kind(), StoreErrorKind::Unavailable);
     let row = mongo.rows().await.remove(0);
-    assert_eq!((row.status, row.attempts), (Status::Pending, 0));
+    assert_eq!((row.status, row.attempts, row.claims), (Status::Pending, 0, 1));
 }
 
 #[tokio::test]

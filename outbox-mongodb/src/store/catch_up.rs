@@ -47,7 +47,7 @@ pub(super) async fn step(db: &Db, step: &mut Step) -> Result<()> {
         next.rows = rows.checked_shr(conflicts).unwrap_or(0).max(1);
         match Box::pin(try_step(db, next)).await {
             Err(error) if error.kind() == StoreErrorKind::Conflict && started.elapsed() < PATIENCE => {
-                conflicts += 1
+                conflicts += 1;
             }
             made => {
                 *step = made?;
