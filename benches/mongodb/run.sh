@@ -7,6 +7,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 . scripts/programs.sh
 say() { printf '%s\n' "$*" >&2; }
+# shellcheck disable=SC1091 # older than the check, which leaves it out
 . scripts/servers/tools.sh
 . scripts/servers/mongodb.sh
 

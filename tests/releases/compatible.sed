@@ -11,3 +11,6 @@ s/^\(fn outbox_web::Console::\(new\|received\)(.*\)SeaOrmStore)/\1impl OutboxToo
 
 # Each `ActiveModelBehavior` has this trait, which only changes the compiler's message.
 s/^\(impl outbox_seaorm::Raise: Raise for A where A:\) sea_orm::ActiveModelBehavior/\1 IsActiveModel/
+
+# The doctor's report is the same for every store, so `outbox_core` defines it. `outbox_seaorm` exports each type.
+s/outbox_seaorm::\(Diagnosis\|DoctorOptions\|Finding\|Severity\|SkippedCheck\|Subject\)\b/outbox_core::\1/g
