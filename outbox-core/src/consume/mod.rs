@@ -97,6 +97,12 @@ pub trait Source: Send + 'static {
         async {}
     }
 
+    /// Whether the broker can say how many messages wait there. If not, the consumer doesn't call [`behind`](Self::behind), and
+    /// reports no number. Default: yes.
+    fn knows_backlog(&self) -> bool {
+        true
+    }
+
     /// The number of messages that the broker has for this subscription and that weren't received yet.
     ///
     /// # Errors

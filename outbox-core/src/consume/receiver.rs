@@ -185,7 +185,7 @@ impl<C: Source, S: InboundStore> Receiver<C, S> {
             let messages = received.unwrap_or_else(|_| Ok(Vec::new()))?;
             has_received |= !messages.is_empty();
             self.store_and_acknowledge(stop, &messages).await?;
-            if asked.elapsed() >= BEHIND_INTERVAL {
+            if self.source.knows_backlog() && asked.elapsed() >= BEHIND_INTERVAL {
                 let behind = or_stop(stop, self.source.behind()).await??;
                 let subscription = self.source.name();
                 self.observers.notify(&Observed::Behind { subscription, messages: behind });
