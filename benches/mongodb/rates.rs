@@ -1,4 +1,4 @@
-//! Saves and drains on one member, beside the bare requests.
+//! Compares saves and drains on one member with the same requests from the driver alone.
 
 use crate::{KEYS, Ordered, Result, Unordered, bare, members, text};
 use outbox_mongodb::{

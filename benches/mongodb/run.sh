@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # The benchmarks on MongoDB. They install the server like the tests, and start their own members on loopback.
 #
-#   benches/mongodb/run.sh rates [ROUNDS] [EVENTS]   saves and drains, beside the bare requests; memory at ten times the backlog
+#   benches/mongodb/run.sh rates [ROUNDS] [EVENTS]   compares saves and drains with the driver alone; memory at ten times the backlog
 #   benches/mongodb/run.sh failover [EVENTS]         three members, whose primary steps down and is killed
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."

@@ -87,7 +87,7 @@ impl Archive {
     ///
     /// # Errors
     ///
-    /// That of the function.
+    /// If the function fails.
     #[doc(hidden)]
     pub async fn store(&self, rows: Vec<ListedRow>) -> Result<bool, StoreError> {
         let (function, count, started) = (self.function.clone(), rows.len(), Instant::now());

@@ -1,6 +1,6 @@
 //! Creates the collections, and checks them and the server.
 
-use crate::db::{Db, NAMESPACE_EXISTS, Name, Result, Update, code_of, number};
+use crate::db::{Db, NAMESPACE_EXISTS, NAMESPACE_NOT_FOUND, Name, Result, Update, code_of, number};
 use mongodb::bson::{Bson, Document, doc};
 use outbox_core::{StoreError, StoreErrorKind, spi::delivery::Table};
 use std::time::Duration;
@@ -166,8 +166,6 @@ async fn has_format(db: &Db) -> Result<bool> {
 }
 
 async fn missing_index(db: &Db) -> Result<Option<String>> {
-    /// A collection that doesn't exist.
-    const NAMESPACE_NOT_FOUND: i32 = 26;
     for (name, indexes) in collections() {
         let collection = db.database().collection::<Document>(&db.name(name));
         let found = match db.send(|_| async move { collection.list_index_names().await }).await {

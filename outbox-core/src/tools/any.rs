@@ -57,7 +57,7 @@ macro_rules! argument {
 /// Declares a trait with the same methods that can be `dyn`, and implements the listed traits through it.
 macro_rules! forward {
     ($($trait:ident { $(fn $name:ident($($argument:ident: $type:tt),*) -> $output:ty;)* } and { $($other:item)* })*) => {
-        // In a module of its own, its methods don't collide with those of the same names.
+        // The new trait has a module of its own, so that its methods don't collide with those of the listed traits.
         #[allow(clippy::elidable_lifetime_names, clippy::needless_lifetimes)] // Some methods have no other reference.
         mod erased {
             use super::*;

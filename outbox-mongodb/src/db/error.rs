@@ -8,6 +8,7 @@ use mongodb::{
 use outbox_core::{StoreError, StoreErrorKind};
 use std::error::Error as _;
 
+pub(crate) const NAMESPACE_NOT_FOUND: i32 = 26;
 pub(crate) const NAMESPACE_EXISTS: i32 = 48;
 pub(crate) const TIME_LIMIT: i32 = 50;
 pub(crate) const NO_SUCH_TRANSACTION: i32 = 251;

@@ -9,8 +9,8 @@ mod transaction;
 mod write;
 
 pub(crate) use error::{
-    DUPLICATE_KEY, NAMESPACE_EXISTS, NO_SUCH_TRANSACTION, TIME_LIMIT, can_repeat, code_of, is_transient,
-    store_error,
+    DUPLICATE_KEY, NAMESPACE_EXISTS, NAMESPACE_NOT_FOUND, NO_SUCH_TRANSACTION, TIME_LIMIT, can_repeat,
+    code_of, is_transient, store_error,
 };
 pub(crate) use query::Query;
 pub(crate) use transaction::{CommitError, pause_after_conflict};

@@ -202,7 +202,7 @@ pub(crate) fn touched(rows: impl IntoIterator<Item = RowId>) -> Update {
         .by_id()
 }
 
-/// The change that dispatches claimed rows without reading them. Without a time, it takes that of the server.
+/// The update that marks claimed rows as dispatched. It needs nothing from the rows. Without a time, it uses the server's clock.
 pub(crate) fn dispatched(now: Option<Time>) -> Document {
     let gone = doc! { "lease": true, "queue": true, "live_key": true, "error": true, "failing_since": true };
     let status = Status::Dispatched.as_str();

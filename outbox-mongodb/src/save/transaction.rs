@@ -110,7 +110,7 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// That of the request; [`SaveError::Ended`]; [`SaveError::Over`].
+    /// The error of the request, or [`SaveError::Ended`] or [`SaveError::Over`] if the transaction can no longer be used.
     pub async fn with_session<T>(
         &self,
         request: impl AsyncFnOnce(&mut ClientSession) -> mongodb::error::Result<T>,

@@ -101,15 +101,7 @@ impl Finding {
 
     /// For stores. Creates a finding of severity warning.
     pub fn warning(code: &'static str, what: String, why: &'static str, fix: String) -> Self {
-        Self {
-            severity: Severity::Warning,
-            code,
-            what,
-            why,
-            subject: Subject::default(),
-            mend: fix.clone(),
-            fix,
-        }
+        Self { severity: Severity::Warning, ..Self::error(code, what, why, fix) }
     }
 
     /// For stores. Adds what it is about.
