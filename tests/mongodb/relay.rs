@@ -112,18 +112,19 @@ async fn a_handler_ends_on_the_newest_event_although_it_catches_up_while_events_
     mongo.drop().await;
 }
 
-/// Another process stores the event, so only the change stream can wake the relay before its next poll.
+/// Another process stores the event, so only the change stream can wake the relay before its next poll. The backlog closes the
+/// stream for a while.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_stream_wakes_the_relay() {
     let mongo = Mongo::new().await;
     let hour = Duration::from_hours(1);
-    let config = RelayConfig { poll_min: hour, poll_max: hour, ..RelayConfig::default() };
-    save(&mongo.store, &[placed(1)]).await.unwrap();
+    let config = RelayConfig { poll_min: hour, poll_max: hour, batch_size: 500, ..RelayConfig::default() };
+    save(&mongo.store, &(1..=500).map(placed).collect::<Vec<_>>()).await.unwrap();
     let relay = mongo.relay_with(
         Router::builder().on("tests.none", async |_: OrderPlaced| Ok::<_, HandlerError>(())),
         config,
     );
-    for rows in 2..5 {
+    for rows in 501..504 {
         mongo.until_drained().await;
         outbox_at(&crate::tools::url(&mongo), &["process-again", "1", "--reason", "test", "--yes"])
             .await

@@ -15,7 +15,9 @@ use std::collections::BTreeMap;
 /// How much of a row is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fields {
-    /// What a claim needs to choose rows.
+    /// What a claim needs to choose among free rows without an ordering key.
+    Turn,
+    /// The status, the counters and the lease.
     State,
     WithoutPayload,
     All,
@@ -24,6 +26,7 @@ pub(crate) enum Fields {
 impl Fields {
     pub(crate) fn stage(self) -> Option<Document> {
         let fields = match self {
+            Self::Turn => doc! { "event_type": 1, "event_version": 1, "turn_at": 1, "bytes": 1 },
             Self::State => doc! {
                 "event_type": 1, "event_version": 1, "ordering_key": 1, "status": 1, "attempts": 1, "claims": 1, "crashes": 1,
                 "replay": 1, "available_at": 1, "turn_at": 1, "lease": 1, "finished_at": 1, "bytes": 1,
@@ -67,7 +70,7 @@ pub(crate) async fn of_messages(db: &Db, table: Table, messages: Vec<MessageId>)
     Ok(rows)
 }
 
-/// All rows of those of the messages that can have replays.
+/// For each of these rows that is a replay or is dead, all rows with its message id.
 pub(crate) async fn copies_of(db: &Db, table: Table, rows: &[Stored]) -> Result<Vec<Stored>> {
     let replayed = rows.iter().filter(|Stored { row, .. }| row.replay > 0 || row.status == Status::Dead);
     of_messages(db, table, replayed.map(|stored| stored.row.envelope.message_id).collect()).await

@@ -114,7 +114,7 @@ impl MongoStore {
     ///
     /// # Errors
     ///
-    /// That of the function, or a [`SaveError`]. Nothing is stored then, unless [`SaveError::is_unknown`].
+    /// The error of the function, or a [`SaveError`]. Nothing is stored then, unless [`SaveError::is_unknown`].
     ///
     /// # Cancel safety
     ///
@@ -162,7 +162,10 @@ impl OutboxStore for MongoStore {
 
     async fn claim(&self, request: &ClaimRequest<'_>) -> Result<Claimed> {
         let claim = claim::Claim::new(&self.db, &self.shared.claims, request).await?;
-        claim.run(Box::pin(claim::unordered(&claim))).await
+        claim
+            .run(Box::pin(claim::unordered(&claim)))
+            .await
+            .inspect(|claimed| self.shared.watcher.note(claimed))
     }
 
     fn claims_at_once(&self) -> bool {
@@ -171,7 +174,8 @@ impl OutboxStore for MongoStore {
 
     async fn claim_ordered(&self, request: &ClaimRequest<'_>, recovery: Recovery) -> Result<Claimed> {
         let claim = claim::Claim::new(&self.db, &self.shared.claims, request).await?;
-        claim.run(Box::pin(claim::ordered(&claim, recovery))).await
+        let claimed = claim.run(Box::pin(claim::ordered(&claim, recovery))).await;
+        claimed.inspect(|claimed| self.shared.watcher.note(claimed))
     }
 
     async fn recover(&self, request: &ClaimRequest<'_>, recovery: Recovery) -> Result<Claimed> {

@@ -29,7 +29,7 @@ use outbox_core::{
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, PoisonError},
+    sync::{Mutex, PoisonError, Weak},
     time::Duration,
 };
 
@@ -43,8 +43,9 @@ const WRITE_LIMIT: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(super) struct Memory {
     avoided: Avoided,
-    /// A relay makes several unordered claims at once. They would all choose the same rows.
-    choosing: tokio::sync::Mutex<()>,
+    /// A relay makes several unordered claims at once. They choose one after the other, and each leaves out the rows that
+    /// the others are still taking.
+    being_taken: tokio::sync::Mutex<Vec<Weak<[RowId]>>>,
     /// Where the last search for hidden ordering keys ended.
     searched_key: Mutex<String>,
 }
@@ -103,6 +104,7 @@ impl<'a> Claim<'a> {
         is_ordered: bool,
         filter: &Document,
         limit: usize,
+        fields: Fields,
     ) -> Result<Vec<Stored>> {
         let mut rows = Vec::new();
         for events in events.chunks(QUEUES) {
@@ -111,7 +113,7 @@ impl<'a> Claim<'a> {
             all.extend(filter.clone());
             all.extend(self.memory.avoided.filter());
             let query = self.db.query(Name::Rows(self.table), all).index(index::QUEUE);
-            rows.extend(read(query.sort(doc! { "turn_at": 1, "_id": 1 }).limit(limit), Fields::State).await?);
+            rows.extend(read(query.sort(doc! { "turn_at": 1, "_id": 1 }).limit(limit), fields).await?);
         }
         rows.sort_by_key(|stored| (stored.row.turn_at, stored.id()));
         rows.truncate(limit);

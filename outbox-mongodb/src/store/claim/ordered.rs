@@ -79,7 +79,7 @@ pub(in crate::store) async fn ordered(claim: &Claim<'_>, recovery: Recovery) -> 
 async fn read_queue(claim: &Claim<'_>, window: usize, held: &BTreeSet<String>) -> Result<Look> {
     let now = claim.now;
     let free = doc! { "lease.until": { "$not": { "$gt": date(now) } }, "ordering_key": { "$nin": Vec::from_iter(held) } };
-    let mut rows = claim.oldest(claim.request.routes, true, &free, window).await?;
+    let mut rows = claim.oldest(claim.request.routes, true, &free, window, Fields::State).await?;
     let is_full = rows.len() >= window;
     add_renewals(claim.db, claim.table, &mut rows, Some(now)).await?;
     rows.retain(|stored| stored.row.lease.is_none() || is_expired(&stored.row, now));

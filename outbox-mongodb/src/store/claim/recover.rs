@@ -51,7 +51,7 @@ async fn lost(claim: &Claim<'_>) -> Result<Vec<Stored>> {
     let mut rows = Vec::new();
     for (events, mut filter) in ranges {
         filter.insert("$or", vec![doc! { "lease.until": { "$lte": date(claim.now) } }, suspect.clone()]);
-        rows.extend(claim.oldest(&events, false, &filter, MAX_WINDOW).await?);
+        rows.extend(claim.oldest(&events, false, &filter, MAX_WINDOW, Fields::State).await?);
     }
     add_renewals(claim.db, claim.table, &mut rows, Some(claim.now)).await?;
     rows.retain(|stored| stored.row.lease.is_none() || is_expired(&stored.row, claim.now));

@@ -3,14 +3,17 @@
 use super::Claim;
 use crate::{
     db::Result,
-    rows::{Fields, Stored},
+    rows::{Fields, Stored, ids},
 };
 use mongodb::bson::{Document, doc};
 use outbox_core::{
-    EventName,
+    EventName, RowId,
     spi::{Claimed, MAX_LOOKS},
 };
-use std::collections::HashMap;
+use std::{
+    collections::HashMap,
+    sync::{Arc, Weak},
+};
 
 /// Rows that no relay has, and that weren't running in a crash.
 pub(super) fn free() -> Document {
@@ -21,13 +24,12 @@ pub(in crate::store) async fn unordered(claim: &Claim<'_>) -> Result<Claimed> {
     let mut result = Claimed::default();
     // It looks again if other relays have won all rows.
     for _ in 0..MAX_LOOKS {
-        let alone = claim.memory.choosing.lock().await;
-        let chosen = choose(claim).await?;
+        let (chosen, taking) = choose_beside_others(claim).await?;
         let Some(first) = chosen.first() else { break };
         result.oldest = result.oldest.or(Some(first.row.turn_at));
         let chosen: Vec<_> = chosen.iter().collect();
         claim.take(&chosen).await?;
-        drop(alone);
+        drop(taking);
         let mut won = claim.won(&chosen, Fields::All).await?;
         if !won.is_empty() {
             won.sort_by_key(|stored| (stored.row.turn_at, stored.id()));
@@ -37,13 +39,28 @@ pub(in crate::store) async fn unordered(claim: &Claim<'_>) -> Result<Claimed> {
     Ok(result)
 }
 
+/// Other claims of this relay leave the rows out for as long as their ids are kept.
+async fn choose_beside_others(claim: &Claim<'_>) -> Result<(Vec<Stored>, Arc<[RowId]>)> {
+    let mut being_taken = claim.memory.being_taken.lock().await;
+    being_taken.retain(|rows| rows.strong_count() > 0);
+    let (others, mut filter) =
+        (being_taken.iter().filter_map(Weak::upgrade).flat_map(|rows| rows.to_vec()), free());
+    if !being_taken.is_empty() {
+        filter.insert("$nor", vec![doc! { "_id": { "$in": ids(others) } }]);
+    }
+    let chosen = choose(claim, &filter).await?;
+    let taking = chosen.iter().map(Stored::id).collect();
+    being_taken.push(Arc::downgrade(&taking));
+    Ok((chosen, taking))
+}
+
 /// Takes the share of each event, beginning with the one whose first row is the oldest.
-async fn choose(claim: &Claim<'_>) -> Result<Vec<Stored>> {
+async fn choose(claim: &Claim<'_>, filter: &Document) -> Result<Vec<Stored>> {
     let (limit, share) = (claim.request.limit as usize, claim.request.event_limit as usize);
     let (mut events, mut chosen) = (claim.request.routes.to_vec(), Vec::new());
     while chosen.len() < limit && !events.is_empty() {
-        let room = limit - chosen.len();
-        let mut found = claim.oldest(&events, false, &free(), room).await?;
+        let room = (limit - chosen.len()).min(share.saturating_mul(events.len())).max(1);
+        let mut found = claim.oldest(&events, false, filter, room, Fields::Turn).await?;
         if found.len() < room {
             chosen.extend(within_shares(found, share));
             break;
@@ -51,7 +68,7 @@ async fn choose(claim: &Claim<'_>) -> Result<Vec<Stored>> {
         let (event, wanted) = (found[0].row.envelope.event_name(), room.min(share));
         found.retain(|stored| stored.row.envelope.event_name() == event);
         if found.len() < wanted {
-            found = claim.oldest(std::slice::from_ref(&event), false, &free(), wanted).await?;
+            found = claim.oldest(std::slice::from_ref(&event), false, filter, wanted, Fields::Turn).await?;
         }
         chosen.extend(found.into_iter().take(wanted));
         events.retain(|other| *other != event);
