@@ -28,6 +28,7 @@
 #   OUTBOX_TEST_NATS_URL         nats://host:port, with JetStream
 #   OUTBOX_TEST_RABBITMQ_URL     amqp://user:password@host:port
 #   OUTBOX_TEST_KAFKA_URL        host:port
+#   OUTBOX_TEST_ARTEMIS_URL      amqp://user:password@host:port, of a server that creates no queue by itself
 #   OUTBOX_TEST_ELASTICMQ_URL    http://127.0.0.1:port of this emulator of SQS
 #   OUTBOX_TEST_MOTO_URL         the same for the emulator of SNS and EventBridge
 #   OUTBOX_TEST_MONGODB_URL      mongodb://host:port, of a replica set
@@ -44,7 +45,7 @@
 set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-known=(postgres pgbouncer mysql nats rabbitmq kafka elasticmq moto mongodb chromium)
+known=(postgres pgbouncer mysql nats rabbitmq kafka artemis elasticmq moto mongodb chromium)
 read -ra servers <<<"${OUTBOX_TEST_SERVERS:-${known[*]}}"
 
 temporary=    # the directory of the private servers

@@ -4,7 +4,8 @@
 #   scripts/test.sh             all tests
 #   scripts/test.sh quick       for daily work: unit tests, 300 seeds, and the fast tests on SQLite and PostgreSQL
 #   scripts/test.sh databases   saves, relays, stores and commands on all databases, with kills and failovers
-#   scripts/test.sh brokers     Kafka, NATS, RabbitMQ, AWS, Debezium and webhooks
+#   scripts/test.sh brokers     Kafka, NATS, RabbitMQ, AMQP 1.0, AWS, Debezium and webhooks
+#   scripts/test.sh service-bus the scenarios for Azure Service Bus, on OUTBOX_TEST_SERVICE_BUS or on a stand-in
 #   scripts/test.sh mongodb     the store on MongoDB
 #   scripts/test.sh browser     the console
 #   scripts/test.sh upgrade     the data of each release, and its relay beside the current one
@@ -22,7 +23,7 @@ area=all
 if [[ ${1:--} != -* ]]; then area=$1 && shift; fi
 
 # All areas give the dependencies the features of the whole workspace, so that each is built once.
-packages=(--workspace --exclude outbox-benches) targets=() profile=default
+packages=(--workspace --exclude outbox-benches) targets=() only=() profile=default
 case $area in
   all) servers='' targets=(--tests) ;;
   quick)
@@ -31,7 +32,9 @@ case $area in
     packages=(--package=outbox-{seaorm-core,seaorm,derive,contracts,web,cli,simulation,tests,broker-tests,mongodb-tests,release-tests})
     ;;
   databases) servers='postgres pgbouncer mysql' targets=(--test it --test log) ;;
-  brokers) servers='postgres mysql nats rabbitmq kafka elasticmq moto' targets=(--test brokers) ;;
+  brokers) servers='postgres mysql nats rabbitmq kafka artemis elasticmq moto' targets=(--test brokers) ;;
+  # They share the queues of a namespace. They need no server, but an empty list would start all.
+  service-bus) servers=nats targets=(--test brokers) only=(--test-threads=1 service_bus::scenarios) ;;
   mongodb) servers=mongodb targets=(--test mongodb --test log) ;;
   browser) servers='postgres mysql chromium' targets=(--test browser) ;;
   upgrade) servers='postgres mysql' targets=(--test upgrade) ;;
@@ -55,7 +58,7 @@ run() {
   if [ "$area/$#" = all/0 ]; then
     beside timed 'Examples in the docs' cargo test --doc --no-fail-fast --quiet --locked "${packages[@]}"
   fi
-  timed 'Test run' cargo nextest run --profile "$profile" "${selection[@]}" "$@" || code=$?
+  timed 'Test run' cargo nextest run --profile "$profile" "${selection[@]}" ${only[@]+"${only[@]}"} "$@" || code=$?
   join_beside || code=$?
   return "$code"
 }

@@ -87,7 +87,7 @@ if "${name}_is_installed"; then
   fi
   case $name in
     # As in a crash.
-    nats | debezium | mongodb) signal=KILL ;;
+    nats | artemis | debezium | mongodb) signal=KILL ;;
     # Doesn't wait for its clients.
     postgres) signal=QUIT ;;
     # After a crash, Kafka waits until its own session expires, and RabbitMQ can lose a queue that is only seconds old.

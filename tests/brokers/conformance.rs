@@ -1,4 +1,5 @@
 use super::brokers::{
+    amqp::AmqpBroker,
     aws::{BusBroker, SnsBroker, SqsBroker},
     kafka::KafkaBroker,
     nats::NatsBroker,
@@ -15,6 +16,7 @@ macro_rules! for_each_broker {
     ($($suite:ident :: $name:ident $([$($module:ident $broker:ident),+])?),+ $(,)?) => { $(
         mod $name {
             $($(for_each_broker!(@one $suite, $name, $module, $broker);)+)?
+            for_each_broker!(@one $suite, $name, amqp, AmqpBroker);
             for_each_broker!(@one $suite, $name, sqs, SqsBroker);
             for_each_broker!(@one $suite, $name, kafka, KafkaBroker);
             for_each_broker!(@one $suite, $name, nats, NatsBroker);

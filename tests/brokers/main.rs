@@ -1,5 +1,6 @@
 //! Publishing to real message brokers and webhooks, and receiving from the brokers.
 
+mod amqp;
 mod aws;
 mod aws_checks;
 mod brokers;
@@ -15,4 +16,5 @@ mod passwords;
 mod rabbitmq;
 mod restart;
 mod runs;
+mod service_bus;
 mod webhooks;

@@ -1,5 +1,6 @@
 //! No client shows a password of a URL, however malformed that is.
 
+use outbox_amqp::Amqp;
 use outbox_core::publish::Publisher;
 use outbox_kafka::Kafka;
 use outbox_nats::Nats;
@@ -25,6 +26,12 @@ async fn the_clients_of_brokers_show_no_password() {
     }
     for url in urls("amqp") {
         assert_client_hides(&url, RabbitMq::new(&url)).await;
+        assert_client_hides(&url, Amqp::artemis(&url)).await;
+        assert_client_hides(&url, Amqp::rabbitmq(&url)).await;
+        assert_hidden(&format!(
+            "{:?}",
+            Amqp::service_bus(&format!("Endpoint={url};SharedAccessKeyName=a;SharedAccessKey=hunter"))
+        ));
     }
     for url in [urls("SASL_SSL"), urls("kafka"), vec!["ann:hunter@127.0.0.1:1".to_owned()]].concat() {
         assert_hidden(&format!("{:?}", Kafka::new(&url).unwrap_err()));

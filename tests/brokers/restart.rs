@@ -1,4 +1,4 @@
-use super::brokers::{kafka::KafkaBroker, nats::NatsBroker, rabbitmq::RabbitMqBroker};
+use super::brokers::{amqp::AmqpBroker, kafka::KafkaBroker, nats::NatsBroker, rabbitmq::RabbitMqBroker};
 use outbox_core::{
     OutboxEvent,
     consume::{Positions, Source},
@@ -68,4 +68,10 @@ async fn a_restart_of_rabbitmq_loses_and_reorders_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restart_of_kafka_loses_and_reorders_nothing() {
     a_restart_loses_and_reorders_nothing::<KafkaBroker>("kafka").await;
+}
+
+/// Artemis is killed. `OUTBOX_TEST_BACKLOG=20000` makes the backlog larger.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_kill_of_artemis_loses_and_reorders_nothing() {
+    a_restart_loses_and_reorders_nothing::<AmqpBroker>("artemis").await;
 }

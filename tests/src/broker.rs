@@ -14,6 +14,9 @@ pub trait Broker: Send + Sync {
     /// Its name in the scripts.
     const NAME: &str;
 
+    /// The program in `tests/foreign` that has another client for it.
+    const CLIENT: &str = "client.py";
+
     /// The variable with the URL of the server.
     const VARIABLE: &str;
 

@@ -20,11 +20,21 @@ static PYTHON: LazyLock<String> = LazyLock::new(|| {
     String::from_utf8(output.stdout).unwrap().trim_end().to_owned()
 });
 
-async fn run<B: Broker>(url: &str, destination: &str, request: Value) -> Vec<Value> {
+/// The command for a program in `tests/foreign`, with pipes for its input and output.
+pub fn python(program: &str) -> tokio::process::Command {
     let mut command = tokio::process::Command::new(&*PYTHON);
-    command.args([concat!(env!("CARGO_MANIFEST_DIR"), "/foreign/client.py"), B::NAME, url, destination]);
-    let mut child =
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    command.arg("-B").arg(format!("{}/foreign/{program}", env!("CARGO_MANIFEST_DIR")));
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+    command
+}
+
+async fn run<B: Broker>(url: &str, destination: &str, request: Value) -> Vec<Value> {
+    answer(python(B::CLIENT).args([B::NAME, url, destination]), request).await
+}
+
+/// Runs a program that reads a request, and prints a list.
+pub async fn answer(command: &mut tokio::process::Command, request: Value) -> Vec<Value> {
+    let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
     child.stdin.take().unwrap().write_all(request.to_string().as_bytes()).await.unwrap();
     let output = child.wait_with_output().await.unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

@@ -41,7 +41,7 @@ pub struct OwnServer {
 }
 
 impl OwnServer {
-    /// Starts a server by the name of its script: `nats`, `rabbitmq`, `kafka` or `postgres`.
+    /// Starts a server by the name of its script: `nats`, `rabbitmq`, `kafka`, `artemis` or `postgres`.
     pub fn start(name: &'static str) -> Self {
         Self::start_with(name, Vec::new())
     }

@@ -1,5 +1,6 @@
 //! The brokers of the tests.
 
+pub(super) mod amqp;
 pub(super) mod aws;
 pub(super) mod kafka;
 pub(super) mod nats;

@@ -55,8 +55,8 @@ fn no_library_enables_a_feature_that_is_the_choice_of_the_application() {
         "mock",
     ];
     for (package, dependency) in dependencies().into_iter().filter(|(package, _)| package != "outbox-cli") {
-        // Webhooks need HTTPS. The features of rustls change no client that chooses its own provider.
-        if package == "outbox-webhooks" && dependency["name"] == "rustls" {
+        // Webhooks and Service Bus need TLS. The features of rustls change no client that chooses its own provider.
+        if ["outbox-amqp", "outbox-webhooks"].contains(&&*package) && dependency["name"] == "rustls" {
             continue;
         }
         // The feature `tls` of this crate asks for it.

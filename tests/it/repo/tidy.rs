@@ -8,7 +8,8 @@ mod words;
 use std::{collections::BTreeSet, fs, path::Path};
 
 /// The crates that are published.
-const PUBLISHED: [&str; 14] = [
+const PUBLISHED: [&str; 15] = [
+    "brokers/outbox-amqp",
     "brokers/outbox-aws",
     "brokers/outbox-kafka",
     "brokers/outbox-nats",

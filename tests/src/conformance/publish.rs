@@ -128,7 +128,7 @@ pub async fn events_of_a_key_stay_in_order_through_outages<B: Broker>(broker: &B
 }
 
 /// Publishes events of several keys with two relays and a backlog, through some outages. `outage` begins one, or ends it if
-/// its argument is true. Returns the events.
+/// its argument is true. Returns the events. `OUTBOX_TEST_BACKLOG` sets their number for each outage.
 pub async fn publish_through_outages<B: Broker>(
     url: &str,
     destination: &str,
@@ -136,17 +136,19 @@ pub async fn publish_through_outages<B: Broker>(
     mut outage: impl AsyncFnMut(bool),
 ) -> Vec<Envelope> {
     let store = MemoryStore::default();
-    let events: Vec<_> = (0..outages * 200).map(|number| numbered(number, number % 4)).collect();
+    let backlog: u32 = std::env::var("OUTBOX_TEST_BACKLOG").map_or(200, |events| events.parse().unwrap());
+    let size = backlog as usize;
+    let events: Vec<_> = (0..outages * backlog).map(|number| numbered(number, number % 4)).collect();
     let relays = [1, 2].map(|_| {
         let router = router(B::publisher(url), destination);
         Running::start(Relay::new(store.clone(), router).with_config(fast()))
     });
     let dispatched = || store.rows().iter().filter(|row| row.status == Status::Dispatched).count();
-    for (round, events) in events.chunks(200).enumerate() {
-        store.append_envelopes(&events[..100]).unwrap();
-        until("some are published", || async { dispatched() >= round * 200 + 20 }).await;
+    for (round, events) in events.chunks(size).enumerate() {
+        store.append_envelopes(&events[..size / 2]).unwrap();
+        until("some are published", || async { dispatched() >= round * size + size / 10 }).await;
         outage(false).await;
-        store.append_envelopes(&events[100..]).unwrap();
+        store.append_envelopes(&events[size / 2..]).unwrap();
         until("the relays have noticed it", || async {
             store.rows().iter().any(|row| row.status == Status::Pending && row.last_error.is_some())
         })

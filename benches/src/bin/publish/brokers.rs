@@ -1,6 +1,13 @@
 //! The brokers with their clients. All messages go to the destination `bench`.
 
 use async_nats::jetstream::{self, stream};
+use fe2o3_amqp::{
+    Sender, Session,
+    connection::ConnectionHandle,
+    sasl_profile::SaslProfile,
+    session::SessionHandle,
+    types::messaging::{ApplicationProperties, Header, Message},
+};
 use lapin::{
     BasicProperties, Channel, Connection, ConnectionProperties,
     options::{BasicPublishOptions, ConfirmSelectOptions, QueuePurgeOptions},
@@ -14,6 +21,7 @@ use rdkafka::{
     producer::{FutureProducer, FutureRecord},
 };
 use std::future::Future;
+use tokio::{net::TcpStream, sync::Mutex};
 
 /// A broker with its client.
 pub(crate) trait Broker: Sized {
@@ -134,5 +142,57 @@ impl Broker for Kafka {
         async {
             sent.await.expect("an answer").expect("a confirmation");
         }
+    }
+}
+
+pub(crate) struct Artemis {
+    sender: Mutex<Sender>,
+    management: Mutex<Sender>,
+    _session: SessionHandle<()>,
+    _connection: ConnectionHandle<()>,
+    publisher: outbox_amqp::Amqp,
+}
+
+impl Broker for Artemis {
+    type Publisher = outbox_amqp::Amqp;
+
+    async fn connect(url: &str) -> Self {
+        // The client's own socket would hold small packets back.
+        let address = url.rsplit(['@', '/']).next().expect("a host and a port");
+        let socket = TcpStream::connect(address).await.expect("a server");
+        socket.set_nodelay(true).expect("a socket");
+        let login = SaslProfile::try_from(&url::Url::parse(url).expect("an address")).expect("a login");
+        let client = fe2o3_amqp::Connection::builder().container_id("bench").sasl_profile(login);
+        let mut connection = Box::pin(client.open_with_stream(socket)).await.expect("a connection");
+        let mut session = Session::begin(&mut connection).await.expect("a session");
+        let sender = Sender::attach(&mut session, "bench", "bench").await.expect("the queue `bench`");
+        let management =
+            Sender::attach(&mut session, "management", "activemq.management").await.expect("a right");
+        let publisher = connected(outbox_amqp::Amqp::artemis(url).expect("an address")).await;
+        Self {
+            sender: sender.into(),
+            management: management.into(),
+            _session: session,
+            _connection: connection,
+            publisher,
+        }
+    }
+
+    fn publisher(&self) -> Self::Publisher {
+        self.publisher.clone()
+    }
+
+    async fn reset(&self) {
+        let request = ApplicationProperties::builder().insert("_AMQ_ResourceName", "queue.bench");
+        let request = request.insert("_AMQ_OperationName", "removeAllMessages").build();
+        let request = Message::builder().application_properties(request).value("[]").build();
+        assert!(self.management.lock().await.send(request).await.expect("an answer").is_accepted());
+    }
+
+    async fn send(&self, payload: &str) -> impl Future<Output = ()> + 'static {
+        let durable = Header { durable: true, ..Header::default() };
+        let message = Message::builder().header(durable).data(payload.as_bytes().to_vec()).build();
+        let sent = self.sender.lock().await.send_batchable(message).await.expect("a connection");
+        async { assert!(sent.await.expect("a confirmation").is_accepted()) }
     }
 }

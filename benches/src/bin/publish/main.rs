@@ -5,8 +5,8 @@
 //! With `outage` behind the URLs, the broker is away for five minutes while 100,000 events wait. This doesn't work with
 //! Kafka, whose clients connect to the address that the server names.
 //!
-//! The URL of the broker begins with `nats://`, `amqp://` or `kafka://`. The program empties the outbox of the database,
-//! and the destination `bench` of the broker.
+//! The URL of the broker begins with `nats://`, `amqp://` for RabbitMQ, `artemis://` or `kafka://`. The program empties the
+//! outbox of the database, and the destination `bench` of the broker.
 
 // This program prints its results.
 #![allow(clippy::print_stdout)]
@@ -14,7 +14,7 @@
 mod brokers;
 mod outage;
 
-use brokers::{Broker, Kafka, Nats, RabbitMq};
+use brokers::{Artemis, Broker, Kafka, Nats, RabbitMq};
 use outbox_benches::{Backlog, connect, drain, drain_to, fill, raw::rate};
 use outbox_core::{
     Router,
@@ -111,7 +111,10 @@ async fn main() {
     match url.split_once("://") {
         Some(("nats", _)) => compare::<Nats>(database, url, rows, rounds).await,
         Some(("amqp", _)) => compare::<RabbitMq>(database, url, rows, rounds).await,
+        Some(("artemis", rest)) => {
+            compare::<Artemis>(database, &format!("amqp://{rest}"), rows, rounds).await
+        }
         Some(("kafka", brokers)) => compare::<Kafka>(database, brokers, rows, rounds).await,
-        _ => panic!("the URL of the broker must begin with nats://, amqp:// or kafka://"),
+        _ => panic!("the URL of the broker must begin with nats://, amqp://, artemis:// or kafka://"),
     }
 }

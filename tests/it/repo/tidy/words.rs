@@ -82,7 +82,10 @@ fn each_concept_has_one_name() {
             for part in declared(line).map(parts).unwrap_or_default() {
                 // A catch-up is stored as a job.
                 let is_catch_up = path.ends_with("/store/job.rs") || path.ends_with("/store/catch_up.rs");
-                if let Some(ours) = words.get(part.as_str()).filter(|_| !(is_catch_up && part == "job")) {
+                // Service Bus is the name of a product.
+                let is_exempt =
+                    (is_catch_up && part == "job") || (path.contains("/outbox-amqp/") && part == "bus");
+                if let Some(ours) = words.get(part.as_str()).filter(|_| !is_exempt) {
                     found.push(format!("{path}:{number}: use {ours:?} instead of {part:?}"));
                 }
             }
@@ -102,6 +105,8 @@ fn the_application_clock_is_read_in_few_places() {
     assert_eq!(
         found,
         [
+            // When a token expires.
+            "brokers/outbox-amqp/src/service_bus/credential.rs",
             // The times of an attempt and of a signature, and the age of a request.
             "brokers/outbox-webhooks/src/attempt.rs",
             "brokers/outbox-webhooks/src/client.rs",

@@ -1,0 +1,246 @@
+//! Where a broker is, how to log in, and how it names its queues and topics.
+
+use crate::{
+    fault::{self, Fault, Kind},
+    service_bus::{ConnectionString, Credential, is_entity},
+};
+use fe2o3_amqp::{
+    sasl_profile::SaslProfile,
+    types::{
+        messaging::{Source, Target},
+        primitives::Symbol,
+    },
+};
+use outbox_core::{
+    publish::PublishError,
+    spi::{HIDDEN_ADDRESS, without_login},
+};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use std::{
+    fmt,
+    sync::{Arc, atomic::AtomicUsize},
+};
+use url::Url;
+
+const PORT: u16 = 5672;
+const TLS_PORT: u16 = 5671;
+
+/// RabbitMQ allows no longer name, and Service Bus little more.
+const MAX_NAME_BYTES: usize = 255;
+
+/// What RabbitMQ wants percent-encoded in a name.
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Product {
+    ServiceBus,
+    Artemis,
+    RabbitMq,
+}
+
+impl fmt::Display for Product {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::ServiceBus => "Service Bus",
+            Self::Artemis => "Artemis",
+            Self::RabbitMq => "RabbitMQ",
+        })
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct Broker {
+    pub(crate) product: Product,
+    pub(crate) addresses: Vec<Address>,
+    /// The address that is tried first.
+    pub(crate) preferred: Arc<AtomicUsize>,
+    /// More trusted authorities, as PEM.
+    pub(crate) authorities: Option<String>,
+    /// Only Service Bus has one. Its links need tokens.
+    pub(crate) credential: Option<Credential>,
+    /// The only queue or topic for which the connection string is valid.
+    pub(crate) entity: Option<String>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Address {
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    pub(crate) is_encrypted: bool,
+    pub(crate) login: SaslProfile,
+    /// The host that the connection asks for. RabbitMQ reads its virtual host from it.
+    pub(crate) virtual_host: String,
+    /// What messages show of it.
+    pub(crate) shown: String,
+}
+
+/// A queue, a topic or a subscription.
+#[derive(Clone, Debug)]
+pub(crate) struct Node {
+    /// Its name in messages and tokens.
+    pub(crate) name: String,
+    address: String,
+    /// Artemis refuses a link if the node isn't of this kind.
+    capability: Option<&'static str>,
+}
+
+impl Node {
+    pub(crate) fn target(&self) -> Target {
+        Target { address: Some(self.address.clone()), capabilities: self.capabilities(), ..Target::default() }
+    }
+
+    pub(crate) fn source(&self) -> Source {
+        Source { address: Some(self.address.clone()), capabilities: self.capabilities(), ..Source::default() }
+    }
+
+    fn capabilities<T: From<Vec<Symbol>>>(&self) -> Option<T> {
+        self.capability.map(|capability| vec![Symbol::from(capability)].into())
+    }
+}
+
+impl Broker {
+    pub(crate) fn at(product: Product, list: &str) -> Result<Self, PublishError> {
+        // A password can contain a comma, so only one before a scheme begins an address.
+        let commas = list.match_indices(',').map(|(at, _)| at);
+        let begins_address =
+            |at: &usize| ["amqp://", "amqps://"].iter().any(|s| list[at + 1..].trim_start().starts_with(s));
+        let (mut addresses, mut start) = (Vec::new(), 0);
+        for end in commas.filter(begins_address).chain([list.len()]) {
+            addresses.push(parse(product, list[start..end].trim()).ok_or_else(|| {
+                PublishError::rejected(format!(
+                    "the address of {product} is invalid; write it like amqp://user:password@127.0.0.1:5672, without parameters, and percent-encode its password"
+                ))
+            })?);
+            start = end + 1;
+        }
+        if addresses.len() > 1
+            && addresses.iter().any(|address| matches!(address.login, SaslProfile::Anonymous))
+        {
+            // The comma may have been in a password, whose beginning is now a host and a port.
+            addresses.iter_mut().for_each(|address| HIDDEN_ADDRESS.clone_into(&mut address.shown));
+        }
+        Ok(Self {
+            product,
+            addresses,
+            preferred: Arc::default(),
+            authorities: None,
+            credential: None,
+            entity: None,
+        })
+    }
+
+    pub(crate) fn service_bus(text: &str, credential: Option<Credential>) -> Result<Self, PublishError> {
+        let ConnectionString { host, port, is_emulator, entity, credential } =
+            ConnectionString::parse(text, credential).map_err(|problem| {
+                PublishError::rejected(format!("the connection string of Service Bus is invalid: {problem}"))
+            })?;
+        let port = port.unwrap_or(if is_emulator { PORT } else { TLS_PORT });
+        let (virtual_host, shown) = (host.clone(), format!("{host}:{port}"));
+        let address = Address {
+            host,
+            port,
+            is_encrypted: !is_emulator,
+            login: SaslProfile::Anonymous,
+            virtual_host,
+            shown,
+        };
+        Ok(Self {
+            product: Product::ServiceBus,
+            addresses: vec![address],
+            preferred: Arc::default(),
+            authorities: None,
+            credential: Some(credential),
+            entity,
+        })
+    }
+
+    /// Succeeds if a queue or topic can have this name.
+    pub(crate) fn check_name(&self, name: &str) -> fault::Result<()> {
+        let rule = if !(1..=MAX_NAME_BYTES).contains(&name.len()) || name.contains(char::is_control) {
+            "use 1 to 255 bytes, and no control characters"
+        } else if self.product == Product::ServiceBus && !is_entity(name) {
+            "use letters, digits and . - _ /"
+        } else {
+            return Ok(());
+        };
+        Err(Fault::new(
+            Kind::Invalid,
+            format!("{name:?} can't be the name of a queue or topic of {}; {rule}", self.product),
+        ))
+    }
+
+    pub(crate) fn queue(&self, name: &str) -> Node {
+        self.node(name, Some("queue"))
+    }
+
+    /// `capability` is the kind of the node, if that is known.
+    pub(crate) fn node(&self, name: &str, capability: Option<&'static str>) -> Node {
+        let address = if self.product == Product::RabbitMq && !name.starts_with("/exchanges/") {
+            format!("/queues/{}", utf8_percent_encode(name, RESERVED))
+        } else {
+            name.to_owned()
+        };
+        Node {
+            name: name.to_owned(),
+            address,
+            capability: capability.filter(|_| self.product == Product::Artemis),
+        }
+    }
+
+    pub(crate) fn subscription(&self, topic: &str, subscription: &str) -> Node {
+        match self.product {
+            Product::ServiceBus => self.node(&format!("{topic}/Subscriptions/{subscription}"), None),
+            Product::Artemis => self.node(&format!("{topic}::{subscription}"), Some("topic")),
+            Product::RabbitMq => self.queue(subscription),
+        }
+    }
+}
+
+fn parse(product: Product, address: &str) -> Option<Address> {
+    let url = Url::parse(address).ok().filter(|url| ["amqp", "amqps"].contains(&url.scheme()))?;
+    let decoded = |text| Some(percent_decode_str(text).decode_utf8().ok()?.into_owned());
+    let (is_encrypted, path) = (url.scheme() == "amqps", decoded(url.path().trim_start_matches('/'))?);
+    // A sign in a password that isn't encoded would make its beginning the host and the port.
+    let is_clear = without_login(address).is_some() && url.query().is_none() && url.fragment().is_none();
+    if !is_clear || (product != Product::RabbitMq && !path.is_empty()) {
+        return None;
+    }
+    let host = url.host_str().filter(|host| !host.is_empty())?;
+    let port = url.port().unwrap_or(if is_encrypted { TLS_PORT } else { PORT });
+    let login = match (url.username(), url.password()) {
+        ("", None) => SaslProfile::Anonymous,
+        (user, password) => {
+            SaslProfile::Plain { username: decoded(user)?, password: decoded(password.unwrap_or_default())? }
+        }
+    };
+    let (shown, host) = (format!("{host}:{port}"), host.trim_matches(['[', ']']).to_owned());
+    let virtual_host = if path.is_empty() { host.clone() } else { format!("vhost:{path}") };
+    Some(Address { host, port, is_encrypted, login, virtual_host, shown })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Broker, Product, SaslProfile};
+
+    #[test]
+    fn a_list_has_logins_ports_and_virtual_hosts() {
+        let broker =
+            Broker::at(Product::RabbitMq, "amqp://ann:a,b%2F@one/%2Fshop, amqps://ann:x@[::1]").unwrap();
+        let [one, two] = &broker.addresses[..] else { panic!("two addresses") };
+        assert!(matches!(&one.login, SaslProfile::Plain { password, .. } if password == "a,b/"));
+        assert_eq!((&*one.shown, &*one.virtual_host, one.is_encrypted), ("one:5672", "vhost:/shop", false));
+        assert_eq!((&*two.host, two.port, two.is_encrypted), ("::1", 5671, true));
+        for invalid in
+            ["", "host:5672", "tcp://host:61616", "amqp://", "amqp://host/queue", "amqp://host?ssl=true"]
+        {
+            assert!(Broker::at(Product::Artemis, invalid).is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn the_name_of_a_queue_of_rabbitmq_stays_text() {
+        let broker = Broker::at(Product::RabbitMq, "amqp://host").unwrap();
+        assert_eq!(broker.queue("a/b%ü").address, "/queues/a%2Fb%25%C3%BC");
+        assert_eq!(broker.queue("/exchanges/orders/placed").address, "/exchanges/orders/placed");
+    }
+}

@@ -1,0 +1,220 @@
+//! A connection to a broker, and its links.
+//!
+//! Each link has an AMQP session of its own, because RabbitMQ answers some errors of a link by ending its session.
+
+use crate::{
+    broker::{Address, Broker, Node, Product},
+    fault::{Fault, Kind, Result},
+    service_bus::{Renewal, Tokens},
+    tls,
+};
+use fe2o3_amqp::{
+    Receiver, Sender, Session,
+    connection::ConnectionHandle,
+    link::CreditMode,
+    session::SessionHandle,
+    types::{
+        definitions::{Fields, ReceiverSettleMode, SenderSettleMode},
+        messaging::Source,
+    },
+};
+use outbox_core::MessageId;
+use std::{
+    net::Shutdown,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+use tokio::{net::TcpStream, sync::Mutex, time::timeout};
+
+/// How long a broker can take for an answer. Shorter than the time limit of a relay's check, which would cancel the wait.
+pub(crate) const ANSWER_TIME: Duration = Duration::from_secs(8);
+
+/// A connection ends if the broker sends nothing for this many milliseconds, not even a heartbeat.
+const IDLE_MILLIS: u32 = 50_000;
+
+/// The size of the parts in which messages arrive.
+const FRAME_BYTES: u32 = 32 * 1024;
+
+/// The frames that wait in the session of a receiving link.
+const SESSION_FRAMES: usize = 32;
+
+pub(crate) struct Connection {
+    product: Product,
+    handle: Mutex<ConnectionHandle<()>>,
+    /// Another handle of the client's socket, for [`cut`](Self::cut).
+    socket: std::net::TcpStream,
+    is_cut: AtomicBool,
+    tokens: Option<Arc<Tokens>>,
+}
+
+/// A link with its session. Dropping it ends both.
+pub(crate) struct Attached<L> {
+    pub(crate) link: L,
+    _session: SessionHandle<()>,
+}
+
+impl Connection {
+    /// Connects to the first address that answers.
+    pub(crate) async fn open(broker: &Broker) -> Result<Self> {
+        let (mut errors, mut kind) = (Vec::new(), Kind::Other);
+        let addresses = broker.addresses.iter().enumerate().cycle();
+        for (index, address) in addresses.skip(broker.preferred.load(Relaxed)).take(broker.addresses.len()) {
+            let fault = match timeout(ANSWER_TIME, Box::pin(Self::open_at(broker, address))).await {
+                Ok(Ok(connection)) => return Ok(connection),
+                Ok(Err(fault)) => fault,
+                Err(_) => Fault::other("it doesn't answer"),
+            };
+            broker.preferred.store(index + 1, Relaxed);
+            errors.push(format!("{}: {}", address.shown, fault.text));
+            if matches!(fault.kind, Kind::Denied | Kind::Busy) {
+                kind = fault.kind;
+            }
+        }
+        Err(Fault::new(kind, format!("can't connect to {} at {}", broker.product, errors.join("; at "))))
+    }
+
+    async fn open_at(broker: &Broker, address: &Address) -> Result<Self> {
+        if broker.authorities.is_some() && !address.is_encrypted {
+            return Err(Fault::other(
+                "`trust` was called, but the address isn't encrypted; begin it with amqps://",
+            ));
+        }
+        let (stream, socket) = two_handles(address).await.map_err(Fault::other)?;
+        let client = fe2o3_amqp::Connection::builder()
+            .container_id(format!("outbox-{}", MessageId::new()))
+            .hostname(&*address.virtual_host)
+            .sasl_profile(address.login.clone())
+            .max_frame_size(FRAME_BYTES)
+            .idle_time_out(IDLE_MILLIS);
+        let mut handle = if address.is_encrypted {
+            let stream = tls::encrypt(stream, &address.host, broker.authorities.as_deref()).await;
+            client
+                .open_with_stream(stream.map_err(|error| Fault::other(format!("TLS has failed: {error}")))?)
+                .await?
+        } else {
+            client.open_with_stream(stream).await?
+        };
+        let tokens = match &broker.credential {
+            Some(credential) => {
+                Some(Arc::new(Tokens::attach(&mut handle, &address.host, credential.clone()).await?))
+            }
+            None => None,
+        };
+        Ok(Self {
+            product: broker.product,
+            handle: Mutex::new(handle),
+            socket,
+            is_cut: AtomicBool::new(false),
+            tokens,
+        })
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        let has_closed = self.handle.try_lock().is_ok_and(|handle| handle.is_closed());
+        !has_closed && !self.is_cut.load(Relaxed) && self.tokens.as_ref().is_none_or(|tokens| tokens.work())
+    }
+
+    /// Ends it at once, and discards what the client hasn't written yet. The client's own close would first send that.
+    pub(crate) fn cut(&self) {
+        self.is_cut.store(true, Relaxed);
+        drop(self.socket.shutdown(Shutdown::Both));
+    }
+
+    /// Sends what is left, and waits until the broker has read it.
+    pub(crate) async fn close(&self) {
+        drop(timeout(ANSWER_TIME, async { self.handle.lock().await.close().await }).await);
+    }
+
+    /// Waits for an answer of the broker. Without one, the connection is of no use any more.
+    pub(crate) async fn answer<T, E: Into<Fault>>(
+        &self,
+        limit: Duration,
+        request: impl Future<Output = std::result::Result<T, E>>,
+    ) -> Result<T> {
+        let Ok(answer) = timeout(limit, request).await else {
+            self.cut();
+            return Err(Fault::other(format!("{} doesn't answer", self.product)));
+        };
+        answer.map_err(Into::into)
+    }
+
+    /// Allows links to a node for as long as the result lives. Only Service Bus needs that.
+    pub(crate) async fn authorize(&self, node: &Node) -> Result<Option<Renewal>> {
+        let Some(tokens) = &self.tokens else { return Ok(None) };
+        tokens.authorize(&node.name).await.map(Some)
+    }
+
+    /// `max_bytes` of 0 leaves the limit to the broker.
+    pub(crate) async fn sender(&self, node: &Node, max_bytes: u64) -> Result<Attached<Sender>> {
+        let mut session = self.begin(Session::builder()).await?;
+        let link = Sender::builder()
+            .name(MessageId::new().to_string())
+            .target(node.target())
+            .sender_settle_mode(SenderSettleMode::Unsettled)
+            .max_message_size(max_bytes);
+        Ok(Attached {
+            link: self.answer(ANSWER_TIME, Box::pin(link.attach(&mut session))).await?,
+            _session: session,
+        })
+    }
+
+    /// Attaches a link that has no credit yet. When `frames` wait in it, the connection isn't read any further. The broker may
+    /// take `wait` longer for its answer.
+    pub(crate) async fn receiver(
+        &self,
+        source: Source,
+        properties: Option<Fields>,
+        frames: usize,
+        wait: Duration,
+    ) -> Result<Attached<Receiver>> {
+        let mut session = self.begin(Session::builder().buffer_size(SESSION_FRAMES)).await?;
+        let mut link = Receiver::builder()
+            .name(MessageId::new().to_string())
+            .source(source)
+            .sender_settle_mode(SenderSettleMode::Unsettled)
+            .credit_mode(CreditMode::Manual)
+            .auto_accept(false)
+            // If there is no session, the error comes behind an answer without the filter.
+            .verify_incoming_source(false);
+        (link.properties, link.buffer_size) = (properties, frames);
+        if self.product == Product::ServiceBus {
+            // Microsoft's clients ask for peek-lock in this way.
+            link = link.receiver_settle_mode(ReceiverSettleMode::Second);
+        }
+        Ok(Attached {
+            link: self.answer(ANSWER_TIME + wait, Box::pin(link.attach(&mut session))).await?,
+            _session: session,
+        })
+    }
+
+    /// Succeeds if messages can be received from a node. It takes none.
+    pub(crate) async fn probe(&self, node: &Node) -> Result<()> {
+        let attached = self.receiver(node.source(), None, SESSION_FRAMES, Duration::ZERO).await?;
+        // A broker can accept a link, and end it with the error at once.
+        self.answer(ANSWER_TIME, attached.link.close()).await
+    }
+
+    async fn begin(&self, session: fe2o3_amqp::session::Builder) -> Result<SessionHandle<()>> {
+        let begin = async {
+            let mut handle = self.handle.lock().await;
+            let session = Box::pin(session.begin(&mut handle)).await;
+            session.map_err(|error| if handle.is_closed() { Fault::ended() } else { Fault::other(error) })
+        };
+        self.answer(ANSWER_TIME, begin).await
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.cut();
+    }
+}
+
+async fn two_handles(address: &Address) -> std::io::Result<(TcpStream, std::net::TcpStream)> {
+    let socket = TcpStream::connect((&*address.host, address.port)).await?.into_std()?;
+    socket.set_nodelay(true)?;
+    Ok((TcpStream::from_std(socket.try_clone()?)?, socket))
+}

@@ -1,0 +1,11 @@
+//! Receives messages. They stay locked in the broker until they are stored, and are accepted then.
+//!
+//! A queue needs one link. On Service Bus, a queue with sessions needs one for each session that is being received.
+
+mod open;
+mod read;
+mod receiver;
+mod subscription;
+
+pub(crate) use read::SHARED_GROUP;
+pub use subscription::Subscription;

@@ -1,0 +1,160 @@
+//! A subscription while it is connected. Its receivers run only inside `receive`, so they give credit only then.
+
+use super::receiver::{Receiver, Shared};
+use crate::{
+    broker::{Broker, Node, Product},
+    connection::{ANSWER_TIME, Connection},
+    fault::{Fault, Kind, Result},
+    service_bus::Renewal,
+};
+use futures_util::{
+    FutureExt, StreamExt,
+    future::{BoxFuture, join_all},
+    stream::FuturesUnordered,
+};
+use outbox_core::consume::{BATCH_BYTES, Received};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+use tokio::{sync::watch, task::JoinSet, time::timeout};
+
+/// The frames that can wait in all links together: 16 MiB, or one for each message of a consumer's batch.
+const FRAMES: usize = 512;
+
+#[derive(Clone, Copy)]
+pub(super) struct Settings {
+    pub(super) max_sessions: u16,
+    pub(super) release_after: Duration,
+}
+
+pub(super) struct Open {
+    /// The receivers that wait for a message.
+    waiting: FuturesUnordered<BoxFuture<'static, Result<(Receiver, Received)>>>,
+    /// The others. They have the messages of the last batch.
+    resting: Vec<Receiver>,
+    /// An error that came behind some messages.
+    failure: Option<Fault>,
+    is_receiving: watch::Sender<bool>,
+    _release: JoinSet<()>,
+    _renewal: Option<Renewal>,
+    shared: Arc<Shared>,
+}
+
+/// Notes the end of `receive`, also if that is cancelled.
+struct Receiving(watch::Sender<bool>);
+
+impl Drop for Receiving {
+    fn drop(&mut self) {
+        self.0.send_replace(false);
+    }
+}
+
+impl Open {
+    pub(super) async fn connect(broker: &Broker, node: &Node, settings: Settings) -> Result<Self> {
+        let connection = Connection::open(broker).await?;
+        let renewal = connection.authorize(node).await?;
+        let (links, session_time) = match connection.probe(node).await {
+            Ok(()) => (1, None),
+            Err(Fault { kind: Kind::NeedsSessions, .. }) => {
+                (settings.max_sessions.into(), Some(settings.release_after / 2))
+            }
+            Err(fault) => return Err(fault),
+        };
+        let (frames, credit) = (FRAMES / links, AtomicU32::new(0));
+        let shared = Arc::new(Shared { connection, node: node.clone(), session_time, frames, credit });
+        let (is_receiving, mut release) = (watch::Sender::new(true), JoinSet::new());
+        if broker.product == Product::ServiceBus {
+            release.spawn(release_when_unused(
+                shared.clone(),
+                is_receiving.subscribe(),
+                settings.release_after,
+            ));
+        }
+        Ok(Self {
+            waiting: FuturesUnordered::new(),
+            resting: (0..links).map(|_| Receiver::new(shared.clone())).collect(),
+            failure: None,
+            is_receiving,
+            _release: release,
+            _renewal: renewal,
+            shared,
+        })
+    }
+
+    pub(super) fn has_sessions(&self) -> bool {
+        self.shared.session_time.is_some()
+    }
+
+    /// Waits only for the first message, so it loses none if it is cancelled.
+    pub(super) async fn receive(&mut self, limit: usize) -> Result<Vec<Received>> {
+        self.failure.take().map_or(Ok(()), Err)?;
+        self.check_connection()?;
+        self.is_receiving.send_replace(true);
+        let _receiving = Receiving(self.is_receiving.clone());
+        self.waiting.extend(self.resting.drain(..).map(|receiver| receiver.next().boxed()));
+        // The consumer has room for `limit` messages. More would wait in the client until their locks expire.
+        let credit = limit.min(FRAMES) / self.waiting.len().max(1);
+        self.shared.credit.store(u32::try_from(credit.max(1)).unwrap_or(1), Relaxed);
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut next = Some(self.waiting.next().await.ok_or_else(Fault::ended)?);
+        while let Some(result) = next {
+            let (mut receiver, first) = match result {
+                Ok(found) => found,
+                Err(fault) if batch.is_empty() => return Err(fault),
+                Err(fault) => {
+                    self.failure = Some(fault);
+                    break;
+                }
+            };
+            let (mut message, mut has_room) = (Some(first), true);
+            while let Some(received) = message {
+                bytes += received.size();
+                batch.push(received);
+                has_room = batch.len() < limit && bytes < BATCH_BYTES;
+                message = has_room.then(|| receiver.arrived()).flatten();
+            }
+            self.resting.push(receiver);
+            next = has_room.then(|| self.waiting.next().now_or_never().flatten()).flatten();
+        }
+        Ok(batch)
+    }
+
+    pub(super) async fn acknowledge(&mut self) -> Result<()> {
+        self.check_connection()?;
+        for receiver in &mut self.resting {
+            self.shared.connection.answer(ANSWER_TIME, receiver.settle()).await?;
+        }
+        Ok(())
+    }
+
+    /// Messages that wait in the client are no longer ours when the connection has ended.
+    fn check_connection(&self) -> Result<()> {
+        if self.shared.connection.is_open() { Ok(()) } else { Err(Fault::ended()) }
+    }
+
+    /// The broker hands out again what wasn't acknowledged.
+    pub(super) async fn close(self) {
+        let Self { waiting, mut resting, shared, .. } = self;
+        drop(waiting);
+        join_all(resting.iter_mut().map(Receiver::detach)).await;
+        shared.connection.close().await;
+    }
+}
+
+/// Ends the connection while the consumer can't store. With the credit that is left, Service Bus would send the same message each
+/// time its lock expires, and make a dead letter of it after ten times.
+async fn release_when_unused(shared: Arc<Shared>, mut is_receiving: watch::Receiver<bool>, limit: Duration) {
+    while is_receiving.wait_for(|is_receiving| !is_receiving).await.is_ok() {
+        if timeout(limit, is_receiving.changed()).await.is_err() {
+            tracing::info!(
+                subscription = shared.node.name,
+                "the consumer stores nothing; it gives its messages back"
+            );
+            return shared.connection.cut();
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! The source of a consumer.
+
+use super::open::{Open, Settings};
+use crate::{
+    broker::{Broker, Node, Product},
+    fault::{Fault, Kind},
+};
+use outbox_core::consume::{Positions, Received, Source, SourceError};
+use std::{fmt, time::Duration};
+
+/// A subscription to a queue or to a topic; see [`Amqp::subscribe`](crate::Amqp::subscribe).
+pub struct Subscription {
+    broker: Broker,
+    node: Node,
+    settings: Settings,
+    /// Whether the log has said that the queue keeps no order.
+    has_warned: bool,
+    open: Option<Open>,
+}
+
+impl Subscription {
+    pub(crate) fn new(broker: Broker, node: Node) -> Self {
+        let settings = Settings { max_sessions: 16, release_after: Duration::from_secs(20) };
+        Self { broker, node, settings, has_warned: false, open: None }
+    }
+
+    /// How many sessions of Service Bus this instance receives at once; 1 to 128, default 16. Each needs a link.
+    #[must_use]
+    pub fn max_sessions(mut self, sessions: u16) -> Self {
+        self.settings.max_sessions = sessions.clamp(1, 128);
+        self
+    }
+
+    /// After this time without storing, the consumer gives its messages back to Service Bus; 1 s to 5 min, default 20 s. It
+    /// also takes messages of one session for only half of this time. Set it to a third of the queue's lock duration.
+    #[must_use]
+    pub fn release_after(mut self, time: Duration) -> Self {
+        self.settings.release_after = time.clamp(Duration::from_secs(1), Duration::from_mins(5));
+        self
+    }
+
+    fn error(&self, Fault { kind, text }: Fault) -> SourceError {
+        let name = &self.node.name;
+        match kind {
+            Kind::Missing => SourceError::rejected(format!("{name:?} doesn't exist; create it ({text})")),
+            Kind::Denied => SourceError::rejected(format!(
+                "check the login, and allow it to receive from {name:?} ({text})"
+            )),
+            Kind::NotAllowed => SourceError::rejected(format!(
+                "{name:?} can't be received from; enable it, or call `subscribe_to_topic` if it is a topic ({text})"
+            )),
+            Kind::Invalid => SourceError::rejected(text),
+            _ => SourceError::unavailable(text),
+        }
+    }
+}
+
+impl Source for Subscription {
+    fn name(&self) -> &str {
+        &self.node.name
+    }
+
+    async fn connect(&mut self, _: &Positions) -> Result<(), SourceError> {
+        self.disconnect().await;
+        self.broker.check_name(&self.node.name).map_err(|fault| self.error(fault))?;
+        let open = Box::pin(Open::connect(&self.broker, &self.node, self.settings)).await;
+        let open = open.map_err(|fault| self.error(fault))?;
+        if self.broker.product == Product::ServiceBus && !open.has_sessions() && !self.has_warned {
+            self.has_warned = true;
+            tracing::warn!(
+                subscription = self.node.name,
+                "it has no sessions, so the events of a key can arrive out of order; create it with sessions if order matters"
+            );
+        }
+        self.open = Some(open);
+        Ok(())
+    }
+
+    async fn receive(&mut self, limit: usize) -> Result<Vec<Received>, SourceError> {
+        let Some(open) = &mut self.open else { return Err(SourceError::unavailable("not connected")) };
+        open.receive(limit).await.map_err(|fault| self.error(fault))
+    }
+
+    async fn acknowledge(&mut self) -> Result<(), SourceError> {
+        let Some(open) = &mut self.open else { return Err(SourceError::unavailable("not connected")) };
+        open.acknowledge().await.map_err(|fault| self.error(fault))
+    }
+
+    async fn disconnect(&mut self) {
+        if let Some(open) = self.open.take() {
+            Box::pin(open.close()).await;
+        }
+    }
+
+    fn knows_backlog(&self) -> bool {
+        false
+    }
+
+    async fn behind(&mut self) -> Result<u64, SourceError> {
+        Ok(0)
+    }
+}
+
+impl fmt::Debug for Subscription {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Subscription").field("name", &self.node.name).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,201 @@
+//! Classifies what the broker and the client report.
+
+use fe2o3_amqp::{
+    connection::{ConnectionStopReason, OpenError},
+    link::{
+        DetachError, IllegalLinkStateError, LinkStateError, ReceiverAttachError, RecvError, SendError,
+        SenderAttachError, SessionStopReason,
+    },
+    types::{
+        definitions::{Error, ErrorCondition},
+        primitives::Symbol,
+        sasl::SaslCode,
+    },
+};
+use outbox_core::publish::PublishError;
+use std::time::Duration;
+
+/// How long Service Bus asks a client to wait when it is busy.
+pub(crate) const BUSY_WAIT: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// The broker will never accept this message or name.
+    Invalid,
+    Missing,
+    /// The login is wrong, has expired or lacks a right.
+    Denied,
+    /// The queue or topic exists, and can't be used in this way.
+    NotAllowed,
+    /// Service Bus hands out these messages only in sessions.
+    NeedsSessions,
+    /// Service Bus throttles the namespace.
+    Busy,
+    /// Service Bus has given up a request, such as that for the next session.
+    TimedOut,
+    /// The link or the connection has ended. A new one may work at once.
+    Ended,
+    Other,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Fault {
+    pub(crate) kind: Kind,
+    pub(crate) text: String,
+}
+
+pub(crate) type Result<T> = std::result::Result<T, Fault>;
+
+impl Fault {
+    pub(crate) fn new(kind: Kind, text: impl Into<String>) -> Self {
+        Self { kind, text: text.into() }
+    }
+
+    pub(crate) fn other(error: impl ToString) -> Self {
+        Self::new(Kind::Other, error.to_string())
+    }
+
+    pub(crate) fn ended() -> Self {
+        Self::new(Kind::Ended, "the link or the connection to the broker has ended")
+    }
+
+    /// The error with which the broker has ended a link. All messages on that link get it, so it rejects none of them.
+    fn of_link(error: &Error) -> Self {
+        let fault = Self::from(error);
+        if fault.kind == Kind::Invalid { Self { kind: Kind::Other, ..fault } } else { fault }
+    }
+}
+
+impl From<&Error> for Fault {
+    fn from(error: &Error) -> Self {
+        let condition: Symbol = match &error.condition {
+            ErrorCondition::AmqpError(condition) => condition.into(),
+            ErrorCondition::ConnectionError(condition) => condition.into(),
+            ErrorCondition::SessionError(condition) => condition.into(),
+            ErrorCondition::LinkError(condition) => condition.into(),
+            ErrorCondition::Custom(condition) => condition.clone(),
+        };
+        let (condition, text) =
+            (condition.as_str(), error.description.as_deref().unwrap_or("no reason given"));
+        let kind = match condition {
+            "amqp:link:message-size-exceeded"
+            | "com.microsoft:argument-error"
+            | "com.microsoft:argument-out-of-range" => Kind::Invalid,
+            "amqp:not-found" | "amqp:resource-deleted" => Kind::Missing,
+            "amqp:unauthorized-access" | "com.microsoft:auth-failed" => Kind::Denied,
+            // Microsoft's own clients look at this text.
+            "amqp:not-allowed" if text.contains("requires sessions") => Kind::NeedsSessions,
+            "amqp:not-allowed" | "amqp:invalid-field" | "com.microsoft:entity-disabled" => Kind::NotAllowed,
+            "com.microsoft:server-busy" => Kind::Busy,
+            "com.microsoft:timeout" => Kind::TimedOut,
+            "amqp:link:detach-forced" | "amqp:connection:forced" | "com.microsoft:session-lock-lost" => {
+                Kind::Ended
+            }
+            _ => Kind::Other,
+        };
+        Self::new(kind, format!("{text} ({condition})"))
+    }
+}
+
+impl From<Fault> for PublishError {
+    fn from(Fault { kind, text }: Fault) -> Self {
+        match kind {
+            Kind::Invalid => Self::rejected(text),
+            Kind::Missing | Kind::Denied | Kind::NotAllowed | Kind::NeedsSessions => {
+                Self::no_destination(text)
+            }
+            Kind::Busy | Kind::TimedOut | Kind::Ended | Kind::Other => Self::unavailable(text),
+        }
+    }
+}
+
+impl From<OpenError> for Fault {
+    fn from(error: OpenError) -> Self {
+        match error {
+            OpenError::SaslError { code: SaslCode::Auth, .. } => {
+                Self::new(Kind::Denied, "it refuses the user and the password")
+            }
+            OpenError::ProtocolHeaderMismatch(_) => Self::other(
+                "it doesn't answer with AMQP 1.0; check the port, and whether the address must begin with amqps://",
+            ),
+            OpenError::RemoteClosedWithError(error) => Self::of_link(&error),
+            OpenError::Io(error) => Self::other(error),
+            error => Self::other(error),
+        }
+    }
+}
+
+impl From<SessionStopReason> for Fault {
+    fn from(reason: SessionStopReason) -> Self {
+        match reason {
+            SessionStopReason::RemoteEndedWithError(error)
+            | SessionStopReason::ConnectionStopped(ConnectionStopReason::RemoteClosedWithError(error)) => {
+                Self::of_link(&error)
+            }
+            _ => Self::ended(),
+        }
+    }
+}
+
+impl From<LinkStateError> for Fault {
+    fn from(error: LinkStateError) -> Self {
+        match error {
+            LinkStateError::RemoteClosedWithError(error) | LinkStateError::RemoteDetachedWithError(error) => {
+                Self::of_link(&error)
+            }
+            LinkStateError::SessionStopped(reason) => reason.into(),
+            _ => Self::ended(),
+        }
+    }
+}
+
+impl From<DetachError> for Fault {
+    fn from(error: DetachError) -> Self {
+        LinkStateError::from(error).into()
+    }
+}
+
+impl From<IllegalLinkStateError> for Fault {
+    fn from(error: IllegalLinkStateError) -> Self {
+        LinkStateError::from(error).into()
+    }
+}
+
+impl From<SenderAttachError> for Fault {
+    fn from(error: SenderAttachError) -> Self {
+        match error {
+            SenderAttachError::RemoteClosedWithError(error) => Self::of_link(&error),
+            SenderAttachError::SessionStopped(reason) => reason.into(),
+            error => Self::other(error),
+        }
+    }
+}
+
+impl From<ReceiverAttachError> for Fault {
+    fn from(error: ReceiverAttachError) -> Self {
+        match error {
+            ReceiverAttachError::RemoteClosedWithError(error) => Self::of_link(&error),
+            ReceiverAttachError::SessionStopped(reason) => reason.into(),
+            error => Self::other(error),
+        }
+    }
+}
+
+impl From<SendError> for Fault {
+    fn from(error: SendError) -> Self {
+        match error {
+            SendError::LinkStateError(error) => error.into(),
+            SendError::Detached(error) => error.into(),
+            error => Self::other(error),
+        }
+    }
+}
+
+impl From<RecvError> for Fault {
+    fn from(error: RecvError) -> Self {
+        match error {
+            RecvError::LinkStateError(error) => error.into(),
+            error => Self::other(error),
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Looks for destinations that are missing, or that would accept messages and drop them.
+
+use super::senders::Senders;
+use crate::{
+    broker::Product,
+    connection::ANSWER_TIME,
+    fault::{BUSY_WAIT, Fault, Kind, Result},
+};
+use outbox_core::publish::{DestinationProblem, PublishError};
+
+/// What is wrong, and the remedy.
+type Problem = (String, String);
+
+pub(crate) async fn problems(
+    senders: &Senders,
+    destinations: &[String],
+) -> std::result::Result<Vec<DestinationProblem>, PublishError> {
+    let mut problems = Vec::new();
+    for destination in destinations {
+        match problem(senders, destination).await {
+            Ok(None) => {}
+            Ok(Some((problem, remedy))) => {
+                problems.push(DestinationProblem { destination: destination.clone(), problem, remedy })
+            }
+            Err(fault) if problems.is_empty() => return Err(PublishError::unavailable(fault.text)),
+            // The problems that are known stop a start. An error wouldn't.
+            Err(_) => break,
+        }
+    }
+    Ok(problems)
+}
+
+async fn problem(senders: &Senders, name: &str) -> Result<Option<Problem>> {
+    if let Some(problem) = problem_of_settings(senders, name) {
+        return Ok(Some(problem));
+    }
+    // The connection may have been idle for too long, or the namespace may be busy.
+    for _ in 0..2 {
+        match problem_in_broker(senders, name).await {
+            Err(Fault { kind: Kind::Ended, .. }) => {}
+            Err(Fault { kind: Kind::Busy, .. }) => tokio::time::sleep(BUSY_WAIT).await,
+            result => return result,
+        }
+    }
+    problem_in_broker(senders, name).await
+}
+
+fn problem_of_settings(Senders { broker, destinations, .. }: &Senders, name: &str) -> Option<Problem> {
+    let subscriptions = destinations.subscriptions(name);
+    let mut names = [name].into_iter().chain(subscriptions.unwrap_or_default().iter().map(String::as_str));
+    if let Some(fault) = names.find_map(|name| broker.check_name(name).err()) {
+        return Some((fault.text, "correct it".to_owned()));
+    }
+    if let Some(entity) = broker.entity.as_ref().filter(|entity| !entity.eq_ignore_ascii_case(name)) {
+        let remedy = "publish there, or use a connection string without `EntityPath`";
+        return Some((format!("the connection string is only for {entity:?}"), remedy.to_owned()));
+    }
+    (broker.product == Product::ServiceBus && subscriptions.is_none() && !destinations.accepts_loss).then(|| {
+        (
+            "it could be a topic, which accepts and drops what no subscription takes".to_owned(),
+            format!("call `.queue({name:?})`, `.topic({name:?}, SUBSCRIPTION)` or `.accept_loss()` on the client"),
+        )
+    })
+}
+
+async fn problem_in_broker(senders: &Senders, name: &str) -> Result<Option<Problem>> {
+    let Senders { broker, destinations, .. } = senders;
+    let send = async {
+        let (connection, node) = (senders.connection().await?, destinations.node(broker, name));
+        let _renewal = connection.authorize(&node).await?;
+        let attached = connection.sender(&node, 0).await?;
+        // A broker can accept a link, and end it with the error at once.
+        connection.answer(ANSWER_TIME, attached.link.close()).await.map(|()| connection)
+    };
+    let connection = match send.await {
+        Ok(connection) => connection,
+        Err(fault) => return refused(fault, "it", "send to it"),
+    };
+    for subscription in destinations.subscriptions(name).unwrap_or_default() {
+        let node = broker.subscription(name, subscription);
+        let receive = async {
+            let _renewal = connection.authorize(&node).await?;
+            connection.probe(&node).await
+        };
+        match receive.await {
+            Ok(()) | Err(Fault { kind: Kind::NeedsSessions, .. }) => {}
+            Err(fault) => {
+                let right =
+                    "receive from the subscription. Otherwise replace `.topic(…)` with `.accept_loss()`";
+                return refused(fault, &format!("its subscription {subscription:?}"), right);
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// Makes a problem of a fault that won't end by itself.
+fn refused(fault: Fault, what: &str, right: &str) -> Result<Option<Problem>> {
+    let (problem, remedy) = match fault.kind {
+        Kind::Missing => (
+            "doesn't exist",
+            "create it. For a topic, call `.topic(NAME, SUBSCRIPTION)` on the client".to_owned(),
+        ),
+        Kind::Denied => {
+            ("can't be used with this login", format!("check the login, and allow it to {right}"))
+        }
+        Kind::NotAllowed => ("can't be used", "enable it, or correct its name".to_owned()),
+        _ => return Err(fault),
+    };
+    Ok(Some((format!("{what} {problem}: {}", fault.text), remedy)))
+}

@@ -1,0 +1,158 @@
+//! The link to one destination.
+
+use super::write::Request;
+use crate::{
+    broker::Node,
+    connection::{Attached, Connection},
+    fault::{Fault, Kind, Result},
+    service_bus::Renewal,
+};
+use fe2o3_amqp::{
+    Sender,
+    link::{SendError, delivery::DeliveryFut},
+    types::messaging::Outcome,
+};
+use futures_util::FutureExt;
+use outbox_core::publish::PUBLISH_TIMEOUT;
+use std::{
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+use tokio::{
+    sync::Mutex,
+    task::coop::unconstrained,
+    time::{Instant, sleep, sleep_until, timeout_at},
+};
+
+/// A message that is sent gets at least this time for its answer.
+const CONFIRM_TIME: Duration = Duration::from_secs(7);
+
+/// How often a message without an answer looks whether its link has ended.
+const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The time limits of one call of the publisher. They end before that of the relay.
+#[derive(Clone, Copy)]
+pub(super) struct Deadline {
+    /// Nothing is sent after it.
+    pub(super) to_send: Instant,
+    to_confirm: Instant,
+}
+
+impl Deadline {
+    pub(super) fn from_now() -> Self {
+        let to_confirm = Instant::now() + PUBLISH_TIMEOUT.saturating_sub(Duration::from_secs(1));
+        Self { to_send: to_confirm - CONFIRM_TIME, to_confirm }
+    }
+}
+
+pub(super) struct Link {
+    sender: Mutex<Attached<Sender>>,
+    _renewal: Option<Renewal>,
+    connection: Arc<Connection>,
+    /// Why the broker or the network has ended it.
+    end: OnceLock<Fault>,
+    /// Whether new messages need another link. Those that were sent can still get their answers.
+    is_retired: AtomicBool,
+}
+
+/// Cuts the connection if a message is given up without an answer. It could still wait in the client's buffer.
+struct Unanswered<'a>(Option<&'a Connection>);
+
+impl Drop for Unanswered<'_> {
+    fn drop(&mut self) {
+        self.0.into_iter().for_each(Connection::cut);
+    }
+}
+
+impl Link {
+    pub(super) async fn attach(connection: Arc<Connection>, node: Node, max_bytes: u64) -> Result<Self> {
+        let renewal = connection.authorize(&node).await?;
+        let sender = Mutex::new(connection.sender(&node, max_bytes).await?);
+        Ok(Self {
+            sender,
+            _renewal: renewal,
+            connection,
+            end: OnceLock::new(),
+            is_retired: AtomicBool::new(false),
+        })
+    }
+
+    pub(super) fn works(&self) -> bool {
+        self.end.get().is_none() && !self.is_retired.load(Relaxed) && self.connection.is_open()
+    }
+
+    pub(super) async fn send(&self, request: &Request, deadline: Deadline) -> Result<()> {
+        let Ok(outcome) = timeout_at(deadline.to_send, self.hand_over(request)).await else {
+            self.is_retired.store(true, Relaxed);
+            return Err(Fault::other("it takes no messages; the queue or the disk may be full"));
+        };
+        let (outcome, mut unanswered) = (outcome?, Unanswered(Some(&self.connection)));
+        let outcome = tokio::select! {
+            biased;
+            outcome = outcome => outcome.map_err(|error| self.note_end(error.into())),
+            fault = self.ended() => Err(fault),
+            () = sleep_until(deadline.to_confirm) => return Err(Fault::other("it doesn't confirm messages")),
+        };
+        unanswered.0 = None;
+        // The next link gets a new token.
+        confirmed(outcome?)
+            .inspect_err(|fault| _ = self.is_retired.fetch_or(fault.kind == Kind::Denied, Relaxed))
+    }
+
+    /// Gives a message to the client, and returns the wait for its answer.
+    async fn hand_over(
+        &self,
+        request: &Request,
+    ) -> Result<DeliveryFut<std::result::Result<Outcome, SendError>>> {
+        let mut sender = self.sender.lock().await;
+        self.end.get().cloned().map_or(Ok(()), Err)?;
+        // It then waits only for credit, so a time limit can't leave half of a message behind.
+        unconstrained(sender.link.send_batchable_ref(request)).await.map_err(|error| match error {
+            SendError::MessageSizeExceeded(error) => too_large(request, error.size, error.max_size),
+            error => self.note_end(error.into()),
+        })
+    }
+
+    /// Waits until the link has ended. If its connection breaks, the client tells only the next message, not those that wait
+    /// for their answers. Waiting for that would lock the sender, so they look from time to time.
+    async fn ended(&self) -> Fault {
+        loop {
+            sleep(LOOK_INTERVAL).await;
+            if let Some(fault) = self.end.get() {
+                return fault.clone();
+            }
+            if let Ok(mut sender) = self.sender.try_lock()
+                && let Some(error) = sender.link.on_detach().now_or_never()
+            {
+                return self.note_end(error.into());
+            }
+        }
+    }
+
+    fn note_end(&self, fault: Fault) -> Fault {
+        self.end.get_or_init(|| fault).clone()
+    }
+}
+
+fn confirmed(outcome: Outcome) -> Result<()> {
+    Err(match outcome {
+        Outcome::Accepted(_) => return Ok(()),
+        Outcome::Rejected(rejected) => rejected
+            .error
+            .as_ref()
+            .map_or_else(|| Fault::other("it can't store the message; the queue may be full"), Fault::from),
+        Outcome::Released(_) => Fault::new(Kind::Missing, "no queue is bound for this message"),
+        _ => Fault::other("it hasn't stored the message"),
+    })
+}
+
+fn too_large(request: &Request, bytes: u64, limit: u64) -> Fault {
+    let payload: usize = request.message.body.iter().map(|data| data.0.len()).sum();
+    let text = format!(
+        "the message has {bytes} bytes, of which {payload} are its payload, and the broker accepts {limit}; raise the limit, or send less"
+    );
+    Fault::new(Kind::Invalid, text)
+}

@@ -1,0 +1,47 @@
+//! Publishes messages. Only the outcome `accepted` is a success.
+//!
+//! All messages of a destination share one link, and don't wait for each other's answers. On Service Bus, the messages of one
+//! ordering key can also share a request, because it stores a batch as a whole or not at all.
+
+mod cached;
+mod check;
+mod destinations;
+mod link;
+mod senders;
+mod write;
+
+pub(crate) use check::problems;
+pub(crate) use destinations::Destinations;
+pub(crate) use senders::Senders;
+
+use crate::fault::Result;
+use link::Deadline;
+use outbox_core::publish::Outgoing;
+
+pub(crate) async fn one(senders: &Senders, message: Outgoing) -> Result<()> {
+    let (deadline, destination) = (Deadline::from_now(), message.destination.clone());
+    senders.broker.check_name(&destination)?;
+    let message = write::message(message, senders.broker.product, senders.destinations.sessions)?;
+    senders.send(&destination, &write::single(message), deadline).await
+}
+
+/// Sends messages with the same key and destination. Returns how many are confirmed.
+pub(crate) async fn in_batches(senders: &Senders, messages: Vec<Outgoing>) -> usize {
+    let (deadline, mut confirmed) = (Deadline::from_now(), 0);
+    let destination = messages.first().map(|message| message.destination.clone()).unwrap_or_default();
+    if senders.broker.check_name(&destination).is_err() {
+        return 0;
+    }
+    let Destinations { sessions, max_message_bytes, .. } = senders.destinations;
+    let messages = messages
+        .into_iter()
+        .map_while(|message| write::message(message, senders.broker.product, sessions).ok());
+    let mut messages = messages.peekable();
+    while let Some(batch) = write::batch(&mut messages, max_message_bytes) {
+        if senders.send(&destination, &batch, deadline).await.is_err() {
+            break;
+        }
+        confirmed += batch.message.body.len();
+    }
+    confirmed
+}

@@ -1,0 +1,113 @@
+//! Makes the tokens that Service Bus wants for each queue and topic.
+
+use crate::fault::{self, Fault, Kind};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use futures_util::{FutureExt, future::BoxFuture};
+use hmac::{Hmac, KeyInit, Mac};
+use sha2::Sha256;
+use std::{
+    error::Error,
+    fmt,
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+use url::form_urlencoded::byte_serialize;
+
+/// How long a token that is signed with a key is valid.
+const LIFETIME: Duration = Duration::from_hours(1);
+
+/// The last second of the year 9999. Service Bus has no later time.
+const LAST_SECOND: u64 = 253_402_300_799;
+
+/// A token of Microsoft Entra ID; see [`Amqp::service_bus_with_token`](crate::Amqp::service_bus_with_token).
+#[derive(Clone)]
+pub struct Token {
+    pub(super) text: String,
+    /// In seconds since 1970.
+    pub(super) expires: u64,
+}
+
+impl Token {
+    /// The scope for which a token must be requested.
+    pub const SCOPE: &str = "https://servicebus.azure.net//.default";
+
+    /// Creates a token that is valid until a time.
+    pub fn new(text: impl Into<String>, expires: impl Into<SystemTime>) -> Self {
+        Self { text: text.into(), expires: seconds(expires.into()) }
+    }
+
+    pub(super) fn time_left(&self) -> Duration {
+        Duration::from_secs(self.expires.saturating_sub(seconds(SystemTime::now())))
+    }
+}
+
+/// Never shows its text.
+impl fmt::Debug for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Token").field("expires", &self.expires).finish_non_exhaustive()
+    }
+}
+
+#[derive(Clone)]
+pub(crate) enum Credential {
+    Key {
+        name: String,
+        key: String,
+    },
+    /// A finished signature, which can't be renewed.
+    Signature(Token),
+    Function(Arc<dyn Fn() -> BoxFuture<'static, fault::Result<Token>> + Send + Sync>),
+}
+
+impl Credential {
+    pub(crate) fn from_signature(text: &str) -> Self {
+        let expires = text.split(['&', ' ']).find_map(|part| part.strip_prefix("se=")?.parse().ok());
+        Self::Signature(Token {
+            text: text.to_owned(),
+            expires: expires.unwrap_or(LAST_SECOND).min(LAST_SECOND),
+        })
+    }
+
+    pub(crate) fn from_function<F, E>(token: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<Token, E>> + Send + 'static,
+        E: Into<Box<dyn Error + Send + Sync>>,
+    {
+        let failed = |error: E| Fault::other(format!("can't get a token: {}", error.into()));
+        Self::Function(Arc::new(move || token().map(move |token| token.map_err(failed)).boxed()))
+    }
+
+    /// The type of its tokens, as Service Bus names it.
+    pub(super) fn token_type(&self) -> &'static str {
+        if matches!(self, Self::Function(_)) { "jwt" } else { "servicebus.windows.net:sastoken" }
+    }
+
+    /// A token for the URL of a queue, topic or subscription.
+    pub(super) async fn token(&self, audience: &str) -> fault::Result<Token> {
+        match self {
+            Self::Key { name, key } => Ok(signed(name, key, audience, seconds(SystemTime::now() + LIFETIME))),
+            Self::Signature(token) if token.time_left().is_zero() => Err(Fault::new(
+                Kind::Denied,
+                "the `SharedAccessSignature` of the connection string has expired; use a new one, or a key",
+            )),
+            Self::Signature(token) => Ok(token.clone()),
+            Self::Function(token) => token().await,
+        }
+    }
+}
+
+/// The key looks like Base64, but Service Bus signs with its text.
+fn signed(name: &str, key: &str, audience: &str, expires: u64) -> Token {
+    let encoded = |text: &str| byte_serialize(text.as_bytes()).collect::<String>();
+    let resource = encoded(audience);
+    let mut mac = Hmac::<Sha256>::new_from_slice(key.as_bytes()).expect("HMAC takes a key of any length");
+    mac.update(format!("{resource}\n{expires}").as_bytes());
+    let signature = encoded(&BASE64_STANDARD.encode(mac.finalize().into_bytes()));
+    let text =
+        format!("SharedAccessSignature sr={resource}&sig={signature}&se={expires}&skn={}", encoded(name));
+    Token { text, expires }
+}
+
+fn seconds(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs().min(LAST_SECOND)
+}

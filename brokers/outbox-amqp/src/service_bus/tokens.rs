@@ -1,0 +1,163 @@
+//! Gives tokens to Service Bus, through its node `$cbs`, and renews them. It ends a link when its token expires.
+
+use super::credential::{Credential, Token};
+use crate::fault::{Fault, Kind, Result};
+use fe2o3_amqp::{
+    Receiver, Sender, Session,
+    connection::ConnectionHandle,
+    session::SessionHandle,
+    types::{
+        messaging::{ApplicationProperties, Body, Message, MessageId, Outcome, Properties},
+        primitives::{SimpleValue, Timestamp, Value},
+    },
+};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+use tokio::{
+    sync::Mutex,
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+
+const NODE: &str = "$cbs";
+const REPLY_TO: &str = "cbs";
+
+/// The time limit of the application's function, and that of the answer of Service Bus.
+const TIME_LIMIT: Duration = Duration::from_secs(8);
+
+/// The shortest time between two renewals.
+const MIN_WAIT: Duration = Duration::from_secs(1);
+
+/// The wait after a renewal has failed.
+const RETRY_WAIT: Duration = Duration::from_secs(5);
+
+pub(crate) struct Tokens {
+    host: String,
+    credential: Credential,
+    links: Mutex<Links>,
+    has_failed: AtomicBool,
+}
+
+struct Links {
+    sender: Sender,
+    receiver: Receiver,
+    _session: SessionHandle<()>,
+    /// The id of the last request.
+    requests: u64,
+}
+
+/// Renews a token until it is dropped.
+pub(crate) struct Renewal {
+    _task: JoinSet<()>,
+}
+
+impl Tokens {
+    pub(crate) async fn attach(
+        connection: &mut ConnectionHandle<()>,
+        host: &str,
+        credential: Credential,
+    ) -> Result<Self> {
+        let mut session = Session::begin(connection).await.map_err(Fault::other)?;
+        let sender = Sender::attach(&mut session, "cbs-requests", NODE).await?;
+        let receiver =
+            Receiver::builder().name("cbs-answers").source(NODE).target(REPLY_TO).auto_accept(true);
+        let links =
+            Links { sender, receiver: receiver.attach(&mut session).await?, _session: session, requests: 0 };
+        Ok(Self {
+            host: host.to_owned(),
+            credential,
+            links: Mutex::new(links),
+            has_failed: AtomicBool::new(false),
+        })
+    }
+
+    /// Whether its links still work. If not, a new connection is needed.
+    pub(crate) fn work(&self) -> bool {
+        !self.has_failed.load(Relaxed)
+    }
+
+    pub(crate) async fn authorize(self: &Arc<Self>, entity: &str) -> Result<Renewal> {
+        let (tokens, audience) = (self.clone(), format!("sb://{}/{entity}", self.host));
+        let mut wait = self.put(&audience).await?;
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            while tokens.work() {
+                sleep(wait).await;
+                wait = tokens.put(&audience).await.unwrap_or_else(|fault| {
+                    tracing::warn!(audience, error = fault.text, "can't renew a token of Service Bus");
+                    RETRY_WAIT
+                });
+            }
+        });
+        Ok(Renewal { _task: task })
+    }
+
+    /// Returns the time until the next renewal: half of what is left, because a function can return the same token again.
+    async fn put(&self, audience: &str) -> Result<Duration> {
+        let token = timeout(TIME_LIMIT, self.credential.token(audience)).await;
+        let token = token.map_err(|_| Fault::other("the function for tokens doesn't return"))??;
+        let request =
+            async { self.links.lock().await.request(self.credential.token_type(), audience, &token).await };
+        let answer = timeout(TIME_LIMIT, Box::pin(request)).await;
+        let answer = answer.unwrap_or_else(|_| Err(Fault::other("Service Bus doesn't answer a token")));
+        answer.inspect_err(|_| self.has_failed.store(true, Relaxed))??;
+        Ok((token.time_left() / 2).max(MIN_WAIT))
+    }
+}
+
+impl Links {
+    /// The outer error is one of the links, and the inner one is the answer.
+    async fn request(&mut self, token_type: &str, audience: &str, token: &Token) -> Result<Result<()>> {
+        self.requests += 1;
+        let id = MessageId::Ulong(self.requests);
+        let properties = Properties {
+            message_id: Some(id.clone()),
+            reply_to: Some(REPLY_TO.to_owned()),
+            ..Properties::default()
+        };
+        let request = ApplicationProperties::builder()
+            .insert("operation", "put-token")
+            .insert("type", token_type)
+            .insert("name", audience)
+            .insert("expiration", Timestamp::from_milliseconds(token.expires.cast_signed() * 1_000));
+        let request = Message::builder().properties(properties).application_properties(request.build());
+        if let Outcome::Rejected(rejected) =
+            self.sender.send(request.value(token.text.clone()).build()).await?
+        {
+            return Ok(Err(rejected
+                .error
+                .as_ref()
+                .map_or_else(|| Fault::other("Service Bus rejects a token"), Fault::from)));
+        }
+        loop {
+            let answer = self.receiver.recv::<Body<Value>>().await?.into_message();
+            // Other answers belong to requests that were cancelled.
+            if answer.properties.is_some_and(|properties| properties.correlation_id.as_ref() == Some(&id)) {
+                return Ok(status(&answer.application_properties.unwrap_or_default()));
+            }
+        }
+    }
+}
+
+fn status(answer: &ApplicationProperties) -> Result<()> {
+    let code = match answer.get("status-code") {
+        Some(SimpleValue::Int(code)) => i64::from(*code),
+        Some(SimpleValue::Long(code)) => *code,
+        _ => 0,
+    };
+    let kind = match code {
+        200..300 => return Ok(()),
+        401 | 403 => Kind::Denied,
+        404 => Kind::Missing,
+        429 | 503 => Kind::Busy,
+        _ => Kind::Other,
+    };
+    let reason =
+        if let Some(SimpleValue::String(text)) = answer.get("status-description") { text } else { "" };
+    Err(Fault::new(kind, format!("Service Bus answers the token with {code} {reason}")))
+}
