@@ -11,11 +11,16 @@ import sys
 import time
 import uuid
 from contextlib import contextmanager
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 
 from azure.core.credentials import AccessToken
-from azure.servicebus import NEXT_AVAILABLE_SESSION, ServiceBusClient, ServiceBusMessage, exceptions
+from azure.servicebus import (
+    NEXT_AVAILABLE_SESSION,
+    ServiceBusClient,
+    ServiceBusMessage,
+    exceptions,
+)
 from cloudevents.core.bindings import amqp
 from cloudevents.core.v1.event import CloudEvent
 from namespace import KEYS, MAX_BYTES
@@ -168,7 +173,7 @@ def run_scenarios():
 
 
 def send(client, queue, messages):
-    sender, when = client.get_queue_sender(queue), datetime(2030, 1, 2, 3, 4, 5, tzinfo=timezone.utc)
+    sender, when = client.get_queue_sender(queue), datetime(2030, 1, 2, 3, 4, 5, tzinfo=UTC)
     for message in messages:
         record = amqp.to_binary_event(CloudEvent(attributes=message["event"], data=message["data"]))
         headers = {**record.application_properties, "cloudEvents_time": when, "number": 7, "who": uuid.UUID(int=1)}
