@@ -33,8 +33,8 @@ case $area in
     ;;
   databases) servers='postgres pgbouncer mysql' targets=(--test it --test log) ;;
   brokers) servers='postgres mysql nats rabbitmq kafka artemis elasticmq moto' targets=(--test brokers) ;;
-  # They share the queues of a namespace. They need no server, but an empty list would start all.
-  service-bus) servers=nats targets=(--test brokers) only=(--test-threads=1 service_bus::scenarios) ;;
+  # They share the queues of a namespace, so they run one after the other.
+  service-bus) servers=none targets=(--test brokers) only=(--test-threads=1 service_bus::scenarios) ;;
   mongodb) servers=mongodb targets=(--test mongodb --test log) ;;
   browser) servers='postgres mysql chromium' targets=(--test browser) ;;
   upgrade) servers='postgres mysql' targets=(--test upgrade) ;;
@@ -74,6 +74,7 @@ case $stage in
   *)
     need cargo-nextest
     if [ -z "${TMPDIR:-}" ] && memory_suits; then export TMPDIR=/dev/shm; fi
+    if [ "$servers" = none ]; then OUTBOX_TEST_STAGE=run exec scripts/test.sh "${arguments[@]}"; fi
     OUTBOX_TEST_SERVERS=$servers exec scripts/servers.sh run env OUTBOX_TEST_STAGE=build scripts/test.sh "$area" \
       -- env OUTBOX_TEST_STAGE=run scripts/test.sh ${arguments[@]+"${arguments[@]}"}
     ;;

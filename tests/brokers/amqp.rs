@@ -59,6 +59,21 @@ async fn an_address_without_a_queue_gets_no_events() {
         publish(publication(client().topic(&topic, &subscription), &topic), &[numbered(2)]).await;
         service.run_until(client().subscribe_to_topic(&topic, &subscription), 2).await;
         assert_eq!(service.numbers(), [2]);
+        let refused = client().subscribe(&topic).connect(&Positions::new()).await;
+        assert!(matches!(refused, Err(SourceError::Rejected(_))), "{refused:?}");
+
+        let only_one = json!({ "name": subscription, "routing-type": "MULTICAST", "max-consumers": 1 });
+        until("the consumer has gone", async || {
+            broker.manage("broker", "updateQueue", json!([only_one.to_string()])).await.is_ok()
+        })
+        .await;
+        let (mut first, mut second) =
+            [1, 2].map(|_| client().subscribe_to_topic(&topic, &subscription)).into();
+        first.connect(&Positions::new()).await.unwrap();
+        publish(publication(client().topic(&topic, &subscription), &topic), &[numbered(3)]).await;
+        first.receive(1).await.unwrap();
+        assert!(matches!(second.connect(&Positions::new()).await, Err(SourceError::Standby)));
+        assert_eq!(problem(&client().topic(&topic, &subscription), &topic).await, "");
         broker.delete(&topic).await;
     })
     .await;
@@ -145,29 +160,34 @@ async fn any_body_ends_as_an_event_or_a_dead_letter() {
         let nested = (1..=50_000_u32)
             .rev()
             .flat_map(|depth| [&[0xd0], &(depth * 9 - 4).to_be_bytes()[..], &[0, 0, 0, 1]].concat());
+        let nested: Vec<u8> = nested.chain([0x40]).collect();
+        let footer_size = u32::try_from(nested.len() + 5).unwrap().to_be_bytes();
         let bodies = [
             section(0x77, &text(r#"{"number":1}"#)),
             [data(r#"{"number""#), data(":2}")].concat(),
-            section(0x77, &nested.chain([0x40]).collect::<Vec<_>>()),
+            section(0x77, &nested),
             section(0x76, &[0xc0, 2, 1, 0x41]),
-            // A footer whose value isn't UTF-8.
-            [data("{}"), section(0x78, &[0xc1, 7, 2, 0xa3, 1, b'a', 0xa1, 1, 0xff])].concat(),
+            // A footer whose value isn't UTF-8, and one that is nested too deeply for the client.
+            [data(r#"{"number":4}"#), section(0x78, &[0xc1, 7, 2, 0xa3, 1, b'a', 0xa1, 1, 0xff])].concat(),
+            [
+                data(r#"{"number":5}"#),
+                section(0x78, &[&[0xd1], &footer_size[..], &[0, 0, 0, 2, 0x44], &nested].concat()),
+            ]
+            .concat(),
         ];
+        // An array of maps, which RabbitMQ adds to a message that it moves to another queue.
+        let deaths = section(0x72, &[0xc1, 10, 2, 0xa3, 1, b'x', 0xe0, 4, 1, 0xc1, 1, 0]);
+        let moved = json!({ "encoded": ([deaths, typed.clone(), data(r#"{"number":6}"#)].concat()) });
         let messages: Vec<Value> =
             bodies.iter().map(|body| json!({ "encoded": ([&*typed, body].concat()) })).collect();
-        send::<AmqpBroker>(name, &[messages, vec![event(3)]].concat()).await;
+        send::<AmqpBroker>(name, &[messages, vec![moved, event(3)]].concat()).await;
         let service = Service::default();
         service.run_until(client().subscribe(name), 3).await;
         let mut numbers = service.numbers();
         numbers.sort_unstable();
         let dead: Vec<_> =
             service.store.rows().into_iter().filter(|row| row.status == Status::Dead).collect();
-        assert_eq!((numbers, dead.len()), (vec![1, 2, 3], 3));
-        assert!(
-            dead[2].envelope.payload.contains("dead letters of the broker"),
-            "{}",
-            dead[2].envelope.payload
-        );
+        assert_eq!((numbers, dead.len()), (vec![1, 2, 3, 4, 5, 6], 2));
         until("the broker has none of them", async || broker.count(name).await == 0).await;
     })
     .await;

@@ -117,7 +117,9 @@ impl Broker {
             && addresses.iter().any(|address| matches!(address.login, SaslProfile::Anonymous))
         {
             // The comma may have been in a password, whose beginning is now a host and a port.
-            addresses.iter_mut().for_each(|address| HIDDEN_ADDRESS.clone_into(&mut address.shown));
+            for address in &mut addresses {
+                HIDDEN_ADDRESS.clone_into(&mut address.shown);
+            }
         }
         Ok(Self {
             product,

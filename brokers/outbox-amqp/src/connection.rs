@@ -7,6 +7,7 @@ use crate::{
     fault::{Fault, Kind, Result},
     service_bus::{Renewal, Tokens},
     tls,
+    wire::{Traffic, WRAP_BYTES, wrap},
 };
 use fe2o3_amqp::{
     Receiver, Sender, Session,
@@ -20,6 +21,7 @@ use fe2o3_amqp::{
 };
 use outbox_core::MessageId;
 use std::{
+    fmt::Debug,
     net::Shutdown,
     sync::{
         Arc,
@@ -27,7 +29,12 @@ use std::{
     },
     time::Duration,
 };
-use tokio::{net::TcpStream, sync::Mutex, time::timeout};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+    sync::Mutex,
+    time::timeout,
+};
 
 /// How long a broker can take for an answer. Shorter than the time limit of a relay's check, which would cancel the wait.
 pub(crate) const ANSWER_TIME: Duration = Duration::from_secs(8);
@@ -48,7 +55,18 @@ pub(crate) struct Connection {
     socket: std::net::TcpStream,
     is_cut: AtomicBool,
     tokens: Option<Arc<Tokens>>,
+    pub(crate) traffic: Arc<Traffic>,
 }
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Publish,
+    Receive,
+}
+
+trait Stream: AsyncRead + AsyncWrite + Debug + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Debug + Send + Unpin> Stream for S {}
 
 /// A link with its session. Dropping it ends both.
 pub(crate) struct Attached<L> {
@@ -58,11 +76,11 @@ pub(crate) struct Attached<L> {
 
 impl Connection {
     /// Connects to the first address that answers.
-    pub(crate) async fn open(broker: &Broker) -> Result<Self> {
+    pub(crate) async fn open(broker: &Broker, purpose: Purpose) -> Result<Self> {
         let (mut errors, mut kind) = (Vec::new(), Kind::Other);
         let addresses = broker.addresses.iter().enumerate().cycle();
         for (index, address) in addresses.skip(broker.preferred.load(Relaxed)).take(broker.addresses.len()) {
-            let fault = match timeout(ANSWER_TIME, Box::pin(Self::open_at(broker, address))).await {
+            let fault = match timeout(ANSWER_TIME, Box::pin(Self::open_at(broker, address, purpose))).await {
                 Ok(Ok(connection)) => return Ok(connection),
                 Ok(Err(fault)) => fault,
                 Err(_) => Fault::other("it doesn't answer"),
@@ -76,27 +94,31 @@ impl Connection {
         Err(Fault::new(kind, format!("can't connect to {} at {}", broker.product, errors.join("; at "))))
     }
 
-    async fn open_at(broker: &Broker, address: &Address) -> Result<Self> {
+    async fn open_at(broker: &Broker, address: &Address, purpose: Purpose) -> Result<Self> {
         if broker.authorities.is_some() && !address.is_encrypted {
             return Err(Fault::other(
                 "`trust` was called, but the address isn't encrypted; begin it with amqps://",
             ));
         }
         let (stream, socket) = two_handles(address).await.map_err(Fault::other)?;
+        let mut stream: Box<dyn Stream> = if address.is_encrypted {
+            let stream = tls::encrypt(stream, &address.host, broker.authorities.as_deref()).await;
+            Box::new(stream.map_err(|error| Fault::other(format!("TLS has failed: {error}")))?)
+        } else {
+            Box::new(stream)
+        };
+        let traffic = Arc::new(Traffic::default());
+        // A publisher receives messages too: Service Bus answers each token with one.
+        if purpose == Purpose::Receive || broker.credential.is_some() {
+            stream = Box::new(wrap(stream, FRAME_BYTES, traffic.clone()));
+        }
         let client = fe2o3_amqp::Connection::builder()
             .container_id(format!("outbox-{}", MessageId::new()))
             .hostname(&*address.virtual_host)
             .sasl_profile(address.login.clone())
-            .max_frame_size(FRAME_BYTES)
+            .max_frame_size(FRAME_BYTES + WRAP_BYTES)
             .idle_time_out(IDLE_MILLIS);
-        let mut handle = if address.is_encrypted {
-            let stream = tls::encrypt(stream, &address.host, broker.authorities.as_deref()).await;
-            client
-                .open_with_stream(stream.map_err(|error| Fault::other(format!("TLS has failed: {error}")))?)
-                .await?
-        } else {
-            client.open_with_stream(stream).await?
-        };
+        let mut handle = client.open_with_stream(stream).await?;
         let tokens = match &broker.credential {
             Some(credential) => {
                 Some(Arc::new(Tokens::attach(&mut handle, &address.host, credential.clone()).await?))
@@ -109,6 +131,7 @@ impl Connection {
             socket,
             is_cut: AtomicBool::new(false),
             tokens,
+            traffic,
         })
     }
 
@@ -134,7 +157,7 @@ impl Connection {
         limit: Duration,
         request: impl Future<Output = std::result::Result<T, E>>,
     ) -> Result<T> {
-        let Ok(answer) = timeout(limit, request).await else {
+        let Some(answer) = self.traffic.timeout(limit, request).await else {
             self.cut();
             return Err(Fault::other(format!("{} doesn't answer", self.product)));
         };

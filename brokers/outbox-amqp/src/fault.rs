@@ -13,7 +13,7 @@ use fe2o3_amqp::{
     },
 };
 use outbox_core::publish::PublishError;
-use std::time::Duration;
+use std::{fmt::Display, time::Duration};
 
 /// How long Service Bus asks a client to wait when it is busy.
 pub(crate) const BUSY_WAIT: Duration = Duration::from_secs(2);
@@ -29,6 +29,10 @@ pub(crate) enum Kind {
     NotAllowed,
     /// Service Bus hands out these messages only in sessions.
     NeedsSessions,
+    /// Service Bus passes these messages on to another queue or topic.
+    Forwards,
+    /// Artemis allows no further consumer.
+    Occupied,
     /// Service Bus throttles the namespace.
     Busy,
     /// Service Bus has given up a request, such as that for the next session.
@@ -51,7 +55,7 @@ impl Fault {
         Self { kind, text: text.into() }
     }
 
-    pub(crate) fn other(error: impl ToString) -> Self {
+    pub(crate) fn other(error: impl Display) -> Self {
         Self::new(Kind::Other, error.to_string())
     }
 
@@ -85,6 +89,10 @@ impl From<&Error> for Fault {
             "amqp:unauthorized-access" | "com.microsoft:auth-failed" => Kind::Denied,
             // Microsoft's own clients look at this text.
             "amqp:not-allowed" if text.contains("requires sessions") => Kind::NeedsSessions,
+            "amqp:not-allowed" if text.contains("auto-forwarding") => Kind::Forwards,
+            // Artemis has no conditions of their own for these.
+            _ if text.contains("AMQ229200") => Kind::Occupied,
+            "amqp:illegal-state" if text.contains("is not configured for") => Kind::NotAllowed,
             "amqp:not-allowed" | "amqp:invalid-field" | "com.microsoft:entity-disabled" => Kind::NotAllowed,
             "com.microsoft:server-busy" => Kind::Busy,
             "com.microsoft:timeout" => Kind::TimedOut,
@@ -101,10 +109,12 @@ impl From<Fault> for PublishError {
     fn from(Fault { kind, text }: Fault) -> Self {
         match kind {
             Kind::Invalid => Self::rejected(text),
-            Kind::Missing | Kind::Denied | Kind::NotAllowed | Kind::NeedsSessions => {
+            Kind::Missing | Kind::Denied | Kind::NotAllowed | Kind::NeedsSessions | Kind::Forwards => {
                 Self::no_destination(text)
             }
-            Kind::Busy | Kind::TimedOut | Kind::Ended | Kind::Other => Self::unavailable(text),
+            Kind::Busy | Kind::Occupied | Kind::TimedOut | Kind::Ended | Kind::Other => {
+                Self::unavailable(text)
+            }
         }
     }
 }
@@ -119,7 +129,9 @@ impl From<OpenError> for Fault {
                 "it doesn't answer with AMQP 1.0; check the port, and whether the address must begin with amqps://",
             ),
             OpenError::RemoteClosedWithError(error) => Self::of_link(&error),
-            OpenError::Io(error) => Self::other(error),
+            OpenError::Io(_) | OpenError::TransportError(_) => Self::other(
+                "it has ended the connection during the login; check the port, and on RabbitMQ the virtual host",
+            ),
             error => Self::other(error),
         }
     }

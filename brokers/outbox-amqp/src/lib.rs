@@ -7,6 +7,7 @@ mod fault;
 mod publish;
 mod service_bus;
 mod tls;
+mod wire;
 
 pub use consume::Subscription;
 pub use service_bus::Token;
@@ -39,8 +40,8 @@ impl Amqp {
     /// Creates a client of Azure Service Bus that logs in with Microsoft Entra ID. `namespace` is a host such as
     /// `NAME.servicebus.windows.net`, or a connection string without a key.
     ///
-    /// `token` returns a token for [`Token::SCOPE`]. It is called for each link and each check of a destination, so it should
-    /// keep its token while that is valid. The credentials of `azure_identity` do that.
+    /// `token` returns a token for [`Token::SCOPE`]. It is called again when half of the token's time is over. While it
+    /// fails, events wait.
     ///
     /// # Errors
     ///

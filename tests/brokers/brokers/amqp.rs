@@ -129,7 +129,7 @@ impl Broker for AmqpBroker {
             Some(rabbitmq) => {
                 rabbitmq
                     .create_with(destination, &[("x-single-active-consumer", AMQPValue::Boolean(true))])
-                    .await
+                    .await;
             }
             None => self.create_queue(destination, destination, "ANYCAST").await,
         }
@@ -159,9 +159,9 @@ impl Broker for AmqpBroker {
             assert!(message.header.unwrap().durable, "it survives a restart");
             let headers = message.application_properties.unwrap().0.into_iter();
             let headers = headers.map(|(name, value)| (name, String::try_from(value).unwrap()));
-            let mut received = Received::new("cloudEvents_", headers, &message.body.0);
-            received.content_type = message.properties.unwrap().content_type.unwrap().0;
-            messages.push(received);
+            let mut taken = Received::new("cloudEvents_", headers, &message.body.0);
+            taken.content_type = message.properties.unwrap().content_type.unwrap().0;
+            messages.push(taken);
         }
         receiver.close().await.unwrap();
         connection.close().await.unwrap();

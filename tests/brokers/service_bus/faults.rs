@@ -19,7 +19,15 @@ use serde_json::json;
 use std::{
     io::Write,
     process::{Command, Stdio},
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering::SeqCst},
+    },
     time::{Duration, SystemTime},
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
 };
 
 /// A token that the stand-in accepts until the year 2100.
@@ -173,6 +181,44 @@ async fn tokens_are_renewed_while_nothing_is_sent() {
         panic!("it waits")
     };
     assert!(error.to_string().contains("no identity"), "{error}");
+}
+
+#[tokio::test]
+async fn the_function_for_tokens_is_called_again_only_if_its_token_is_refused() {
+    let (stand_in, calls) = (StandIn::start().await, Arc::new(AtomicU32::new(0)));
+    let counter = calls.clone();
+    let token = move || {
+        let text = if counter.fetch_add(1, SeqCst) == 0 { "valid-until-0" } else { TOKEN };
+        std::future::ready(Ok::<_, &str>(Token::new(text, SystemTime::now() + Duration::from_hours(1))))
+    };
+    let client =
+        Amqp::service_bus_with_token(&stand_in.connection_string(""), token).unwrap().topic(TOPIC, "mailer");
+    client.publish(message(TOPIC, "1")).await.unwrap();
+    assert_eq!((problem(&client, TOPIC).await, calls.load(SeqCst)), (String::new(), 2));
+}
+
+/// The message needs longer than a consumer waits for a session that is empty.
+#[tokio::test]
+async fn a_large_message_of_a_session_arrives_on_a_slow_network() {
+    let (stand_in, payload) = (StandIn::start().await, "1".repeat(240_000));
+    stand_in.client().publish(message(SESSIONS, &*payload)).await.unwrap();
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let text = format!("Endpoint=sb://{};{KEY};UseDevelopmentEmulator=true", proxy.local_addr().unwrap());
+    tokio::spawn(async move {
+        let (mut from_client, mut to_client) = proxy.accept().await.unwrap().0.into_split();
+        let (mut from_server, mut to_server) =
+            TcpStream::connect(("127.0.0.1", stand_in.port)).await.unwrap().into_split();
+        tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_server).await });
+        let mut part = [0; 4_000];
+        while let Ok(length @ 1..) = from_server.read(&mut part).await {
+            drop(to_client.write_all(&part[..length]).await);
+            tokio::time::sleep(Duration::from_micros(length as u64 * 27)).await;
+        }
+        drop(stand_in);
+    });
+    let mut source = Amqp::service_bus(&text).unwrap().subscribe(SESSIONS).max_sessions(2);
+    source.connect(&Positions::new()).await.unwrap();
+    take_until(&mut source, &payload).await;
 }
 
 /// A finished signature for the whole namespace, made by OpenSSL.

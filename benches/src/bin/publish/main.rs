@@ -112,8 +112,9 @@ async fn main() {
         Some(("nats", _)) => compare::<Nats>(database, url, rows, rounds).await,
         Some(("amqp", _)) => compare::<RabbitMq>(database, url, rows, rounds).await,
         Some(("artemis", rest)) => {
-            compare::<Artemis>(database, &format!("amqp://{rest}"), rows, rounds).await
+            compare::<Artemis>(database, &format!("amqp://{rest}"), rows, rounds).await;
         }
+
         Some(("kafka", brokers)) => compare::<Kafka>(database, brokers, rows, rounds).await,
         _ => panic!("the URL of the broker must begin with nats://, amqp://, artemis:// or kafka://"),
     }

@@ -3,7 +3,7 @@
 use super::receiver::{Receiver, Shared};
 use crate::{
     broker::{Broker, Node, Product},
-    connection::{ANSWER_TIME, Connection},
+    connection::{ANSWER_TIME, Connection, Purpose},
     fault::{Fault, Kind, Result},
     service_bus::Renewal,
 };
@@ -55,7 +55,7 @@ impl Drop for Receiving {
 
 impl Open {
     pub(super) async fn connect(broker: &Broker, node: &Node, settings: Settings) -> Result<Self> {
-        let connection = Connection::open(broker).await?;
+        let connection = Connection::open(broker, Purpose::Receive).await?;
         let renewal = connection.authorize(node).await?;
         let (links, session_time) = match connection.probe(node).await {
             Ok(()) => (1, None),

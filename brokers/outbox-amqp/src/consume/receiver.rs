@@ -1,15 +1,17 @@
 //! Receives on one link at a time, and attaches the next when that has ended.
 
-use super::read::{self, AnyBody};
+use super::read;
 use crate::{
     broker::Node,
     connection::{ANSWER_TIME, Attached, Connection},
     fault::{BUSY_WAIT, Fault, Kind, Result},
+    wire::Sections,
 };
 use fe2o3_amqp::{
-    link::{RecvError, delivery::DeliveryInfo},
+    link::delivery::DeliveryInfo,
     types::{
-        definitions::{AmqpError, Error, Fields},
+        definitions::Fields,
+        messaging::{Batch, Data},
         primitives::{Symbol, Value},
     },
 };
@@ -63,8 +65,6 @@ struct Link {
     attached: Attached<fe2o3_amqp::Receiver>,
     has_received: bool,
     to_accept: Vec<DeliveryInfo>,
-    /// A message that can't be decoded. It is the last of its batch.
-    to_reject: Option<DeliveryInfo>,
     /// An error that came behind some messages.
     failure: Option<Fault>,
 }
@@ -99,7 +99,7 @@ impl Receiver {
 
     /// `None` if the session has no more messages, or has had its time.
     async fn wait(&mut self) -> Result<Option<Received>> {
-        let Shared { node, session_time, credit, .. } = &*self.shared;
+        let Shared { connection, node, session_time, credit, .. } = &*self.shared;
         let link = match &mut self.link {
             Some(link) => link,
             none => {
@@ -116,11 +116,18 @@ impl Receiver {
         if (has_time || !link.has_received) && link.attached.link.credit() < credit {
             link.attached.link.set_credit(credit).await?;
         }
-        if session_time.is_none() {
-            return link.receive(&node.name).await.map(Some);
-        }
-        let wait = if link.has_received { NEXT_MESSAGE_WAIT } else { FIRST_MESSAGE_WAIT };
-        timeout(wait, link.receive(&node.name)).await.ok().transpose()
+        let next = match session_time {
+            None => Some(link.receive(&node.name).await),
+            Some(_) if !link.has_received => {
+                connection.traffic.timeout(FIRST_MESSAGE_WAIT, link.receive(&node.name)).await
+            }
+            // The large messages of other sessions mustn't hold this one for ever.
+            Some(time) => {
+                let next = connection.traffic.timeout(NEXT_MESSAGE_WAIT, link.receive(&node.name));
+                timeout(*time, next).await.ok().flatten()
+            }
+        };
+        next.transpose()
     }
 
     /// Returns when the broker has read what was sent on the link.
@@ -133,7 +140,7 @@ impl Receiver {
 
     /// Takes a message that has arrived already.
     pub(super) fn arrived(&mut self) -> Option<Received> {
-        let link = self.link.as_mut().filter(|link| link.to_reject.is_none())?;
+        let link = self.link.as_mut()?;
         // Tokio would end a batch after 128 messages.
         let result = unconstrained(link.receive(&self.shared.node.name)).now_or_never()?;
         result.map_err(|fault| link.failure = Some(fault)).ok()
@@ -141,33 +148,18 @@ impl Receiver {
 
     /// Tells the broker that the messages are stored. If that gets lost, it sends them again.
     pub(super) async fn settle(&mut self) -> Result<()> {
-        let Some(Link { attached, to_accept, to_reject, .. }) = &mut self.link else { return Ok(()) };
-        attached.link.accept_all(mem::take(to_accept)).await?;
-        if let Some(message) = to_reject.take() {
-            let error = Error::new(AmqpError::DecodeError, "the message can't be decoded".to_owned(), None);
-            attached.link.reject(message, error).await?;
-        }
-        Ok(())
+        let Some(Link { attached, to_accept, .. }) = &mut self.link else { return Ok(()) };
+        Ok(attached.link.accept_all(mem::take(to_accept)).await?)
     }
 }
 
 impl Link {
     /// Loses no message if it is cancelled.
     async fn receive(&mut self, queue: &str) -> Result<Received> {
-        let message = match self.attached.link.recv::<AnyBody>().await {
-            Ok(delivery) => {
-                let (delivery, message) = delivery.into_parts();
-                self.to_accept.push(delivery);
-                read::message(queue, message)
-            }
-            Err(RecvError::MessageDecode(error)) => {
-                self.to_reject = Some(error.info);
-                read::undecodable(queue)
-            }
-            Err(error) => return Err(error.into()),
-        };
+        let (delivery, message) = self.attached.link.recv::<Batch<Data>>().await?.into_parts();
+        self.to_accept.push(delivery);
         self.has_received = true;
-        Ok(message)
+        Ok(read::message(queue, &Sections::joined(message.body)))
     }
 }
 
@@ -184,5 +176,5 @@ async fn attach(Shared { connection, node, session_time, frames, .. }: &Shared) 
         wait = Duration::from_millis(SESSION_WAIT_MILLIS.into());
     }
     let attached = connection.receiver(source, properties, *frames, wait).await?;
-    Ok(Link { attached, has_received: false, to_accept: Vec::new(), to_reject: None, failure: None })
+    Ok(Link { attached, has_received: false, to_accept: Vec::new(), failure: None })
 }

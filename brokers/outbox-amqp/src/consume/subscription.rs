@@ -46,9 +46,10 @@ impl Subscription {
             Kind::Denied => SourceError::rejected(format!(
                 "check the login, and allow it to receive from {name:?} ({text})"
             )),
-            Kind::NotAllowed => SourceError::rejected(format!(
+            Kind::NotAllowed | Kind::Forwards => SourceError::rejected(format!(
                 "{name:?} can't be received from; enable it, or call `subscribe_to_topic` if it is a topic ({text})"
             )),
+            Kind::Occupied => SourceError::Standby,
             Kind::Invalid => SourceError::rejected(text),
             _ => SourceError::unavailable(text),
         }

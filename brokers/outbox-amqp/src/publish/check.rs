@@ -20,7 +20,7 @@ pub(crate) async fn problems(
         match problem(senders, destination).await {
             Ok(None) => {}
             Ok(Some((problem, remedy))) => {
-                problems.push(DestinationProblem { destination: destination.clone(), problem, remedy })
+                problems.push(DestinationProblem { destination: destination.clone(), problem, remedy });
             }
             Err(fault) if problems.is_empty() => return Err(PublishError::unavailable(fault.text)),
             // The problems that are known stop a start. An error wouldn't.
@@ -83,7 +83,8 @@ async fn problem_in_broker(senders: &Senders, name: &str) -> Result<Option<Probl
             connection.probe(&node).await
         };
         match receive.await {
-            Ok(()) | Err(Fault { kind: Kind::NeedsSessions, .. }) => {}
+            // These errors show that it exists.
+            Ok(()) | Err(Fault { kind: Kind::NeedsSessions | Kind::Forwards | Kind::Occupied, .. }) => {}
             Err(fault) => {
                 let right =
                     "receive from the subscription. Otherwise replace `.topic(…)` with `.accept_loss()`";

@@ -145,6 +145,8 @@ fn confirmed(outcome: Outcome) -> Result<()> {
             .as_ref()
             .map_or_else(|| Fault::other("it can't store the message; the queue may be full"), Fault::from),
         Outcome::Released(_) => Fault::new(Kind::Missing, "no queue is bound for this message"),
+        // The feature `transaction` of the client adds an outcome, and another crate can enable it.
+        #[allow(clippy::match_wildcard_for_single_variants)]
         _ => Fault::other("it hasn't stored the message"),
     })
 }

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     broker::Broker,
-    connection::Connection,
+    connection::{Connection, Purpose},
     fault::{BUSY_WAIT, Fault, Kind, Result},
 };
 use std::{
@@ -38,7 +38,7 @@ impl Senders {
     }
 
     pub(super) async fn connection(&self) -> Result<Arc<Connection>> {
-        self.connection.get(Connection::is_open, Connection::open(&self.broker)).await
+        self.connection.get(Connection::is_open, Connection::open(&self.broker, Purpose::Publish)).await
     }
 
     /// Sends again if the broker is busy, has ended an idle link, or wants a new token.
@@ -49,7 +49,7 @@ impl Senders {
             match fault.kind {
                 Kind::Busy if Instant::now() + BUSY_WAIT < deadline.to_send => sleep(BUSY_WAIT).await,
                 Kind::Ended | Kind::Denied if !has_new_link && Instant::now() < deadline.to_send => {
-                    has_new_link = true
+                    has_new_link = true;
                 }
                 kind => {
                     return Err(Fault::new(kind, format!("{} (destination {destination:?})", fault.text)));

@@ -25,24 +25,23 @@ impl ConnectionString {
         } else {
             parts(text)?
         };
-        let part = |name: &str| parts.get(name).copied().filter(|value| !value.is_empty());
-        let (host, port) = part("endpoint")
-            .or(part("hostname"))
+        let get = |name: &str| parts.get(name).copied().filter(|value| !value.is_empty());
+        let (host, port) = get("endpoint")
+            .or(get("hostname"))
             .and_then(endpoint)
             .ok_or("it needs an endpoint like `Endpoint=sb://NAME.servicebus.windows.net/;`")?;
-        if part("transporttype")
-            .is_some_and(|transport| transport.to_ascii_lowercase().contains("websockets"))
+        if get("transporttype").is_some_and(|transport| transport.to_ascii_lowercase().contains("websockets"))
         {
             return Err("WebSockets aren't supported; remove `TransportType`, and open port 5671");
         }
-        if part("entitypath").is_some_and(|entity| !is_entity(entity)) {
+        if get("entitypath").is_some_and(|entity| !is_entity(entity)) {
             return Err("`EntityPath` isn't the name of a queue or topic; is a semicolon missing behind it?");
         }
         let credential = match (
             credential,
-            part("sharedaccesskeyname"),
-            part("sharedaccesskey"),
-            part("sharedaccesssignature"),
+            get("sharedaccesskeyname"),
+            get("sharedaccesskey"),
+            get("sharedaccesssignature"),
         ) {
             (Some(credential), _, None, None) => credential,
             (Some(_), ..) => {
@@ -60,9 +59,9 @@ impl ConnectionString {
             }
         };
         let is_emulator =
-            part("usedevelopmentemulator").is_some_and(|value| value.eq_ignore_ascii_case("true"));
+            get("usedevelopmentemulator").is_some_and(|value| value.eq_ignore_ascii_case("true"));
         let port = port.filter(|port| is_emulator || *port != HTTPS_PORT);
-        Ok(Self { host, port, is_emulator, entity: part("entitypath").map(str::to_owned), credential })
+        Ok(Self { host, port, is_emulator, entity: get("entitypath").map(str::to_owned), credential })
     }
 }
 
@@ -73,14 +72,14 @@ pub(crate) fn is_entity(name: &str) -> bool {
 
 /// The values by their names in lower case.
 fn parts(text: &str) -> Result<BTreeMap<String, &str>, &'static str> {
-    let mut parts = BTreeMap::new();
-    for part in text.split(';').filter(|part| !part.trim().is_empty()) {
-        let (name, value) = part.split_once('=').ok_or("each part must have the form `Name=value;`")?;
-        if parts.insert(name.trim().to_ascii_lowercase(), value.trim()).is_some() {
+    let mut values = BTreeMap::new();
+    for piece in text.split(';').filter(|piece| !piece.trim().is_empty()) {
+        let (name, value) = piece.split_once('=').ok_or("each part must have the form `Name=value;`")?;
+        if values.insert(name.trim().to_ascii_lowercase(), value.trim()).is_some() {
             return Err("a name occurs twice; were two connection strings joined?");
         }
     }
-    Ok(parts)
+    Ok(values)
 }
 
 fn endpoint(text: &str) -> Option<(String, Option<u16>)> {

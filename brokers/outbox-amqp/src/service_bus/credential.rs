@@ -11,6 +11,7 @@ use std::{
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
+use tokio::{sync::Mutex, time::Instant};
 use url::form_urlencoded::byte_serialize;
 
 /// How long a token that is signed with a key is valid.
@@ -56,7 +57,26 @@ pub(crate) enum Credential {
     },
     /// A finished signature, which can't be renewed.
     Signature(Token),
-    Function(Arc<dyn Fn() -> BoxFuture<'static, fault::Result<Token>> + Send + Sync>),
+    Function(Arc<Function>),
+}
+
+/// The application's function for tokens. Some take long, such as that of the Azure CLI.
+pub(crate) struct Function {
+    call: Box<dyn Fn() -> BoxFuture<'static, fault::Result<Token>> + Send + Sync>,
+    /// Its last token, and until when that is used.
+    last: Mutex<Option<(Token, Instant)>>,
+}
+
+impl Function {
+    async fn token(&self) -> fault::Result<Token> {
+        let mut last = self.last.lock().await;
+        if let Some((token, _)) = last.as_ref().filter(|(_, until)| Instant::now() < *until) {
+            return Ok(token.clone());
+        }
+        let token = (self.call)().await?;
+        *last = Some((token.clone(), Instant::now() + token.time_left().min(LIFETIME * 24) / 2));
+        Ok(token)
+    }
 }
 
 impl Credential {
@@ -74,7 +94,15 @@ impl Credential {
         E: Into<Box<dyn Error + Send + Sync>>,
     {
         let failed = |error: E| Fault::other(format!("can't get a token: {}", error.into()));
-        Self::Function(Arc::new(move || token().map(move |token| token.map_err(failed)).boxed()))
+        let call = Box::new(move || token().map(move |token| token.map_err(failed)).boxed());
+        Self::Function(Arc::new(Function { call, last: Mutex::default() }))
+    }
+
+    /// Makes it ask for a new token, because Service Bus has refused the last one.
+    pub(super) async fn forget_token(&self) {
+        if let Self::Function(function) = self {
+            *function.last.lock().await = None;
+        }
     }
 
     /// The type of its tokens, as Service Bus names it.
@@ -91,7 +119,7 @@ impl Credential {
                 "the `SharedAccessSignature` of the connection string has expired; use a new one, or a key",
             )),
             Self::Signature(token) => Ok(token.clone()),
-            Self::Function(token) => token().await,
+            Self::Function(function) => function.token().await,
         }
     }
 }

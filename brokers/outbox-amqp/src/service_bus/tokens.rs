@@ -1,17 +1,21 @@
 //! Gives tokens to Service Bus, through its node `$cbs`, and renews them. It ends a link when its token expires.
 
 use super::credential::{Credential, Token};
-use crate::fault::{Fault, Kind, Result};
+use crate::{
+    fault::{Fault, Kind, Result},
+    wire::{Sections, text},
+};
 use fe2o3_amqp::{
     Receiver, Sender, Session,
     connection::ConnectionHandle,
     session::SessionHandle,
     types::{
-        messaging::{ApplicationProperties, Body, Message, MessageId, Outcome, Properties},
-        primitives::{SimpleValue, Timestamp, Value},
+        messaging::{ApplicationProperties, Batch, Data, Message, MessageId, Outcome, Properties},
+        primitives::Timestamp,
     },
 };
 use std::{
+    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -26,6 +30,9 @@ use tokio::{
 
 const NODE: &str = "$cbs";
 const REPLY_TO: &str = "cbs";
+
+/// The place of this property in its list.
+const CORRELATION_ID: usize = 5;
 
 /// The time limit of the application's function, and that of the answer of Service Bus.
 const TIME_LIMIT: Duration = Duration::from_secs(8);
@@ -105,7 +112,12 @@ impl Tokens {
             async { self.links.lock().await.request(self.credential.token_type(), audience, &token).await };
         let answer = timeout(TIME_LIMIT, Box::pin(request)).await;
         let answer = answer.unwrap_or_else(|_| Err(Fault::other("Service Bus doesn't answer a token")));
-        answer.inspect_err(|_| self.has_failed.store(true, Relaxed))??;
+        if let Err(fault) = answer.inspect_err(|_| self.has_failed.store(true, Relaxed))? {
+            if fault.kind == Kind::Denied {
+                self.credential.forget_token().await;
+            }
+            return Err(fault);
+        }
         Ok((token.time_left() / 2).max(MIN_WAIT))
     }
 }
@@ -115,11 +127,8 @@ impl Links {
     async fn request(&mut self, token_type: &str, audience: &str, token: &Token) -> Result<Result<()>> {
         self.requests += 1;
         let id = MessageId::Ulong(self.requests);
-        let properties = Properties {
-            message_id: Some(id.clone()),
-            reply_to: Some(REPLY_TO.to_owned()),
-            ..Properties::default()
-        };
+        let properties =
+            Properties { message_id: Some(id), reply_to: Some(REPLY_TO.to_owned()), ..Properties::default() };
         let request = ApplicationProperties::builder()
             .insert("operation", "put-token")
             .insert("type", token_type)
@@ -135,21 +144,18 @@ impl Links {
                 .map_or_else(|| Fault::other("Service Bus rejects a token"), Fault::from)));
         }
         loop {
-            let answer = self.receiver.recv::<Body<Value>>().await?.into_message();
+            let answer = Sections::joined(self.receiver.recv::<Batch<Data>>().await?.into_body());
+            let answer = Sections::of(&answer);
             // Other answers belong to requests that were cancelled.
-            if answer.properties.is_some_and(|properties| properties.correlation_id.as_ref() == Some(&id)) {
-                return Ok(status(&answer.application_properties.unwrap_or_default()));
+            if answer.property(CORRELATION_ID).map(text) == Some(self.requests.to_string()) {
+                return Ok(status(&answer.application_properties().collect()));
             }
         }
     }
 }
 
-fn status(answer: &ApplicationProperties) -> Result<()> {
-    let code = match answer.get("status-code") {
-        Some(SimpleValue::Int(code)) => i64::from(*code),
-        Some(SimpleValue::Long(code)) => *code,
-        _ => 0,
-    };
+fn status(answer: &BTreeMap<String, String>) -> Result<()> {
+    let code = answer.get("status-code").and_then(|code| code.parse::<u16>().ok()).unwrap_or_default();
     let kind = match code {
         200..300 => return Ok(()),
         401 | 403 => Kind::Denied,
@@ -157,7 +163,6 @@ fn status(answer: &ApplicationProperties) -> Result<()> {
         429 | 503 => Kind::Busy,
         _ => Kind::Other,
     };
-    let reason =
-        if let Some(SimpleValue::String(text)) = answer.get("status-description") { text } else { "" };
+    let reason = answer.get("status-description").map_or("", String::as_str);
     Err(Fault::new(kind, format!("Service Bus answers the token with {code} {reason}")))
 }

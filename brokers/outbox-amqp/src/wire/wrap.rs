@@ -1,0 +1,147 @@
+//! Puts the payload of each arriving frame into a data section of its own.
+
+use super::sections::{code, split};
+use fe2o3_amqp::types::performatives::Open;
+use std::{
+    io,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, DuplexStream},
+    time::Instant,
+};
+
+/// The beginning of a data section. Its length follows in four bytes.
+const DATA: [u8; 4] = [0x00, 0x53, 0x75, 0xb0];
+
+/// How much a frame grows. The broker is told a limit that is smaller by this than that of the client.
+pub(crate) const WRAP_BYTES: u32 = 8;
+
+const HEADER_BYTES: usize = 8;
+const OPEN: u8 = 0x10;
+const TRANSFER: u8 = 0x14;
+
+/// A frame of this size is part of a large message, and gets this time to arrive.
+const LARGE_FRAME: usize = 8 * 1024;
+const FRAME_TIME: Duration = Duration::from_secs(8);
+
+/// When large messages have last arrived. On a slow network, everything else waits behind them.
+#[derive(Default)]
+pub(crate) struct Traffic(Mutex<Option<Instant>>);
+
+impl Traffic {
+    fn lasts_until(&self, end: Instant) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(end);
+    }
+
+    /// Like Tokio's `timeout`, but the time begins again after each part of a large message.
+    pub(crate) async fn timeout<T>(&self, limit: Duration, future: impl Future<Output = T>) -> Option<T> {
+        let (mut future, started) = (std::pin::pin!(future), Instant::now());
+        loop {
+            if let Ok(output) = tokio::time::timeout(limit, &mut future).await {
+                return Some(output);
+            }
+            let end = self.0.lock().unwrap_or_else(PoisonError::into_inner).unwrap_or(started);
+            if end.elapsed() >= limit {
+                return None;
+            }
+        }
+    }
+}
+
+/// Returns the stream for the client. Its task ends with the socket, or when the client drops its stream.
+pub(crate) fn wrap(
+    socket: impl AsyncRead + AsyncWrite + Send + 'static,
+    max_frame_bytes: u32,
+    traffic: Arc<Traffic>,
+) -> DuplexStream {
+    let (client, own) = tokio::io::duplex(2 * max_frame_bytes as usize);
+    let ((from_broker, to_broker), (from_client, to_client)) =
+        (tokio::io::split(socket), tokio::io::split(own));
+    tokio::spawn(async move {
+        // The client sees only the end of its stream, whichever direction has failed.
+        tokio::select! {
+            biased;
+            _ = incoming(BufReader::new(from_broker), to_client, max_frame_bytes, &traffic) => {}
+            _ = outgoing(from_client, to_broker, max_frame_bytes) => {}
+        }
+    });
+    client
+}
+
+async fn incoming(
+    mut broker: impl AsyncRead + Unpin,
+    mut client: impl AsyncWrite + Unpin,
+    max_frame_bytes: u32,
+    traffic: &Traffic,
+) -> io::Result<()> {
+    loop {
+        let mut frame = header(&mut broker, max_frame_bytes).await?;
+        let is_large = frame.len() >= LARGE_FRAME;
+        if is_large {
+            traffic.lasts_until(Instant::now() + FRAME_TIME);
+        }
+        broker.read_exact(&mut frame[HEADER_BYTES..]).await?;
+        if is_large {
+            traffic.lasts_until(Instant::now());
+        }
+        if let Some((TRANSFER, _, payload)) = parts(&frame) {
+            let (start, length) = (frame.len() - payload.len(), length_of(payload));
+            frame.splice(start..start, DATA.into_iter().chain(length));
+            let length = length_of(&frame);
+            frame[..4].copy_from_slice(&length);
+        }
+        client.write_all(&frame).await?;
+    }
+}
+
+/// Changes only the limit in the first frame of the connection.
+async fn outgoing(
+    mut client: impl AsyncRead + Unpin,
+    mut broker: impl AsyncWrite + Unpin,
+    max_frame_bytes: u32,
+) -> io::Result<()> {
+    let mut is_open = false;
+    while !is_open {
+        let mut frame = header(&mut client, max_frame_bytes).await?;
+        client.read_exact(&mut frame[HEADER_BYTES..]).await?;
+        if let Some((OPEN, open, _)) = parts(&frame) {
+            let mut open: Open = serde_amqp::from_slice(open).map_err(io::Error::other)?;
+            open.max_frame_size = max_frame_bytes.into();
+            let body = [&[2, 0, 0, 0], &*serde_amqp::to_vec(&open).map_err(io::Error::other)?].concat();
+            frame = [&[0; 4], &*body].concat();
+            let length = length_of(&frame);
+            frame[..4].copy_from_slice(&length);
+            is_open = true;
+        }
+        broker.write_all(&frame).await?;
+        broker.flush().await?;
+    }
+    tokio::io::copy(&mut client, &mut broker).await.map(drop)
+}
+
+/// Reads the header of a frame into a buffer of the frame's size. Other bytes, such as the header of the protocol, are passed on in
+/// parts of this size, so that the client can judge them.
+async fn header(stream: &mut (impl AsyncRead + Unpin), max_frame_bytes: u32) -> io::Result<Vec<u8>> {
+    let mut header = [0; HEADER_BYTES];
+    stream.read_exact(&mut header).await?;
+    let length = u32::from_be_bytes([header[0], header[1], header[2], header[3]]);
+    let mut frame = header.to_vec();
+    if length <= max_frame_bytes {
+        frame.resize(HEADER_BYTES.max(length as usize), 0);
+    }
+    Ok(frame)
+}
+
+/// The code of a frame's performative, its bytes, and the payload behind it. `None` for the frames of the login, and empty ones.
+fn parts(frame: &[u8]) -> Option<(u8, &[u8], &[u8])> {
+    let [_, _, _, _, offset, 0, ..] = frame else { return None };
+    let mut rest = frame.get(usize::from(*offset) * 4..)?;
+    let performative = split(&mut rest)?;
+    Some((code(performative)?.0, performative, rest))
+}
+
+fn length_of(bytes: &[u8]) -> [u8; 4] {
+    u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes()
+}
