@@ -137,6 +137,10 @@ impl Link {
     }
 }
 
+#[allow(
+    clippy::match_wildcard_for_single_variants,
+    reason = "the client's feature `transaction` adds an outcome"
+)]
 fn confirmed(outcome: Outcome) -> Result<()> {
     Err(match outcome {
         Outcome::Accepted(_) => return Ok(()),
@@ -145,8 +149,6 @@ fn confirmed(outcome: Outcome) -> Result<()> {
             .as_ref()
             .map_or_else(|| Fault::other("it can't store the message; the queue may be full"), Fault::from),
         Outcome::Released(_) => Fault::new(Kind::Missing, "no queue is bound for this message"),
-        // The feature `transaction` of the client adds an outcome, and another crate can enable it.
-        #[allow(clippy::match_wildcard_for_single_variants)]
         _ => Fault::other("it hasn't stored the message"),
     })
 }

@@ -53,7 +53,7 @@ impl<'a> Sections<'a> {
                 Some((APPLICATION_PROPERTIES, value)) => sections.application_properties = value,
                 // A text message of JMS has a string. Other values stay encoded, for `Consumer::read_with`.
                 Some((DATA..=VALUE, value)) if value != [NULL] => {
-                    sections.body.extend(content(value).unwrap_or(value))
+                    sections.body.extend(content(value).unwrap_or(value));
                 }
                 _ => {}
             }
