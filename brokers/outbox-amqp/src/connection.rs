@@ -200,7 +200,7 @@ impl Connection {
             .sender_settle_mode(SenderSettleMode::Unsettled)
             .credit_mode(CreditMode::Manual)
             .auto_accept(false)
-            // If there is no session, the error comes behind an answer without the filter.
+            // If no session has messages, Service Bus can answer without our filter, and then send the error that we need.
             .verify_incoming_source(false);
         (link.properties, link.buffer_size) = (properties, frames);
         if self.product == Product::ServiceBus {

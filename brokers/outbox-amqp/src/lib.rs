@@ -116,7 +116,7 @@ impl Amqp {
         self.with(|_, destinations| destinations.max_message_bytes = bytes.max(1).into())
     }
 
-    /// Trusts these certificate authorities for TLS, besides those of the system. `pem` is the content of their file.
+    /// Adds certificate authorities that TLS trusts, besides the system's. `pem` is the content of a PEM file.
     #[must_use]
     pub fn trust(self, pem: &str) -> Self {
         self.with(|broker, _| broker.authorities = Some(pem.to_owned()))

@@ -23,8 +23,10 @@ const WAIT: Duration = Duration::from_secs(1);
 
 const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(5);
 
-/// A claim of so many rows shows a backlog, and closes the stream for this time.
+/// A claim with at least this many rows means that there is a backlog.
 const BACKLOG_ROWS: usize = 200;
+
+/// How long the stream stays closed after such a claim.
 const BACKLOG_PAUSE: Duration = Duration::from_millis(250);
 
 /// The task with the change stream. It ends by itself when this is dropped, because the driver's futures must not be cancelled.

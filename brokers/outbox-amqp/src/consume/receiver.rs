@@ -121,7 +121,7 @@ impl Receiver {
             Some(_) if !link.has_received => {
                 connection.traffic.timeout(FIRST_MESSAGE_WAIT, link.receive(&node.name)).await
             }
-            // The large messages of other sessions mustn't hold this one for ever.
+            // Large messages of other sessions extend the wait too, so it needs an upper limit.
             Some(time) => {
                 let next = connection.traffic.timeout(NEXT_MESSAGE_WAIT, link.receive(&node.name));
                 timeout(*time, next).await.ok().flatten()

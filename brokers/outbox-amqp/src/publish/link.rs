@@ -33,7 +33,7 @@ const CONFIRM_TIME: Duration = Duration::from_secs(7);
 /// How often a message without an answer looks whether its link has ended.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The time limits of one call of the publisher. They end before that of the relay.
+/// The time limits of one call of the publisher. Both end before the relay would give up the call.
 #[derive(Clone, Copy)]
 pub(super) struct Deadline {
     /// Nothing is sent after it.

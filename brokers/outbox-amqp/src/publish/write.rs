@@ -98,8 +98,9 @@ pub(super) fn single(message: Message<Data>) -> Request {
     Sendable::builder().message(message.map_body(|data| Batch::new(vec![data]))).build()
 }
 
-/// Takes the first messages that fit into one batch. `None` if there is none, or the first is too large. `max_bytes` is the
-/// application's limit, or 0.
+/// Takes as many messages as fit into one batch. Returns `None` if no message is left, or if the next one is too large.
+///
+/// `max_bytes` is the application's limit for a message, or 0 if it has set none.
 pub(super) fn batch(
     messages: &mut Peekable<impl Iterator<Item = Message<Data>>>,
     max_bytes: u64,

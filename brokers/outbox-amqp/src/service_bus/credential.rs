@@ -60,7 +60,7 @@ pub(crate) enum Credential {
     Function(Arc<Function>),
 }
 
-/// The application's function for tokens. Some take long, such as that of the Azure CLI.
+/// The application's function for tokens. A call can be slow, for example if it runs the Azure CLI.
 pub(crate) struct Function {
     call: Box<dyn Fn() -> BoxFuture<'static, fault::Result<Token>> + Send + Sync>,
     /// Its last token, and until when that is used.

@@ -1,9 +1,9 @@
-//! Gives tokens to Service Bus, through its node `$cbs`, and renews them. It ends a link when its token expires.
+//! Gives tokens to Service Bus, through its node `$cbs`, and renews them. Service Bus ends a link when its token expires.
 
 use super::credential::{Credential, Token};
 use crate::{
     fault::{Fault, Kind, Result},
-    wire::{Sections, text},
+    wire::{Property, Sections, text},
 };
 use fe2o3_amqp::{
     Receiver, Sender, Session,
@@ -31,10 +31,7 @@ use tokio::{
 const NODE: &str = "$cbs";
 const REPLY_TO: &str = "cbs";
 
-/// The place of this property in its list.
-const CORRELATION_ID: usize = 5;
-
-/// The time limit of the application's function, and that of the answer of Service Bus.
+/// How long the application's function can take for a token. Service Bus then gets the same time for its answer.
 const TIME_LIMIT: Duration = Duration::from_secs(8);
 
 /// The shortest time between two renewals.
@@ -147,7 +144,7 @@ impl Links {
             let answer = Sections::joined(self.receiver.recv::<Batch<Data>>().await?.into_body());
             let answer = Sections::of(&answer);
             // Other answers belong to requests that were cancelled.
-            if answer.property(CORRELATION_ID).map(text) == Some(self.requests.to_string()) {
+            if answer.property(Property::CorrelationId).map(text) == Some(self.requests.to_string()) {
                 return Ok(status(&answer.application_properties().collect()));
             }
         }

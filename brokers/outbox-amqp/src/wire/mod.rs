@@ -9,5 +9,5 @@
 mod sections;
 mod wrap;
 
-pub(crate) use sections::{Sections, text};
+pub(crate) use sections::{Property, Sections, text};
 pub(crate) use wrap::{Traffic, WRAP_BYTES, wrap};

@@ -25,6 +25,18 @@ const NAMES: [(&str, u8); 7] = [
     ("amqp:amqp-value:*", VALUE),
 ];
 
+/// A property, with its place in the list of properties.
+#[derive(Clone, Copy)]
+pub(crate) enum Property {
+    MessageId = 0,
+    Subject = 3,
+    ReplyTo = 4,
+    CorrelationId = 5,
+    ContentType = 6,
+    CreationTime = 9,
+    GroupId = 10,
+}
+
 /// The sections of a message. Their values stay encoded.
 #[derive(Default)]
 pub(crate) struct Sections<'a> {
@@ -37,7 +49,13 @@ pub(crate) struct Sections<'a> {
 impl<'a> Sections<'a> {
     /// The bytes of a message that has passed [`wrap`](super::wrap()).
     pub(crate) fn joined(parts: Batch<Data>) -> Vec<u8> {
-        parts.into_iter().map(|data| data.0.into_vec()).collect::<Vec<_>>().concat()
+        // Most messages have one part, which needn't be copied.
+        let mut parts = parts.into_iter().map(|data| data.0.into_vec());
+        let mut bytes = parts.next().unwrap_or_default();
+        for part in parts {
+            bytes.extend(part);
+        }
+        bytes
     }
 
     /// If the bytes aren't a sequence of sections, all of them are the body.
@@ -61,9 +79,8 @@ impl<'a> Sections<'a> {
         sections
     }
 
-    /// A property by its place in the list.
-    pub(crate) fn property(&self, place: usize) -> Option<&'a [u8]> {
-        items(self.properties).nth(place).filter(|value| *value != [NULL])
+    pub(crate) fn property(&self, property: Property) -> Option<&'a [u8]> {
+        items(self.properties).nth(property as usize).filter(|value| *value != [NULL])
     }
 
     pub(crate) fn annotation(&self, name: &str) -> Option<&'a [u8]> {

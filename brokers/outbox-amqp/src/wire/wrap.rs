@@ -15,7 +15,7 @@ use tokio::{
 /// The beginning of a data section. Its length follows in four bytes.
 const DATA: [u8; 4] = [0x00, 0x53, 0x75, 0xb0];
 
-/// How much a frame grows. The broker is told a limit that is smaller by this than that of the client.
+/// How much a frame grows when it is wrapped. The client's limit for frames must be this much larger than the broker's.
 pub(crate) const WRAP_BYTES: u32 = 8;
 
 const HEADER_BYTES: usize = 8;
