@@ -125,6 +125,29 @@ async fn throttling_idle_links_and_expired_tokens_are_no_error_of_a_publisher() 
     assert_eq!(problem(&client, QUEUE).await, "");
 }
 
+/// The end of an idle connection can cross any frame of the next request.
+#[tokio::test]
+async fn a_publisher_connects_again_wherever_its_connection_ends() {
+    let stand_in = StandIn::start().await;
+    for end in ["close", "break"] {
+        for frames in 1.. {
+            let client = stand_in.client().topic(TOPIC, "mailer");
+            assert_eq!(problem(&client, QUEUE).await, "");
+            let before = stand_in.count("interruptions").await;
+            stand_in.command(&format!("{end} {frames}")).await;
+            assert_eq!(problem(&client, TOPIC).await, "", "{end} {frames}");
+            client
+                .publish(message(QUEUE, "1"))
+                .await
+                .unwrap_or_else(|error| panic!("{end} {frames}: {error}"));
+            if stand_in.count("interruptions").await == before {
+                assert!(frames > 12, "a check and a message took only {frames} frames");
+                break;
+            }
+        }
+    }
+}
+
 #[tokio::test]
 async fn idle_links_and_a_lack_of_sessions_are_no_error_of_a_consumer() {
     let stand_in = StandIn::start().await;

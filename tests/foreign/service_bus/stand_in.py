@@ -6,6 +6,8 @@ Then it reads commands, one on each line, and answers each with its counts in JS
     busy N    refuses the next N requests as throttled
     detach    ends all links to queues and topics, as after ten idle minutes
     close     ends all connections, as after five minutes without links
+    close N   does that to each connection when its Nth next frame arrives, which gets no answer
+    break N   the same without a reason, as a failure of the network does
     timeout   tells the links that wait for a session that there is none
     expire    lets all tokens expire
     silent    answers no more messages
@@ -14,6 +16,7 @@ Then it reads commands, one on each line, and answers each with its counts in JS
 
 import asyncio
 import json
+import math
 import ssl
 import sys
 import time
@@ -70,6 +73,8 @@ class Connection:
     def __init__(self, namespace, writer):
         self.namespace, self.writer, self.is_silent = namespace, writer, False
         self.links, self.tokens, self.answers = {}, {}, []
+        # After `close N` or `break N`: the frames until its end, and whether it then gives a reason.
+        self.frames_left, self.gives_reason = math.inf, True
         # For each channel: the ids of the next frame in each direction, and of the next delivery.
         self.incoming, self.outgoing, self.deliveries = {}, {}, {}
 
@@ -169,6 +174,11 @@ class Connection:
         if not is_settled and not self.is_silent:
             self.send(channel, "disposition", True, delivery, delivery, True, outcome)
 
+    def end(self):
+        if self.gives_reason:
+            self.send(0, "close", error_of(Refusal("amqp:connection:forced", "The connection was idle.")))
+        self.writer.close()
+
     def put_token(self, request):
         asked, code = request[APPLICATION], 401
         valid_until, may_receive = rights_of(request[VALUE], asked["name"])
@@ -267,6 +277,11 @@ class StandIn:
             self.connections.add(connection)
             while True:
                 channel, name, fields, payload = await read_frame(reader)
+                connection.frames_left -= 1
+                if connection.frames_left == 0:
+                    self.namespace.counts["interruptions"] += 1
+                    connection.end()
+                    break
                 getattr(connection, f"on_{name}")(channel, fields, payload)
                 self.advance()
         except (asyncio.IncompleteReadError, asyncio.CancelledError, ConnectionError):
@@ -293,9 +308,10 @@ class StandIn:
                 connection.tokens.clear()
             elif command == "silent":
                 connection.is_silent = True
+            elif command in ("close", "break") and arguments:
+                connection.frames_left, connection.gives_reason = int(arguments[0]), command == "close"
             elif command == "close":
-                connection.send(0, "close", error_of(Refusal("amqp:connection:forced", "The connection was idle.")))
-                connection.writer.close()
+                connection.end()
         self.advance()
         self.namespace.is_impatient = False
         links = [link for connection in self.connections for link in connection.links.values()]

@@ -132,9 +132,14 @@ impl Links {
             .insert("name", audience)
             .insert("expiration", Timestamp::from_milliseconds(token.expires.cast_signed() * 1_000));
         let request = Message::builder().properties(properties).application_properties(request.build());
-        if let Outcome::Rejected(rejected) =
-            self.sender.send(request.value(token.text.clone()).build()).await?
-        {
+        let outcome = self.sender.send_batchable(request.value(token.text.clone()).build()).await?;
+        // If the connection ends, the client doesn't end the wait for an outcome.
+        let outcome = tokio::select! {
+            biased;
+            outcome = outcome => outcome?,
+            error = self.sender.on_detach() => return Err(error.into()),
+        };
+        if let Outcome::Rejected(rejected) = outcome {
             return Ok(Err(rejected
                 .error
                 .as_ref()
