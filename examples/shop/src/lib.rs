@@ -51,3 +51,18 @@ impl Order {
         order
     }
 }
+
+pub mod sales {
+    use sea_orm::entity::prelude::*;
+
+    #[sea_orm::model]
+    #[derive(Clone, Debug, PartialEq, DeriveEntityModel)]
+    #[sea_orm(table_name = "sales")]
+    pub struct Model {
+        #[sea_orm(primary_key, auto_increment = false)]
+        pub item: String,
+        pub sold: i32,
+    }
+
+    impl ActiveModelBehavior for ActiveModel {}
+}

@@ -1,5 +1,7 @@
 //! Follows `docs/tutorial.md` with the finished program.
 
+use sea_orm::{Database, EntityTrait};
+use shop::sales;
 use std::{
     error::Error,
     fs,
@@ -21,8 +23,8 @@ fn the_page_shows_the_program() {
     }
 }
 
-#[test]
-fn a_mail_is_sent_when_the_mailbox_is_back() -> Result<(), Box<dyn Error>> {
+#[tokio::test]
+async fn a_mail_is_sent_when_the_mailbox_is_back() -> Result<(), Box<dyn Error>> {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("tutorial");
     drop(fs::remove_dir_all(&folder));
     fs::create_dir_all(&folder)?;
@@ -37,18 +39,22 @@ fn a_mail_is_sent_when_the_mailbox_is_back() -> Result<(), Box<dyn Error>> {
     let mut lines = BufReader::new(relay.stdout.take().ok_or("no output")?).lines().map_while(Result::ok);
     // A failed attempt has one line, and each later one waits longer than the one before.
     let mut wait_for = |text: &str| lines.by_ref().take(10).find(|line| line.contains(text));
+    let counted = "counted order 1";
     let (failed, sent) = ("an attempt failed and will be retried", "mail sent for order 1");
     let seen = [
+        wait_for(counted).is_some(),
         wait_for(failed).is_some(),
         fs::create_dir(folder.join("mailbox")).is_ok(),
         wait_for(sent).is_some(),
     ];
     relay.kill()?;
     relay.wait()?;
-    assert_eq!(seen, [true; 3]);
+    assert_eq!(seen, [true; 4]);
 
     assert_eq!(fs::read_to_string(folder.join("mailbox/1.txt"))?, "Thank you for order 1: book\n");
-    for line in [saved.trim(), failed, sent] {
+    let db = Database::connect(format!("sqlite://{}", folder.join("shop.sqlite").display())).await?;
+    assert_eq!(sales::Entity::find().all(&db).await?, [sales::Model { item: "book".into(), sold: 1 }]);
+    for line in [saved.trim(), counted, failed, sent] {
         assert!(PAGE.contains(line), "docs/tutorial.md doesn't show: {line}");
     }
     Ok(())
