@@ -34,6 +34,13 @@ pub struct OrderPlaced {
     pub item: String,
 }
 
+#[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
+#[outbox(name = "orders.order-paid", version = 1)]
+pub struct OrderPaid {
+    pub order_id: i32,
+    pub item: String,
+}
+
 #[derive(Debug, Aggregate)]
 #[aggregate(name = "order")]
 pub struct Order {
@@ -49,6 +56,11 @@ impl Order {
         let mut order = Self::new(orders::ActiveModel { item, status, ..Default::default() });
         order.raise_with(|saved| OrderPlaced { order_id: saved.id, item: saved.item.clone() });
         order
+    }
+
+    pub fn pay(&mut self) {
+        self.status = Set("paid".into());
+        self.raise_with(|saved| OrderPaid { order_id: saved.id, item: saved.item.clone() });
     }
 }
 

@@ -1,21 +1,30 @@
-//! Saves an order, or sends the mails and counts the sales: see `docs/tutorial.md`.
+//! Places or pays an order, or sends the mails and counts the sales: see `docs/tutorial.md`.
 
 use outbox_seaorm::prelude::*;
-use sea_orm::{ConnectionTrait, Database, Schema};
-use shop::{Order, OrderPlaced, orders, sales};
+use sea_orm::{ConnectionTrait, Database, EntityTrait, Schema};
+use shop::{Order, OrderPaid, OrderPlaced, orders, sales};
 use tracing_subscriber::filter::LevelFilter;
 
-#[handler(id = "mail.confirm-order")]
-async fn confirm(event: OrderPlaced) -> Result<(), HandlerError> {
-    let mail = format!("Thank you for order {}: {}\n", event.order_id, event.item);
-    std::fs::write(format!("mailbox/{}.txt", event.order_id), mail)?; // a failure is retried
-    println!("mail sent for order {}", event.order_id);
+#[derive(EventSet)]
+enum OrderEvent {
+    Placed(OrderPlaced),
+    Paid(OrderPaid),
+}
+
+#[handler(id = "mail.inform-customer")]
+async fn send_mail(event: OrderEvent, cx: &MessageContext) -> Result<(), HandlerError> {
+    let mail = match event {
+        OrderEvent::Placed(placed) => format!("Thank you for order {}", placed.order_id),
+        OrderEvent::Paid(paid) => format!("Your {} is on its way", paid.item),
+    };
+    std::fs::write(format!("mailbox/{}.txt", cx.message_id()), &mail)?; // a failure is retried
+    println!("mail sent: {mail}");
     Ok(())
 }
 
-#[handler(id = "sales.count-order")]
-async fn count(event: OrderPlaced, tx: &Tx) -> Result<(), HandlerError> {
-    use sea_orm::{ColumnTrait, EntityTrait, ExprTrait, Set, sea_query::OnConflict};
+#[handler(id = "sales.count")]
+async fn count_sale(event: OrderPaid, tx: &Tx) -> Result<(), HandlerError> {
+    use sea_orm::{ColumnTrait, ExprTrait, Set, sea_query::OnConflict};
 
     let tx = tx.begin().await?; // the relay commits it after `Ok`
     let first_sale = sales::ActiveModel { item: Set(event.item), sold: Set(1) };
@@ -34,16 +43,27 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let schema = Schema::new(db.get_database_backend());
     db.execute(schema.create_table_from_entity(orders::Entity).if_not_exists()).await?;
     db.execute(schema.create_table_from_entity(sales::Entity).if_not_exists()).await?;
+    outbox_seaorm::migrate(&db).await?; // the tables of the outbox
 
-    if let Some(item) = std::env::args().nth(1) {
-        outbox_seaorm::migrate(&db).await?; // only the tables of the outbox
-        let order = Order::place(&item).save(&db).await?;
-        println!("saved order {} and its event", order.id);
-    } else {
-        // Creates the tables of the outbox, and starts a relay with all functions that have `#[handler]`.
-        let relay = outbox_seaorm::start_with(&db, |router| router.independent("mail.confirm-order")).await?;
-        outbox_seaorm::stop_signal().await;
-        relay.shutdown().await?;
+    let arguments: Vec<_> = std::env::args().skip(1).collect();
+    match &arguments[..] {
+        [command, item] if command == "place" => {
+            let saved = Order::place(item).save(&db).await?;
+            println!("placed order {}", saved.id);
+        }
+        [command, id] if command == "pay" => {
+            let row = orders::Entity::find_by_id(id.parse::<i32>()?).one(&db).await?;
+            let mut order = Order::from(row.ok_or("there is no such order")?);
+            order.pay();
+            order.save(&db).await?; // an UPDATE, because the row was loaded
+            println!("paid order {id}");
+        }
+        [] => {
+            let relay = outbox_seaorm::start_with(&db, |router| router.independent("mail.*")).await?;
+            outbox_seaorm::stop_signal().await;
+            relay.shutdown().await?;
+        }
+        _ => return Err("usage: shop [place ITEM | pay ID]".into()),
     }
     Ok(())
 }

@@ -24,37 +24,47 @@ fn the_page_shows_the_program() {
 }
 
 #[tokio::test]
-async fn a_mail_is_sent_when_the_mailbox_is_back() -> Result<(), Box<dyn Error>> {
+async fn a_sale_is_counted_at_once_and_mails_are_sent_when_the_mailbox_is_back() -> Result<(), Box<dyn Error>>
+{
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("tutorial");
     drop(fs::remove_dir_all(&folder));
     fs::create_dir_all(&folder)?;
-    let mut shop = Command::new(env!("CARGO_BIN_EXE_shop"));
-    shop.current_dir(&folder);
+    let shop = |arguments: &[&str]| {
+        let mut shop = Command::new(env!("CARGO_BIN_EXE_shop"));
+        shop.current_dir(&folder).args(arguments).stdout(Stdio::piped());
+        shop
+    };
+    let (placed, paid) = ("placed order 1\n", "paid order 1\n");
+    assert_eq!(String::from_utf8(shop(&["place", "book"]).output()?.stdout)?, placed);
+    assert_eq!(String::from_utf8(shop(&["pay", "1"]).output()?.stdout)?, paid);
 
-    let saved = String::from_utf8(shop.arg("book").output()?.stdout)?;
-    assert_eq!(saved, "saved order 1 and its event\n");
-
-    let mut shop = Command::new(env!("CARGO_BIN_EXE_shop"));
-    let mut relay = shop.current_dir(&folder).stdout(Stdio::piped()).spawn()?;
+    let mut relay = shop(&[]).spawn()?;
     let mut lines = BufReader::new(relay.stdout.take().ok_or("no output")?).lines().map_while(Result::ok);
     // A failed attempt has one line, and each later one waits longer than the one before.
-    let mut wait_for = |text: &str| lines.by_ref().take(10).find(|line| line.contains(text));
-    let counted = "counted order 1";
-    let (failed, sent) = ("an attempt failed and will be retried", "mail sent for order 1");
-    let seen = [
-        wait_for(counted).is_some(),
-        wait_for(failed).is_some(),
-        fs::create_dir(folder.join("mailbox")).is_ok(),
-        wait_for(sent).is_some(),
-    ];
+    let mut wait_for = |texts: [&str; 2]| {
+        let mut missing = texts.to_vec();
+        lines.by_ref().take(10).any(|line| {
+            missing.retain(|text| !line.contains(text));
+            missing.is_empty()
+        })
+    };
+    let outage = ["an attempt failed and will be retried", "counted order 1"];
+    let mails = ["Thank you for order 1", "Your book is on its way"];
+    let seen = [wait_for(outage), fs::create_dir(folder.join("mailbox")).is_ok(), wait_for(mails)];
     relay.kill()?;
     relay.wait()?;
-    assert_eq!(seen, [true; 4]);
+    assert_eq!(seen, [true; 3]);
 
-    assert_eq!(fs::read_to_string(folder.join("mailbox/1.txt"))?, "Thank you for order 1: book\n");
+    let mut sent = Vec::new();
+    for file in fs::read_dir(folder.join("mailbox"))? {
+        sent.push(fs::read_to_string(file?.path())?);
+    }
+    sent.sort();
+    assert_eq!(sent, mails);
+    // The second event reaches the mail's handler only after the commit of the sale.
     let db = Database::connect(format!("sqlite://{}", folder.join("shop.sqlite").display())).await?;
     assert_eq!(sales::Entity::find().all(&db).await?, [sales::Model { item: "book".into(), sold: 1 }]);
-    for line in [saved.trim(), counted, failed, sent] {
+    for line in [[placed, paid], outage, mails].concat() {
         assert!(PAGE.contains(line), "docs/tutorial.md doesn't show: {line}");
     }
     Ok(())
