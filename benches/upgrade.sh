@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Times the upgrade of a million rows from table format 1, and a plain copy of the same rows.
+# Times the upgrade of 200,000 rows from table format 1, and a plain copy of the same rows.
 #
 #   benches/upgrade.sh URL CLIENT…
 #
@@ -29,7 +29,7 @@ INSERT INTO outbox (message_id, event_type, event_version, ordering_key, lane, p
            CASE WHEN n % 100 >= 90 THEN 'pending' WHEN n % 100 = 1 THEN 'dead' ELSE 'dispatched' END,
            CASE WHEN n % 100 < 90 THEN $time END, CASE WHEN n % 100 = 1 THEN 'terminal' END,
            CASE WHEN n % 100 = 1 THEN $time END, CASE WHEN n % 100 = 2 THEN n - 1 END, CASE WHEN n % 100 = 2 THEN 'ann' END
-      FROM (SELECT a.i * 1000 + b.i + 1 AS n FROM thousand AS a, thousand AS b) AS numbers ORDER BY n;
+      FROM (SELECT a.i * 1000 + b.i + 1 AS n FROM thousand AS a, thousand AS b WHERE a.i < 200) AS numbers ORDER BY n;
 INSERT INTO outbox_attempts (outbox_id, message_id, attempt, relay, error_class, error)
     SELECT id, message_id, 1, 'bench', 'transient', 'no answer' FROM outbox WHERE id % 10 = 1;
 EOF

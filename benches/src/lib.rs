@@ -4,6 +4,7 @@
 #![allow(clippy::missing_panics_doc)]
 
 pub mod bare;
+pub mod delay;
 pub mod own;
 pub mod peers;
 pub mod proxy;
@@ -56,8 +57,6 @@ pub enum Backlog {
     Unordered,
     /// Rows spread over a number of ordering keys.
     Keys(usize),
-    /// Half of the rows wait behind a dead letter; the others are spread over a thousand keys.
-    BlockedHead,
 }
 
 impl Backlog {
@@ -65,8 +64,8 @@ impl Backlog {
     pub fn name(self) -> String {
         match self {
             Self::Unordered => "unordered".to_owned(),
+            Self::Keys(1) => "one key".to_owned(),
             Self::Keys(keys) => format!("{keys} keys"),
-            Self::BlockedHead => "half behind a blocked key".to_owned(),
         }
     }
 
@@ -74,21 +73,14 @@ impl Backlog {
         match self {
             Self::Unordered => None,
             Self::Keys(keys) => Some(format!("key-{}", row % keys)),
-            Self::BlockedHead if row.is_multiple_of(2) => Some("blocked".to_owned()),
-            Self::BlockedHead => Some(format!("key-{}", row / 2 % 1_000)),
         }
     }
 }
 
 /// Connects and creates the tables.
 pub async fn connect(url: &str) -> DatabaseConnection {
-    connect_with(url, 20).await
-}
-
-/// Like [`connect`], with a maximum number of connections.
-pub async fn connect_with(url: &str, connections: u32) -> DatabaseConnection {
     let mut options = ConnectOptions::new(url);
-    options.max_connections(connections).sqlx_logging(false);
+    options.max_connections(peers::POOL).sqlx_logging(false);
     let db = Database::connect(options).await.expect("a database");
     if db.get_database_backend() == DbBackend::Sqlite {
         db.execute_unprepared("PRAGMA journal_mode = WAL").await.expect("WAL");
@@ -99,21 +91,12 @@ pub async fn connect_with(url: &str, connections: u32) -> DatabaseConnection {
 
 /// Replaces the contents of the outbox by a backlog.
 pub async fn fill(db: &DatabaseConnection, backlog: Backlog, rows: usize) {
-    fill_with(db, backlog, rows, NOTE).await;
-}
-
-/// Like [`fill`], with notes of a given length.
-pub async fn fill_with(db: &DatabaseConnection, backlog: Backlog, rows: usize, note: usize) {
-    replace(db, backlog, rows, note).await;
+    fill_plainly(db, backlog, rows).await;
     analyze(db).await;
 }
 
 /// Like [`fill`], without new statistics and a checkpoint. The compared libraries get neither.
 pub async fn fill_plainly(db: &DatabaseConnection, backlog: Backlog, rows: usize) {
-    replace(db, backlog, rows, NOTE).await;
-}
-
-async fn replace(db: &DatabaseConnection, backlog: Backlog, rows: usize, note: usize) {
     let empty: &[&str] = match db.get_database_backend() {
         DbBackend::Postgres => &["TRUNCATE outbox, outbox_attempts, outbox_keys"],
         DbBackend::MySql => &["TRUNCATE outbox", "TRUNCATE outbox_attempts", "TRUNCATE outbox_keys"],
@@ -125,16 +108,7 @@ async fn replace(db: &DatabaseConnection, backlog: Backlog, rows: usize, note: u
     // Handlers of an earlier run would be handed each event.
     let registry = "DELETE FROM outbox_control WHERE kind NOT IN ('lock', 'version')";
     db.execute_unprepared(registry).await.expect("no handlers");
-    append(db, backlog, rows, note).await;
-    if backlog == Backlog::BlockedHead {
-        let now =
-            if db.get_database_backend() == DbBackend::Sqlite { "created_at" } else { "CURRENT_TIMESTAMP" };
-        let blocked = format!(
-            "UPDATE outbox SET status = 'dead', finished_at = {now}, error_class = 'terminal' WHERE id = (
-                SELECT id FROM (SELECT MIN(id) AS id FROM outbox WHERE ordering_key = '=blocked') AS first)"
-        );
-        db.execute_unprepared(&blocked).await.expect("a dead row");
-    }
+    append(db, backlog, rows, NOTE).await;
 }
 
 /// Adds rows with notes of a given length.
@@ -160,6 +134,12 @@ pub async fn analyze(db: &DatabaseConnection) {
         let statement = sea_orm::Statement::from_string(db.get_database_backend(), *sql);
         db.query_all_raw(statement).await.expect("statistics");
     }
+}
+
+/// The size of the outbox with its indexes, in bytes.
+pub async fn table_bytes(db: &DatabaseConnection) -> i64 {
+    let sql = sea_orm::Statement::from_string(DbBackend::Postgres, "SELECT pg_total_relation_size('outbox')");
+    db.query_one_raw(sql).await.expect("PostgreSQL").expect("a row").try_get_by_index(0).expect("a size")
 }
 
 fn envelope(backlog: Backlog, row: usize, note: usize) -> Envelope {

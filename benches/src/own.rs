@@ -6,10 +6,8 @@ use crate::{
     raw::rate,
 };
 use outbox_core::{Envelope, HandlerError, Relay, RelayConfig, Router, wake_relays};
-use outbox_seaorm::{Aggregate, EventBuffer, Outbox, SeaOrmStore, append, notify};
-use sea_orm::{
-    ActiveModelTrait, ConnectionTrait, DatabaseConnection, Schema, Set, Statement, TransactionTrait,
-};
+use outbox_seaorm::{Aggregate, EventBuffer, Outbox, SeaOrmStore, notify};
+use sea_orm::{ActiveModelTrait, ConnectionTrait, DatabaseConnection, Schema, Set, TransactionTrait};
 use std::sync::Arc;
 use tokio::{
     task::JoinHandle,
@@ -56,8 +54,6 @@ pub enum Saved {
     Events(u64),
     /// A row and an event with one of a hundred ordering keys.
     Keyed,
-    /// A row from a statement, without SeaORM's models, and an event.
-    Plain,
     /// A row without an event, with SeaORM only.
     RowAlone,
 }
@@ -81,14 +77,6 @@ pub async fn save(db: &DatabaseConnection, number: u64, saved: Saved) {
             Outbox::default().append_envelopes(&tx, &[envelope]).await.expect("an event");
             tx.commit().await.expect("a commit");
             wake_relays();
-        }
-        Saved::Plain => {
-            let tx = db.begin().await.expect("a transaction");
-            let sql = "INSERT INTO bench_orders (cents) VALUES ($1)";
-            let insert = Statement::from_sql_and_values(tx.get_database_backend(), sql, [100_i64.into()]);
-            tx.execute_raw(insert).await.expect("a row");
-            append(&tx, OrderPlaced::numbered(number)).await.expect("an event");
-            tx.commit().await.expect("a commit");
         }
         Saved::RowAlone => {
             let tx = db.begin().await.expect("a transaction");

@@ -59,11 +59,6 @@ impl Statements {
         Self { claim, mark: take(&heard), insert }
     }
 
-    /// The claim, with its values inserted into the text.
-    pub fn claim_text(&self) -> String {
-        self.claim.to_string()
-    }
-
     /// Claims and marks rows with a number of clients. Returns rows per second.
     pub async fn drain(&self, pool: &PgPool, clients: usize, rows: usize) -> f64 {
         let started = Instant::now();
@@ -113,26 +108,6 @@ impl Statements {
         rate(usize::try_from(rows).unwrap_or(usize::MAX), started.elapsed())
     }
 
-    /// The same, with the event and the COMMIT in one request. Its text then has the payload, so the library doesn't do that.
-    pub async fn enqueue_as_text(&self, pool: &PgPool, rows: u64, producers: u64) -> f64 {
-        let (started, mut running) = (Instant::now(), tokio::task::JoinSet::new());
-        for _ in 0..producers {
-            let (mut insert, pool) = (self.insert.clone(), pool.clone());
-            running.spawn(async move {
-                for _ in 0..rows / producers {
-                    let mut connection = pool.acquire().await.expect("a connection");
-                    sqlx::raw_sql("BEGIN").execute(&mut *connection).await.expect("a transaction");
-                    sqlx::query(ORDER).bind(100_i64).fetch_one(&mut *connection).await.expect("a row");
-                    insert.values.as_mut().expect("values").0[0] = LeaseToken::new().0.into();
-                    let sql = sqlx::AssertSqlSafe(format!("{insert}; COMMIT"));
-                    sqlx::raw_sql(sql).execute(&mut *connection).await.expect("an event");
-                }
-            });
-        }
-        running.join_all().await;
-        rate(usize::try_from(rows).unwrap_or(usize::MAX), started.elapsed())
-    }
-
     async fn pass(&self, pool: &PgPool) -> usize {
         let token = LeaseToken::new();
         let claimed = filled(&self.claim, token, None).fetch_all(pool).await.expect("a claim");
@@ -164,8 +139,7 @@ fn filled<'q>(statement: &'q Statement, token: LeaseToken, ids: Option<&str>) ->
     query
 }
 
-/// Creates a claim request.
-pub fn request(limit: u32) -> ClaimRequest<'static> {
+fn request(limit: u32) -> ClaimRequest<'static> {
     const ROUTES: &[EventName] = &[EventName::new("bench.order-placed", 1)];
     ClaimRequest {
         claimed_by: "raw",

@@ -17,8 +17,16 @@ pub fn cpu_of(directory: &Path) -> f64 {
 
 /// Memory of this process in MB.
 pub fn memory() -> u64 {
+    status_megabytes("VmRSS:")
+}
+
+/// The most memory that this process has had, in MB.
+pub fn peak_memory() -> u64 {
+    status_megabytes("VmHWM:")
+}
+
+fn status_megabytes(name: &str) -> u64 {
     let status = fs::read_to_string("/proc/self/status").expect("/proc");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("VmRSS");
-    line.trim().split(' ').next().and_then(|kilobytes| kilobytes.parse::<u64>().ok()).expect("a number")
-        / 1_024
+    let line = status.lines().find_map(|line| line.strip_prefix(name)).expect(name);
+    line.trim_end_matches("kB").trim().parse::<u64>().expect("a number") / 1_024
 }

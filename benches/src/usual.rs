@@ -1,17 +1,13 @@
 //! This library as a subject of the usual workload.
-//!
-//! `peers/release` builds this file with a release too. So it uses only the API of `1ce79b0`, except with the feature
-//! `deliveries`.
 
-use crate::peers::{BACKLOG, Calls, Command, KILOBYTE, POOL, Sink, Usual, effects, ready};
+use crate::peers::{BACKLOG, Calls, Command, KILOBYTE, Sink, Usual, effects, ready};
 use outbox_seaorm::{
     Envelope, HandlerError, HandlerPool, Outbox, OutboxEvent, Relay, Router, RouterBuilder, SeaOrmStore, Tx,
-    migrate,
 };
 use schemars::JsonSchema;
 use sea_orm::{
-    ConnectOptions, ConnectionTrait, Database, DatabaseConnection, DbBackend, DbErr, EntityTrait,
-    PaginatorTrait, Schema, Statement, TransactionTrait,
+    ConnectionTrait, DatabaseConnection, DbBackend, DbErr, EntityTrait, PaginatorTrait, Schema, Statement,
+    TransactionTrait,
 };
 use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
@@ -41,19 +37,14 @@ pub(crate) struct OrderChanged {
     note: String,
 }
 
-/// Stores a backlog, and measures how long one relay needs for it. The relay and its handlers share a pool, or have half of the
-/// connections each.
-pub async fn run(url: &str, usual: Usual, is_shared: bool) {
-    let mut options = ConnectOptions::new(url);
-    options.max_connections(if is_shared { POOL } else { POOL / 2 }).sqlx_logging(false);
-    let db = Database::connect(options.clone()).await.expect("a database");
-    let handlers = if is_shared { db.clone() } else { Database::connect(options).await.expect("a database") };
-    store_backlog(&db, usual).await;
+/// Stores a backlog, and measures how long one relay needs for it. The relay and its handlers share the pool.
+pub async fn run(db: &DatabaseConnection, usual: Usual) {
+    store_backlog(db, usual).await;
     let command = Command::Usual(usual);
     let writer = Writer { sink: Arc::new(Sink::new(command)), calls: usual.calls };
     let sink = writer.sink.clone();
     let router = if usual.calls == Calls::Single { single(writer) } else { batched(writer) };
-    let router = router.state(HandlerPool::new(handlers)).build().expect("a router");
+    let router = router.state(HandlerPool::new(db.clone())).build().expect("a router");
     let started = ready();
     tokio::spawn(Relay::new(SeaOrmStore::new(db.clone()), router).run(std::future::pending()));
     while !sink.is_done(usual.events) {
@@ -61,17 +52,13 @@ pub async fn run(url: &str, usual: Usual, is_shared: bool) {
     }
     sink.report(command, started, 0);
     // The last calls have yet to commit.
-    while effect::Entity::find().count(&db).await.expect("a number") != usual.events {
+    while effect::Entity::find().count(db).await.expect("a number") != usual.events {
         assert!(started.elapsed() < Duration::from_mins(5), "each event must have one row");
     }
 }
 
 pub(crate) async fn store_backlog(db: &DatabaseConnection, usual: Usual) {
     let backend = db.get_database_backend();
-    if backend == DbBackend::Sqlite {
-        db.execute_unprepared("PRAGMA journal_mode = WAL").await.expect("a write-ahead log");
-    }
-    migrate(db).await.expect("the tables");
     db.execute(&Schema::new(backend).create_table_from_entity(effect::Entity)).await.expect("a table");
     let envelope = |number: u64| {
         let event = OrderChanged { order_id: number.cast_signed(), note: "x".repeat(KILOBYTE) };
@@ -122,17 +109,10 @@ fn single(writer: Writer) -> RouterBuilder {
     Router::builder().on("bench.write", write)
 }
 
-#[cfg(feature = "deliveries")]
 fn batched(writer: Writer) -> RouterBuilder {
     let size = writer.calls.of_a_commit() as usize;
     let write = move |batch: outbox_seaorm::Batch<OrderChanged>, tx: Tx| {
         writer.clone().write(tx, batch.events().map(|event| event.order_id).collect())
     };
     Router::builder().on_batch("bench.write", size, write)
-}
-
-#[cfg(not(feature = "deliveries"))]
-fn batched(_: Writer) -> RouterBuilder {
-    crate::peers::cannot("it has no batches");
-    std::process::exit(0)
 }

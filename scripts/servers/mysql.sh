@@ -5,6 +5,7 @@ mysql_settings=(
   --max-connections=600 --innodb-flush-log-at-trx-commit=0 --skip-log-bin
   --character-set-server=utf8mb4
 )
+if [ -n "${OUTBOX_TEST_DURABLE:-}" ]; then mysql_settings+=(--innodb-flush-log-at-trx-commit=1); fi
 # Not UTC, because the server shows some times in the time zone of its machine.
 mysql_zone=TZ=EST5
 mysql_home=${OUTBOX_TEST_MYSQL_HOME:-}

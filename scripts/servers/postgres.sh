@@ -7,6 +7,7 @@ postgres_settings=(
   -c max_connections=600 -c fsync=off -c synchronous_commit=off -c full_page_writes=off -c wal_level=logical
   -c max_prepared_transactions=1
 )
+if [ -n "${OUTBOX_TEST_DURABLE:-}" ]; then postgres_settings=(-c fsync=on); fi
 
 postgres_title() { echo PostgreSQL; }
 postgres_usual_port() { echo 5432; }

@@ -33,8 +33,8 @@ use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
-#[allow(dead_code)]
-#[path = "throughput/delay.rs"]
+#[allow(dead_code, unreachable_pub)]
+#[path = "../delay.rs"]
 mod delay;
 #[allow(dead_code, unreachable_pub)]
 #[path = "../proxy.rs"]

@@ -1,5 +1,6 @@
 //! Compared programs.
 
+use crate::Size;
 use std::path::{Path, PathBuf};
 
 /// A program and its arguments.
@@ -16,20 +17,8 @@ pub(crate) struct Subject {
     pub(crate) unsettled: Option<&'static str>,
 }
 
-/// Amount of work.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Size {
-    pub(crate) rounds: usize,
-    pub(crate) rows: usize,
-    /// Duration of a constant load.
-    pub(crate) seconds: usize,
-}
-
 /// Events per second of a constant load.
 const RATE: usize = 200;
-
-/// The last release of this library.
-const RELEASE: &str = "6fa3949";
 
 /// Whether the variable `PEERS` allows a folder of `benches/peers`.
 fn is_wanted(directory: &str) -> bool {
@@ -41,7 +30,7 @@ impl Subject {
         Self {
             name: name.to_owned(),
             program: Some(std::env::current_exe().expect("a program")),
-            start: ["--as", subject].map(str::to_owned).to_vec(),
+            start: [super::SUBJECT, subject].map(str::to_owned).to_vec(),
             arguments: arguments.to_vec(),
             events,
             unsettled: Some("SELECT count(*) FROM outbox WHERE status <> 'dispatched'"),
@@ -54,8 +43,7 @@ impl Subject {
 
     /// Whether it doesn't need PostgreSQL.
     pub(crate) fn runs_everywhere(&self) -> bool {
-        self.name.starts_with(RELEASE)
-            || self.is_own() && !["raw", "raw-text", "plain", "notify"].contains(&&*self.start[1])
+        self.is_own() && !["raw", "notify"].contains(&&*self.start[1])
     }
 
     /// Builds the peers.
@@ -74,25 +62,9 @@ impl Subject {
             Self { name: name.to_owned(), program, start, arguments, events: 0, unsettled }
         };
         let hexeract = "SELECT count(*) FROM hx_outbox WHERE delivered_at IS NULL";
-        [
-            ("hexeract", "hexeract-outbox 0.6", Some(hexeract)),
-            ("obix", "obix 0.16, an event a commit", None),
-            ("gears", "cf-gears-toolkit-db 0.17", None),
-        ]
-        .map(build)
-        .to_vec()
-    }
-
-    /// Builds the last release.
-    fn release() -> Self {
-        let mut script = std::process::Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("build.sh"));
-        script
-            .args([RELEASE, "usual", "benches/peers/release/main.rs"])
-            .stderr(std::process::Stdio::inherit());
-        let built = is_wanted("release").then(|| script.output().ok()).flatten();
-        let built = built.filter(|output| output.status.success());
-        let program = built.map(|output| String::from_utf8_lossy(&output.stdout).trim().into());
-        Self { program, start: Vec::new(), ..Self::own(RELEASE, "", &[], 0) }
+        [("hexeract", "hexeract-outbox 0.6", Some(hexeract)), ("gears", "cf-gears-toolkit-db 0.17", None)]
+            .map(build)
+            .to_vec()
     }
 
     fn with_arguments(&self, arguments: &[String], events: usize, more: &str) -> Self {
@@ -102,15 +74,15 @@ impl Subject {
     /// Subjects of a scenario.
     pub(crate) fn of(scenario: &str, peers: &[Self], size: Size) -> Vec<Self> {
         match scenario {
-            "usual" => Self::usual(peers, size.rows, 1_000),
-            "one" => Self::usual(peers, size.rows / 2, 1),
-            "s1" => Self::saving(peers, size.rows / 4),
-            "s2" | "s7" => Self::draining(peers, size.rows),
-            "s3" | "s5" | "s8" => Self::steady(scenario, peers, size.seconds),
-            "s4" => {
-                let (arguments, rows) = (words("work", &[size.rows / 4]), size.rows / 4);
+            "usual" => Self::usual(peers, size.of(24_000), 1_000),
+            "one" => Self::usual(peers, size.of(6_000), 1),
+            "save" => Self::saving(peers, size.of(2_000)),
+            "latency" | "failing" => Self::steady(scenario, peers, size.of(2)),
+            "crash" => {
+                let rows = size.of(3_000);
+                let arguments = words("work", &[rows]);
                 let mut all = vec![Self::own("this library, lease 3 s", "ours", &arguments, rows)];
-                let leases = [", a batch leased for 3 s", ", lost after 3 s", ", lease 3 s"];
+                let leases = [", a batch leased for 3 s", ", lease 3 s"];
                 all.extend(
                     peers
                         .iter()
@@ -119,11 +91,12 @@ impl Subject {
                 );
                 all
             }
-            "s6" => {
-                let (arguments, rows) = (words("order", &[size.rows / 4, 2]), size.rows / 4);
+            "order" => {
+                let rows = size.of(12_000);
+                let arguments = words("order", &[rows, 2]);
                 let mut all = vec![
                     Self::own(
-                        "raw statements without order, 2 clients",
+                        "bare statements without order, 2 clients",
                         "raw",
                         &words("drain", &[rows, 2]),
                         rows,
@@ -137,7 +110,7 @@ impl Subject {
         }
     }
 
-    /// Subjects that need a round trip for each event get fewer rows, and fewer still if they handle one at a time.
+    /// Subjects that need a round trip for each event get fewer rows.
     fn usual(peers: &[Self], rows: usize, keys: usize) -> Vec<Self> {
         let with = |subject: &Self, calls: &str, rows: usize| {
             let arguments = [words("usual", &[rows, keys]), vec![calls.to_owned()]].concat();
@@ -148,18 +121,15 @@ impl Subject {
             };
             subject.with_arguments(&arguments, rows, more)
         };
-        let (own, release) = (Self::own("this library", "ours", &[], 0), Self::release());
-        let raw = Self::own("raw statements", "raw", &[], 0);
+        let own = Self::own("this library", "ours", &[], 0);
+        let raw = Self::own("bare statements", "raw", &[], 0);
         let few = rows / if keys == 1 { 30 } else { 8 };
-        let mut all = [&raw, &release, &own].map(|subject| with(subject, "single", few)).to_vec();
-        for peer in peers {
-            all.push(with(peer, "single", if peer.name.starts_with("obix") { rows / 100 } else { few }));
-        }
+        let mut all = [&raw, &own].map(|subject| with(subject, "single", few)).to_vec();
+        all.extend(peers.iter().map(|peer| with(peer, "single", few)));
         for (calls, rows) in [("loop", few * 2), ("batch", rows)] {
-            let subjects = [&raw, &release, &own].into_iter().chain(peers.last());
+            let subjects = [&raw, &own].into_iter().chain(peers.last());
             all.extend(subjects.map(|subject| with(subject, calls, rows)));
         }
-        all.push(with(&Self::own("this library, two pools", "apart", &[], 0), "batch", rows));
         all
     }
 
@@ -167,36 +137,12 @@ impl Subject {
         let save = |events| words("enqueue", &[rows, events]);
         let arguments = save(1);
         let mut all = vec![
-            Self::own("raw statements", "raw", &arguments, rows),
-            Self::own("the same, with the event and the COMMIT as one text", "raw-text", &arguments, rows),
-            Self::own("this library, with a pool that sends no ping first", "unchecked", &arguments, rows),
+            Self::own("bare statements", "raw", &arguments, rows),
             Self::own("SeaORM alone, without an event", "seaorm", &arguments, rows),
-            Self::own(
-                "this library, with a plain statement for the row, like the others",
-                "plain",
-                &arguments,
-                rows,
-            ),
             Self::own("this library", "ours", &arguments, rows),
         ];
         all.extend(peers.iter().map(|peer| peer.with_arguments(&arguments, rows, "")));
-        all.push(Self::own("this library, five events", "ours", &save(5), rows));
-        all.extend(peers.iter().map(|peer| peer.with_arguments(&save(5), rows, ", five events")));
-        all
-    }
-
-    fn draining(peers: &[Self], rows: usize) -> Vec<Self> {
-        let drain = |workers| words("drain", &[rows, workers]);
-        let mut all: Vec<_> = [1, 2, 4]
-            .map(|n| Self::own(&format!("raw statements, {n} client(s)"), "raw", &drain(n), rows))
-            .to_vec();
-        all.extend(
-            [1, 2]
-                .map(|n| Self::own(&format!("this library, {n} relay(s)"), "this library", &drain(n), rows)),
-        );
-        all.extend(peers.iter().map(|peer| peer.with_arguments(&drain(1), rows, ", 1 worker")));
-        // The other libraries have one worker per log or partition.
-        all.extend(peers.iter().take(1).map(|peer| peer.with_arguments(&drain(2), rows, ", 2 workers")));
+        all.push(Self::own("this library, five events", "ours", &save(5), rows * 5));
         all
     }
 
@@ -209,32 +155,17 @@ impl Subject {
             arguments
         };
         let own = |name, subject, trouble| Self::own(name, subject, &arguments(trouble), events);
-        let (mut all, troubles): (_, &[_]) = match scenario {
-            "s3" => {
-                let two = own("this library, two processes, NOTIFY", "notify", "none");
-                let keyed = own("this library, 100 keys", "keys", "none");
-                (vec![own("this library, one process", "ours", "none"), keyed, two], &["none"])
-            }
-            "s5" => {
-                let unordered =
-                    [own("this library", "ours", "none"), own("this library, 1 % fail", "ours", "fails")];
-                let keyed = [
-                    own("this library, 100 keys", "keys", "none"),
-                    own("this library, one of 100 keys fails", "keys", "fails"),
-                ];
-                (unordered.into_iter().chain(keyed).collect(), &["none", "fails"])
-            }
-            _ => {
-                let sleeps = own("this library, one of 100 keys sleeps", "keys", "sleeps");
-                (vec![own("this library, 100 keys", "keys", "none"), sleeps], &[])
-            }
+        let (mut all, trouble) = if scenario == "latency" {
+            let two = own("this library, two processes, NOTIFY", "notify", "none");
+            (
+                vec![own("this library", "ours", "none"), own("this library, 100 keys", "keys", "none"), two],
+                "none",
+            )
+        } else {
+            let fails = own("this library, one of 100 keys fails", "keys", "fails");
+            (vec![fails, own("this library, one of 100 keys hangs", "keys", "sleeps")], "fails")
         };
-        for peer in peers {
-            for trouble in troubles {
-                let more = if *trouble == "fails" { ", 1 % fail" } else { "" };
-                all.push(peer.with_arguments(&arguments(trouble), events, more));
-            }
-        }
+        all.extend(peers.iter().map(|peer| peer.with_arguments(&arguments(trouble), events, "")));
         all
     }
 }

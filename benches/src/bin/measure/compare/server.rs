@@ -1,10 +1,8 @@
 //! The database server, and the cost of a run.
 
-use crate::{delay::Delay, subject::Subject};
-use sea_orm::{
-    ConnectOptions, ConnectionTrait, Database, DatabaseConnection, DatabaseTransaction, DbBackend,
-    IsolationLevel, Statement, TransactionTrait,
-};
+use super::subject::Subject;
+use outbox_benches::delay::Delay;
+use sea_orm::{ConnectOptions, ConnectionTrait, Database, DatabaseConnection, DbBackend, Statement};
 use std::{collections::BTreeMap, process::Stdio, time::Duration};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines},
@@ -18,41 +16,23 @@ pub(crate) type Measured = BTreeMap<String, f64>;
 pub(crate) struct Server {
     db: DatabaseConnection,
     url: String,
-    counts_statements: bool,
     delay: Option<Delay>,
 }
 
 /// The new database of a run.
-pub(crate) struct Fresh<'a> {
-    server: &'a Server,
+pub(crate) struct Fresh {
     pub(crate) url: String,
     /// Connection to this database.
     pub(crate) db: DatabaseConnection,
 }
 
-/// WAL, transactions and statements so far.
-#[derive(Clone, Copy)]
-pub(crate) struct Cost([f64; 3]);
-
 /// Time limit of a run.
 const PATIENCE: Duration = Duration::from_mins(10);
-
-const COUNTED: &str = "SELECT coalesce(sum(calls), 0) FROM pg_stat_statements WHERE dbid = (SELECT oid FROM pg_database WHERE datname = current_database())";
 
 impl Server {
     pub(crate) async fn connect(url: &str) -> Self {
         let db = connect(url).await.expect("a database");
-        if db.get_database_backend() != DbBackend::Postgres {
-            return Self { db, url: url.to_owned(), counts_statements: false, delay: None };
-        }
-        let loaded = "(strpos(current_setting('shared_preload_libraries'), 'pg_stat_statements') > 0)::int";
-        let counts_statements = number(&db, &format!("SELECT {loaded}")).await > 0.0;
-        if !counts_statements {
-            println!(
-                "Statements are not counted: the server needs shared_preload_libraries = 'pg_stat_statements' in its postgresql.conf, and a restart.\n"
-            );
-        }
-        Self { db, url: url.to_owned(), counts_statements, delay: None }
+        Self { db, url: url.to_owned(), delay: None }
     }
 
     /// Puts a proxy between the next subjects and the server. SQLite has none.
@@ -66,7 +46,7 @@ impl Server {
     }
 
     /// Creates an empty database, next to that of the URL.
-    pub(crate) async fn fresh(&self) -> Result<Fresh<'_>, String> {
+    pub(crate) async fn fresh(&self) -> Result<Fresh, String> {
         let create: &[&str] = match self.db.get_database_backend() {
             DbBackend::Postgres => &[
                 "DROP DATABASE IF EXISTS outbox_bench WITH (FORCE)",
@@ -89,69 +69,37 @@ impl Server {
             url += "?mode=rwc";
         }
         let db = connect(&url).await.map_err(text)?;
-        if self.counts_statements {
-            db.execute_unprepared("CREATE EXTENSION IF NOT EXISTS pg_stat_statements").await.map_err(text)?;
-        }
-        Ok(Fresh { server: self, url, db })
+        Ok(Fresh { url, db })
     }
 
-    /// Runs a subject in a new database, optionally with an old snapshot open.
-    pub(crate) async fn run(&self, subject: &Subject, snapshot: bool) -> Result<Measured, String> {
+    /// Runs a subject in a new database.
+    pub(crate) async fn run(&self, subject: &Subject) -> Result<Measured, String> {
         let fresh = self.fresh().await?;
         let url = self.delay.as_ref().map_or_else(|| fresh.url.clone(), |delay| delay.url(&fresh.url));
         let mut program = Program::start(subject, &subject.arguments, &url)?;
         program.until_ready().await?;
-        let held = if snapshot { Some(fresh.snapshot().await?) } else { None };
-        let before = fresh.cost().await;
+        let wal_before = self.wal_bytes().await;
         self.delay.as_ref().map(Delay::take_requests);
         program.go().await?;
         let mut measured =
             timeout(PATIENCE, program.answer()).await.map_err(|_| "has not ended after ten minutes")??;
         #[allow(clippy::cast_precision_loss)] // Small counts.
-        let requests = |delay: &Delay| f64::from(delay.take_requests()) / subject.events as f64;
-        measured.extend(self.delay.as_ref().map(|delay| ("requests".to_owned(), requests(delay))));
-        let wal = fresh.cost().await.0[0];
-        drop(held);
+        let events = subject.events as f64;
+        let requests = self.delay.as_ref().map(|delay| f64::from(delay.take_requests()) / events);
+        measured.extend(requests.map(|requests| ("requests".to_owned(), requests)));
+        measured.insert("wal".to_owned(), (self.wal_bytes().await - wal_before) / events);
         if !program.child.wait().await.map_err(text)?.success() {
             return Err("it failed after its answer".to_owned());
         }
-        // A server process reports its transactions when it exits.
-        let mut after = fresh.cost().await;
-        after.0[0] = wal;
-        measured.extend(after.since(before, subject.events));
         Ok(measured)
     }
-}
 
-impl Fresh<'_> {
-    pub(crate) async fn cost(&self) -> Cost {
-        if !self.server.is_postgres() {
-            return Cost([f64::NAN; 3]);
+    /// What the whole server has written to its write-ahead log so far.
+    async fn wal_bytes(&self) -> f64 {
+        if !self.is_postgres() {
+            return f64::NAN;
         }
-        let wal = number(&self.server.db, "SELECT pg_current_wal_insert_lsn() - '0/0'").await;
-        let transactions = "SELECT sum(xact_commit) FROM pg_stat_database WHERE datname = 'outbox_bench'";
-        let transactions = number(&self.server.db, transactions).await;
-        let counts = self.server.counts_statements;
-        let statements = if counts { number(&self.db, COUNTED).await } else { f64::NAN };
-        Cost([wal, transactions, statements])
-    }
-
-    async fn snapshot(&self) -> Result<DatabaseTransaction, String> {
-        let db = connect(&self.url).await.map_err(text)?;
-        let tx = db.begin_with_config(Some(IsolationLevel::RepeatableRead), None).await.map_err(text)?;
-        // The other libraries have other tables.
-        let table = if self.server.is_postgres() { "pg_class" } else { "outbox" };
-        tx.execute_unprepared(&format!("SELECT count(*) FROM {table}")).await.map_err(text)?;
-        Ok(tx)
-    }
-}
-
-impl Cost {
-    /// Cost per event.
-    #[allow(clippy::cast_precision_loss)] // Small counts.
-    pub(crate) fn since(self, before: Self, events: usize) -> impl Iterator<Item = (String, f64)> {
-        let names = ["wal", "transactions", "statements"];
-        (0..3).map(move |n| (names[n].to_owned(), (self.0[n] - before.0[n]) / events as f64))
+        number(&self.db, "SELECT pg_current_wal_insert_lsn() - '0/0'").await
     }
 }
 

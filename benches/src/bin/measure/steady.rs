@@ -1,24 +1,19 @@
-//! Measures a service that runs for a long time: producers save rows with an event each, a relay handles the events, and
-//! finished ones are purged after a minute. First it finds the highest rate, then it keeps a part of it.
+//! Measures a service under constant load: producers save rows with their events, a relay handles the events, and finished
+//! ones are purged after a minute. First it finds the highest rate, and then it keeps 80 % of that for three minutes.
+//! A PERCENT of 2,000 makes that an hour.
 //!
-//! `cargo run --release -p outbox-benches --bin steady -- URL [MINUTES] [PERCENT] [EVENTS]`
-//!
-//! With more than one event in each save, it follows the advice for high rates in `docs/databases.md`: two relays, which
-//! delete delivered events at once.
-//!
-//! Latency, table size and the number of waiting events must stay the same from the first minutes to the last one. The
-//! program empties the outbox of the database.
+//! The argument is the number of events in a save. With more than one, it follows the advice for high rates in
+//! `docs/databases.md`: two relays, which delete delivered events at once.
 
-// This program prints its results.
-#![allow(clippy::print_stdout)]
-
+use crate::Size;
 use outbox_benches::{
     Backlog, OrderPlaced, connect, fill,
     own::{self, Saved},
+    table_bytes,
 };
 use outbox_core::{HandlerError, Relay, RelayConfig, Retention, Router};
 use outbox_seaorm::SeaOrmStore;
-use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, Statement};
+use sea_orm::DatabaseConnection;
 use std::{
     sync::{
         Arc, Mutex, PoisonError,
@@ -30,7 +25,7 @@ use tokio::{task::JoinSet, time::sleep};
 
 const PRODUCERS: u64 = 8;
 /// How long the highest rate is measured, after a start of the same length.
-const FULL_SPEED: Duration = Duration::from_secs(20);
+const FULL_SPEED: Duration = Duration::from_secs(15);
 const MINUTE: Duration = Duration::from_mins(1);
 /// How many of the last events have a known time of commit.
 const RECENT: usize = 1 << 20;
@@ -86,13 +81,7 @@ impl Events {
     }
 }
 
-#[tokio::main]
-async fn main() {
-    let arguments: Vec<_> = std::env::args().skip(1).collect();
-    let number =
-        |n: usize, default: u64| arguments.get(n).map_or(default, |text| text.parse().expect("a number"));
-    let url = arguments.first().expect("the URL of a database whose outbox may be emptied");
-    let (minutes, percent, in_save) = (number(1, 60), number(2, 80), number(3, 1));
+pub(crate) async fn run(url: &str, in_save: u64, size: Size) {
     let db = connect(url).await;
     own::create_orders(&db).await;
     fill(&db, Backlog::Unordered, 0).await;
@@ -114,19 +103,19 @@ async fn main() {
         sleep(Duration::from_millis(100)).await;
     }
 
-    let rate = highest * percent / 100;
+    let rate = highest * 80 / 100;
     println!("| minute, at {rate} a second | handled | p50 ms | p99 ms | longest ms | waiting | tables MB |");
     println!("| ---: | ---: | ---: | ---: | ---: | ---: | ---: |");
     let _producers = produce(&db, &events, in_save, Some(rate));
     events.take_percentiles();
     let mut before = events.handled.load(Ordering::Relaxed);
-    for minute in 1..=minutes {
+    for minute in 1..=size.of(3) {
         sleep(MINUTE).await;
         let handled = events.handled.load(Ordering::Relaxed);
         let [p50, p99, longest] = events.take_percentiles();
-        let (waiting, size) = (waiting(&events), size(&db).await);
+        let (waiting, megabytes) = (waiting(&events), table_bytes(&db).await / 1_000_000);
         println!(
-            "| {minute} | {} | {p50:.1} | {p99:.1} | {longest:.0} | {waiting} | {size} |",
+            "| {minute} | {} | {p50:.1} | {p99:.1} | {longest:.0} | {waiting} | {megabytes} |",
             handled - before
         );
         before = handled;
@@ -171,19 +160,4 @@ async fn relay(db: DatabaseConnection, events: Arc<Events>, name: String, kept: 
     let config = RelayConfig { name, retention, ..RelayConfig::default() };
     let relay = Relay::new(SeaOrmStore::new(db), router).with_config(config);
     relay.run(std::future::pending()).await.expect("a relay");
-}
-
-/// The size of the outbox with its indexes, in megabytes.
-async fn size(db: &DatabaseConnection) -> i64 {
-    let backend = db.get_database_backend();
-    let sql = match backend {
-        DbBackend::Postgres => "SELECT CAST(pg_total_relation_size('outbox') / 1000000 AS bigint)",
-        DbBackend::MySql => {
-            "SELECT CAST((data_length + index_length) / 1000000 AS SIGNED) FROM information_schema.tables
-              WHERE table_schema = DATABASE() AND table_name = 'outbox'"
-        }
-        _ => "SELECT page_count * page_size / 1000000 FROM pragma_page_count(), pragma_page_size()",
-    };
-    let row = db.query_one_raw(Statement::from_string(backend, sql)).await;
-    row.expect("an answer").expect("a row").try_get_by_index(0).expect("a size")
 }

@@ -1,9 +1,10 @@
 //! What waits for what.
 
-use crate::{OrderShipped, delays, nothing, start, store};
+use super::{OrderShipped, delays, nothing, start};
+use crate::Size;
 use outbox_benches::{Backlog, OrderPlaced, fill, usage};
-use outbox_core::{Envelope, HandlerError, RelayConfig};
-use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend};
+use outbox_core::{HandlerError, RelayConfig};
+use sea_orm::{ConnectionTrait, DatabaseConnection};
 use std::{
     collections::HashSet,
     sync::{Arc, Mutex},
@@ -11,64 +12,11 @@ use std::{
 };
 use tokio::{sync::mpsc, task::JoinHandle, time::sleep};
 
-/// More new aggregates arrive than can be handled. Three updates of old ones wait for no younger event.
-pub(crate) async fn old_keys(db: &DatabaseConnection, percent: usize) -> String {
-    fill(db, Backlog::Unordered, 0).await;
-    let handled = Arc::new(Mutex::new(Vec::new()));
-    let handle = {
-        let handled = handled.clone();
-        move |order: OrderPlaced| {
-            handled.lock().expect("no panic").push(order.order_id);
-            async {
-                sleep(Duration::from_secs(1)).await;
-                Ok::<(), HandlerError>(())
-            }
-        }
-    };
-    let relay =
-        start(db, RelayConfig::default(), handle, |_: OrderShipped| async { Ok::<(), HandlerError>(()) });
-    let seconds = (60 * percent / 100).max(10) as u64;
-    let order =
-        |id: u64, key: &str| Envelope::new(&OrderPlaced::numbered(id)).map(|row| row.with_ordering_key(key));
-    let old = |id: &u64| *id < 3;
-    let mut stored = Instant::now();
-    let mut waited = Duration::ZERO;
-    for second in 0..seconds {
-        let first = 1_000 + second * 50;
-        // New keys sort before the old ones.
-        let rows: Vec<_> = (first..first + 50).map(|id| order(id, &format!("b-{id:09}"))).collect();
-        store(db, &rows).await;
-        if second == seconds / 2 {
-            store(db, &[order(0, "a-old"), order(1, "c-old"), order(2, "z-old")]).await;
-            stored = Instant::now();
-        }
-        sleep(Duration::from_secs(1)).await;
-    }
-    let count = || handled.lock().expect("no panic").iter().filter(|id| old(id)).count();
-    while count() < 3 {
-        sleep(Duration::from_millis(20)).await;
-        waited = stored.elapsed();
-    }
-    relay.abort();
-    let handled = handled.lock().expect("no panic");
-    let last = handled.iter().rposition(old).unwrap_or_default();
-    let younger = 1_000 + (seconds / 2 + 1) * 50;
-    let overtook = handled[..last].iter().filter(|id| **id >= younger).count();
-    format!(
-        "three old keys waited at most {:.1} s; {overtook} younger events went first",
-        waited.as_secs_f64()
-    )
-}
-
 /// Keys whose first event is due in an hour: an idle relay, and events of others.
-pub(crate) async fn blocked_keys(db: &DatabaseConnection, percent: usize) -> String {
-    let keys = 50_000 * percent / 100;
+pub(crate) async fn blocked_keys(db: &DatabaseConnection, size: Size) -> String {
+    let keys = size.of(50_000);
     fill(db, Backlog::Keys(keys), keys * 2).await;
-    let hour = match db.get_database_backend() {
-        DbBackend::Postgres => "now() + interval '1 hour'",
-        DbBackend::MySql => "DATE_ADD(UTC_TIMESTAMP(6), INTERVAL 1 HOUR)",
-        _ => "strftime('%Y-%m-%dT%H:%M:%f000+00:00', 'now', '+1 hour')",
-    };
+    let hour = "now() + interval '1 hour'";
     let later = format!(
         "UPDATE outbox SET available_at = {hour}, turn_at = {hour} WHERE id <= (
             SELECT id FROM (SELECT id FROM outbox ORDER BY id LIMIT 1 OFFSET {}) AS last)",
@@ -98,8 +46,8 @@ pub(crate) async fn blocked_keys(db: &DatabaseConnection, percent: usize) -> Str
 }
 
 /// Events that are handled in a millisecond beside 3,000 that take a second.
-pub(crate) async fn slow_events(db: &DatabaseConnection, percent: usize) -> String {
-    fill(db, Backlog::Unordered, 3_000 * percent / 100).await;
+pub(crate) async fn slow_events(db: &DatabaseConnection, size: Size) -> String {
+    fill(db, Backlog::Unordered, size.of(3_000)).await;
     let slow = |_: OrderPlaced| async {
         sleep(Duration::from_secs(1)).await;
         Ok::<(), HandlerError>(())
@@ -121,8 +69,8 @@ pub(crate) async fn slow_events(db: &DatabaseConnection, percent: usize) -> Stri
 }
 
 /// Two relays with handlers of 100 ms, one of which is killed after a third of the time.
-pub(crate) async fn killed_relay(db: &DatabaseConnection, percent: usize) -> String {
-    let rows = 4_000 * percent / 100;
+pub(crate) async fn killed_relay(db: &DatabaseConnection, size: Size) -> String {
+    let rows = size.of(4_000);
     let without = drain_slowly(db, rows, Duration::MAX).await;
     let with = drain_slowly(db, rows, without / 3).await;
     let limit = LEASE + without.mul_f64(1.3);

@@ -1,56 +1,37 @@
 //! Prints the medians of all rounds.
 
-use crate::{server::Measured, subject::Subject};
+use super::{server::Measured, subject::Subject};
 
 /// Columns of a scenario: heading, name and decimal places.
 type Column = (&'static str, &'static str, usize);
 
 const RATE: Column = ("events/s", "rate", 0);
 const START: Column = ("ms to the first event", "start", 0);
-const STEADY: Column = ("events/s after it", "steady", 0);
-
-const COST: [Column; 4] = [
-    ("requests per event", "requests", 2),
-    ("WAL bytes per event (whole server)", "wal", 0),
-    ("transactions per event", "transactions", 2),
-    ("statements per event", "statements", 2),
-];
+const REQUESTS: Column = ("requests for each event", "requests", 2);
+const WAL: Column = ("WAL bytes for each event", "wal", 0);
 
 fn columns(scenario: &str) -> &'static [Column] {
     match scenario {
-        "s3" | "s8" => &[("p50 ms", "p50", 1), ("p99 ms", "p99", 1)],
-        "s4" => &[
+        "latency" | "failing" => &[("p50 ms", "p50", 1), ("p99 ms", "p99", 1)],
+        "crash" => &[
             ("seconds from the kill until all are handled", "settled", 2),
             ("handled twice", "twice", 0),
             ("lost", "lost", 0),
         ],
-        "s5" => &[("p50 ms", "p50", 1), ("p99 ms", "p99", 1), ("dead letters", "dead", 0)],
-        "s6" => &[RATE, START, STEADY, ("inversions", "inversions", 0)],
-        "usual" | "one" => &[RATE, START, STEADY],
-        _ => &[RATE, ("relative to raw", "part", 2)],
+        "order" => &[RATE, START, ("out of order", "inversions", 0), WAL],
+        "save" => &[("saves/s", "rate", 0), REQUESTS, WAL],
+        _ => &[RATE, START, REQUESTS, WAL],
     }
 }
 
-/// The results of a round in one line.
-pub(crate) fn line(measured: &Measured) -> String {
-    let texts: Vec<_> = measured.iter().map(|(name, value)| format!("{name} {value:.2}")).collect();
-    texts.join("  ")
-}
-
-/// Prints medians, the spread of the first column, and rates relative to the best raw one.
+/// Prints medians, and the spread of the first column.
 pub(crate) fn print(scenario: &str, subjects: &[Subject], results: &[Result<Vec<Measured>, String>]) {
-    let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
-    let columns: Vec<_> = columns(scenario).iter().chain(&COST).copied().collect();
+    let columns = columns(scenario);
     let (title, first, digits) = columns[0];
-    println!("\n{scenario}, load {}\n", load.trim());
+    println!("{scenario}\n");
     let headings: Vec<_> = columns.iter().map(|(heading, ..)| *heading).collect();
     println!("| subject | {} | spread of {title} |", headings.join(" | "));
     println!("| ---{} |", " | ---:".repeat(columns.len() + 1));
-    let raw = |(subject, result): (&Subject, &Result<Vec<Measured>, String>)| {
-        let rounds = result.as_ref().ok().filter(|_| subject.name.starts_with("raw"))?;
-        Some(spread(rounds, "rate")?[1])
-    };
-    let ceiling = subjects.iter().zip(results).filter_map(raw).fold(f64::NAN, f64::max);
     for (subject, result) in subjects.iter().zip(results) {
         let rounds = match result {
             Ok(rounds) if !rounds.is_empty() => rounds,
@@ -64,11 +45,8 @@ pub(crate) fn print(scenario: &str, subjects: &[Subject], results: &[Result<Vec<
             }
         };
         let cell = |&(_, name, digits): &Column| {
-            let value = match name {
-                "part" => spread(rounds, "rate").map(|[_, median, _]| median / ceiling),
-                _ => spread(rounds, name).map(|[_, median, _]| median),
-            };
-            value
+            spread(rounds, name)
+                .map(|[_, median, _]| median)
                 .filter(|value| value.is_finite())
                 .map_or("-".to_owned(), |value| format!("{value:.digits$}"))
         };

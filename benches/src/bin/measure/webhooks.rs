@@ -1,9 +1,6 @@
-//! Compares webhooks with the HTTP client alone and with an empty handler.
-//!
-//! Usage: `webhooks URL [ROUNDS]`. It empties the outbox of that database. The endpoints run in this process.
+//! Compares webhooks with the HTTP client alone and with an empty handler. The endpoints run in this process.
 
-#![allow(clippy::print_stdout)] // It prints its results.
-
+use crate::{Size, medians};
 use outbox_benches::{Backlog, OrderPlaced, connect, fill};
 use outbox_core::{HandlerError, Relay, Router, RouterBuilder, publish::Outgoing};
 use outbox_seaorm::SeaOrmStore;
@@ -18,7 +15,6 @@ use std::{
 };
 use tokio::{net::TcpListener, task::JoinSet, time::sleep};
 
-const EVENTS: usize = 20_000;
 /// The requests at once of the client alone: the default `concurrency` of a relay.
 const CONCURRENCY: usize = 32;
 
@@ -39,88 +35,81 @@ impl Endpoints for Customers {
     }
 }
 
-#[tokio::main]
-async fn main() {
-    let db = connect(&std::env::args().nth(1).expect("usage: webhooks URL [ROUNDS]")).await;
-    let rounds = std::env::args().nth(2).map_or(3, |rounds| rounds.parse().expect("a number of rounds"));
-    println!(
-        "| events | an endpoint takes | client alone | empty handler | webhooks | ratio to the lower |\n|{}",
-        " --- |".repeat(6)
-    );
+pub(crate) async fn run(url: &str, size: Size) {
+    // Each sender of the client alone gets the same number.
+    let (db, events) = (connect(url).await, size.of(20_000).next_multiple_of(CONCURRENCY));
+    println!("| events | empty handler | client alone | webhooks | relative to the handler |");
+    println!("| --- | ---: | ---: | ---: | ---: |");
     for backlog in [Backlog::Unordered, Backlog::Keys(1_000)] {
-        for delay in [0, 10].map(Duration::from_millis) {
-            let mut results = Vec::new();
-            for _ in 0..rounds {
-                results.push(round(&db, backlog, delay).await);
-            }
-            results.sort_by(|a, b| a[3].total_cmp(&b[3]));
-            let [client, empty, webhooks, ratio] = results[results.len() / 2];
-            println!(
-                "| {} | {delay:?} | {client:.0}/s | {empty:.0}/s | {webhooks:.0}/s | {ratio:.2} |",
-                backlog.name()
-            );
+        let mut rounds = Vec::new();
+        for _ in 0..size.rounds {
+            rounds.push(round(&db, backlog, events).await);
         }
+        let [empty, client, webhooks, ratio] = medians(&rounds);
+        println!("| {} | {empty:.0} | {client:.0} | {webhooks:.0} | {ratio:.2} |", backlog.name());
     }
 }
 
-async fn round(db: &DatabaseConnection, backlog: Backlog, delay: Duration) -> [f64; 4] {
+async fn round(db: &DatabaseConnection, backlog: Backlog, events: usize) -> [f64; 4] {
     let (calls, listener) =
         (Arc::new(AtomicUsize::new(0)), TcpListener::bind("127.0.0.1:0").await.expect("a port"));
     let (url, counted) = (format!("http://{}", listener.local_addr().expect("an address")), calls.clone());
     let answer = async move |_: String| {
-        if !delay.is_zero() {
-            sleep(delay).await;
-        }
         counted.fetch_add(1, Relaxed);
     };
     let server = tokio::spawn(axum::serve(listener, axum::Router::new().fallback(answer)).into_future());
-    let client = client_alone(&url, &calls).await;
+    let client = client_alone(&url, &calls, events).await;
     let counted = calls.clone();
     let empty = Router::builder().on("bench.empty", move |_: OrderPlaced| {
         counted.fetch_add(1, Relaxed);
         async { Ok::<_, HandlerError>(()) }
     });
-    let empty = drain(db, backlog, empty, &calls).await;
+    let empty = drain(db, (backlog, events), empty, &calls).await;
     let endpoint = Endpoint::new(&url, &Secret::generate().expect("a secret").expose()).expect("an endpoint");
     let webhooks = Webhooks::new(SeaOrmStore::new(db.clone()), Customers(endpoint)).events("*");
     let webhooks =
         webhooks.allow(|address| address.is_loopback()).add_to(Router::builder()).expect("settings");
-    let webhooks = drain(db, backlog, webhooks, &calls).await;
+    let webhooks = drain(db, (backlog, events), webhooks, &calls).await;
     server.abort();
-    [client, empty, webhooks, webhooks / client.min(empty)]
+    [empty, client, webhooks, webhooks / empty]
 }
 
 /// Returns the calls for each second, when all events have had theirs.
-async fn rate(calls: &AtomicUsize) -> f64 {
+async fn rate(calls: &AtomicUsize, events: usize) -> f64 {
     let started = Instant::now();
-    while calls.load(Relaxed) < EVENTS {
+    while calls.load(Relaxed) < events {
         sleep(Duration::from_millis(2)).await;
     }
-    outbox_benches::raw::rate(EVENTS, started.elapsed())
+    outbox_benches::raw::rate(events, started.elapsed())
 }
 
-async fn client_alone(url: &str, calls: &AtomicUsize) -> f64 {
+async fn client_alone(url: &str, calls: &AtomicUsize, events: usize) -> f64 {
     let (client, mut senders) =
         (reqwest::Client::builder().no_proxy().build().expect("a client"), JoinSet::new());
     for _ in 0..CONCURRENCY {
         let (client, url) = (client.clone(), url.to_owned());
         senders.spawn(async move {
-            for _ in 0..EVENTS / CONCURRENCY {
+            for _ in 0..events / CONCURRENCY {
                 client.post(&url).body("x".repeat(200)).send().await.expect("an answer");
             }
         });
     }
-    rate(calls).await
+    rate(calls, events).await
 }
 
-async fn drain(db: &DatabaseConnection, backlog: Backlog, router: RouterBuilder, calls: &AtomicUsize) -> f64 {
-    fill(db, backlog, EVENTS).await;
+async fn drain(
+    db: &DatabaseConnection,
+    (backlog, events): (Backlog, usize),
+    router: RouterBuilder,
+    calls: &AtomicUsize,
+) -> f64 {
+    fill(db, backlog, events).await;
     calls.store(0, Relaxed);
     let relay = Relay::new(SeaOrmStore::new(db.clone()), router.build().expect("a router"))
         .spawn()
         .await
         .expect("a relay");
-    let rate = rate(calls).await;
+    let rate = rate(calls, events).await;
     relay.shutdown().await.expect("a stop");
     rate
 }

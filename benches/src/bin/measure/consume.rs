@@ -1,13 +1,9 @@
 //! Compares a consumer, which stores and handles messages, with the subscription alone, which only receives and
 //! acknowledges them.
 //!
-//! `cargo run --release -p outbox-benches --bin consume -- DATABASE_URL BROKER_URL [MESSAGES] [ROUNDS]`
-//!
-//! The URL of the broker begins with `nats://`, `amqp://` or `kafka://`. The program empties the outbox of the database.
+//! The argument is the URL of the broker. It begins with `nats://`, `amqp://` or `kafka://`.
 
-// This program prints its results.
-#![allow(clippy::print_stdout)]
-
+use crate::{Size, medians};
 use outbox_benches::{Backlog, OrderPlaced, connect, fill, raw::rate};
 use outbox_core::{
     HandlerError, OutboxEvent, Router,
@@ -96,11 +92,10 @@ async fn compare<P: Publisher + Clone, S: Source>(
     database: &str,
     publisher: P,
     subscribe: impl Fn(&str) -> S,
-    (messages, rounds): (usize, usize),
+    size: Size,
 ) {
-    let db = connect(database).await;
-    println!("| received alone | stored | handled |\n| ---: | ---: | ---: |");
-    for round in 0..rounds {
+    let (db, messages, mut rounds) = (connect(database).await, size.of(20_000), Vec::new());
+    for round in 0..size.rounds {
         let name = format!("bench-{}-{round}", std::process::id());
         let alone = format!("{name}-alone");
         let (source_alone, source) = (connected(subscribe(&alone)).await, connected(subscribe(&name)).await);
@@ -109,17 +104,14 @@ async fn compare<P: Publisher + Clone, S: Source>(
         fill(&db, Backlog::Unordered, 0).await;
         let received = receive_alone(source_alone, messages).await;
         let (stored, handled) = consume(source, &db, messages).await;
-        println!("| {received:.0} | {stored:.0} | {handled:.0} |");
+        rounds.push([received, stored, handled]);
     }
+    let [received, stored, handled] = medians(&rounds);
+    println!("| received alone | stored | handled |\n| ---: | ---: | ---: |");
+    println!("| {received:.0} | {stored:.0} | {handled:.0} |");
 }
 
-#[tokio::main]
-async fn main() {
-    let arguments: Vec<_> = std::env::args().skip(1).collect();
-    let number =
-        |n: usize, default: usize| arguments.get(n).map_or(default, |text| text.parse().expect("a number"));
-    let (database, url) = (&arguments[0], &arguments[1]);
-    let size = (number(2, 50_000), number(3, 3));
+pub(crate) async fn run(database: &str, url: &str, size: Size) {
     match url.split_once("://") {
         Some(("nats", _)) => {
             let nats = outbox_nats::Nats::new(url).expect("an address").declare();

@@ -15,14 +15,16 @@ use std::{
 };
 
 /// A proxy in front of a server. A request is all that a client sends until it gets an answer.
-pub(crate) struct Delay {
+#[derive(Debug)]
+pub struct Delay {
     server: String,
     own: String,
     requests: Arc<AtomicU32>,
 }
 
 impl Delay {
-    pub(crate) fn start(url: &str, round_trip: Duration) -> Self {
+    /// Starts a proxy for the server of a URL.
+    pub fn start(url: &str, round_trip: Duration) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let own = listener.local_addr().expect("an address").to_string();
         let (server, requests) = (address(url).to_owned(), Arc::<AtomicU32>::default());
@@ -36,12 +38,12 @@ impl Delay {
     }
 
     /// The same URL through the proxy.
-    pub(crate) fn url(&self, url: &str) -> String {
+    pub fn url(&self, url: &str) -> String {
         url.replacen(&self.server, &self.own, 1)
     }
 
     /// The requests since the last call.
-    pub(crate) fn take_requests(&self) -> u32 {
+    pub fn take_requests(&self) -> u32 {
         self.requests.swap(0, SeqCst)
     }
 }

@@ -1,17 +1,10 @@
 //! A relay behind a backlog: what it delays, and what it costs.
-//!
-//! `cargo run --release -p outbox-benches --bin backlog -- URL [SCENARIOS] [PERCENT]`
-//!
-//! Scenarios are named as the functions of this program, separated by commas; all run by default. `PERCENT` makes the
-//! backlogs smaller. The outbox of the database is emptied.
-
-// It is a program that prints.
-#![allow(clippy::print_stdout)]
 
 mod commands;
 mod delays;
 mod sizes;
 
+use crate::Size;
 use outbox_benches::{OrderPlaced, connect};
 use outbox_core::{
     Envelope, EventError, Handler, HandlerError, OutboxEvent, OutboxStore, Relay, RelayConfig, Router,
@@ -30,39 +23,14 @@ struct OrderShipped {
     order_id: u64,
 }
 
-const SCENARIOS: [&str; 8] = [
-    "old-keys",
-    "blocked-keys",
-    "slow-events",
-    "killed-relay",
-    "large-backlog",
-    "large-events",
-    "old-snapshot",
-    "commands",
-];
-
-#[tokio::main]
-async fn main() {
-    let arguments: Vec<_> = std::env::args().skip(1).collect();
-    let url = arguments.first().expect("the URL of a database whose outbox may be emptied");
-    let named = arguments.get(1).map_or_else(|| SCENARIOS.join(","), String::clone);
-    let percent: usize = arguments.get(2).map_or(100, |text| text.parse().expect("a number"));
+pub(crate) async fn run(url: &str, size: Size) {
     let db = connect(url).await;
-    println!("| scenario | result |\n| --- | --- |");
-    for name in named.split(',') {
-        let result = match name {
-            "old-keys" => delays::old_keys(&db, percent).await,
-            "blocked-keys" => delays::blocked_keys(&db, percent).await,
-            "slow-events" => delays::slow_events(&db, percent).await,
-            "killed-relay" => delays::killed_relay(&db, percent).await,
-            "large-backlog" => sizes::large_backlog(&db, percent).await,
-            "large-events" => sizes::large_events(&db, percent).await,
-            "old-snapshot" => sizes::old_snapshot(&db, url, percent).await,
-            "commands" => commands::commands(&db, url, percent).await,
-            other => panic!("{other:?} is not one of {SCENARIOS:?}"),
-        };
-        println!("| {name} | {result} |");
-    }
+    println!("* {}", delays::blocked_keys(&db, size).await);
+    println!("* {}", delays::slow_events(&db, size).await);
+    println!("* {}", delays::killed_relay(&db, size).await);
+    println!("* {}", sizes::large_events(&db, size).await);
+    println!("* {}", sizes::large_backlog(&db, size).await);
+    println!("* {}", commands::commands(&db, url, size).await);
 }
 
 /// Stores rows in one transaction.

@@ -1,19 +1,11 @@
-//! Compares publishing to a broker with a handler that does nothing, and with the broker's client alone.
+//! Compares publishing to a broker with an empty handler, and with the broker's client alone.
 //!
-//! `cargo run --release -p outbox-benches --bin publish -- DATABASE_URL BROKER_URL [ROWS] [ROUNDS]`
-//!
-//! With `outage` behind the URLs, the broker is away for five minutes while 100,000 events wait. This doesn't work with
-//! Kafka, whose clients connect to the address that the server names.
-//!
-//! The URL of the broker begins with `nats://`, `amqp://` for RabbitMQ, `artemis://` or `kafka://`. The program empties the
-//! outbox of the database, and the destination `bench` of the broker.
-
-// This program prints its results.
-#![allow(clippy::print_stdout)]
+//! The argument is the URL of the broker. It begins with `nats://`, `amqp://` for RabbitMQ, `artemis://` or `kafka://`. The
+//! broker's destination `bench` is emptied.
 
 mod brokers;
-mod outage;
 
+use crate::{Size, medians};
 use brokers::{Artemis, Broker, Kafka, Nats, RabbitMq};
 use outbox_benches::{Backlog, connect, drain, drain_to, fill, raw::rate};
 use outbox_core::{
@@ -74,48 +66,33 @@ fn router(publisher: impl Publisher, count: Box<dyn Fn() + Send + Sync>) -> Rout
     Router::builder().publish(publication).build().expect("a router")
 }
 
-async fn compare<B: Broker>(database: &str, url: &str, rows: usize, rounds: usize) {
+async fn compare<B: Broker>(database: &str, url: &str, size: Size) {
     let (db, broker) = (connect(database).await, B::connect(url).await);
-    println!(
-        "| events | handler that does nothing | published | client alone |\n| --- | ---: | ---: | ---: |"
-    );
-    for _ in 0..rounds {
-        for backlog in [Backlog::Unordered, Backlog::Keys(1_000), Backlog::Keys(1)] {
-            let rows = if backlog == Backlog::Keys(1) { rows / 3 } else { rows };
+    println!("| events | empty handler | client alone | published | relative to the handler |");
+    println!("| --- | ---: | ---: | ---: | ---: |");
+    for backlog in [Backlog::Unordered, Backlog::Keys(1_000), Backlog::Keys(1)] {
+        let rows = size.of(if backlog == Backlog::Keys(1) { 2_000 } else { 20_000 });
+        let mut rounds = Vec::new();
+        for _ in 0..size.rounds {
             broker.reset().await;
             let alone = client_alone(&broker, rows).await;
             fill(&db, backlog, rows).await;
-            let nothing = drain(&db, 1, rows).await;
+            let empty = drain(&db, 1, rows).await;
             fill(&db, backlog, rows).await;
             let published = drain_to(&db, 1, rows, |count| router(broker.publisher(), count)).await;
-            println!("| {} | {nothing:.0} | {published:.0} | {alone:.0} |", backlog.name());
+            rounds.push([empty, alone, published, published / empty]);
         }
+        let [empty, alone, published, ratio] = medians(&rounds);
+        println!("| {} | {empty:.0} | {alone:.0} | {published:.0} | {ratio:.2} |", backlog.name());
     }
 }
 
-#[tokio::main]
-async fn main() {
-    let arguments: Vec<_> = std::env::args().skip(1).collect();
-    let number =
-        |n: usize, default: usize| arguments.get(n).map_or(default, |text| text.parse().expect("a number"));
-    let (database, url) = (&arguments[0], &arguments[1]);
-    if arguments.get(2).is_some_and(|third| third == "outage") {
-        let size = (number(3, 100_000), 5);
-        return match url.split_once("://") {
-            Some(("nats", _)) => outage::outage::<Nats>(database, url, size).await,
-            Some(("amqp", _)) => outage::outage::<RabbitMq>(database, url, size).await,
-            _ => panic!("the URL of the broker must begin with nats:// or amqp://"),
-        };
-    }
-    let (rows, rounds) = (number(2, 50_000), number(3, 3));
+pub(crate) async fn run(database: &str, url: &str, size: Size) {
     match url.split_once("://") {
-        Some(("nats", _)) => compare::<Nats>(database, url, rows, rounds).await,
-        Some(("amqp", _)) => compare::<RabbitMq>(database, url, rows, rounds).await,
-        Some(("artemis", rest)) => {
-            compare::<Artemis>(database, &format!("amqp://{rest}"), rows, rounds).await;
-        }
-
-        Some(("kafka", brokers)) => compare::<Kafka>(database, brokers, rows, rounds).await,
+        Some(("nats", _)) => compare::<Nats>(database, url, size).await,
+        Some(("amqp", _)) => compare::<RabbitMq>(database, url, size).await,
+        Some(("artemis", rest)) => compare::<Artemis>(database, &format!("amqp://{rest}"), size).await,
+        Some(("kafka", brokers)) => compare::<Kafka>(database, brokers, size).await,
         _ => panic!("the URL of the broker must begin with nats://, amqp://, artemis:// or kafka://"),
     }
 }

@@ -1,6 +1,6 @@
 //! Kills one of two processes in the middle of a batch.
 
-use crate::{
+use super::{
     server::{Measured, Program, Server, number},
     subject::Subject,
 };
@@ -30,7 +30,6 @@ pub(crate) async fn run(server: &Server, subject: &Subject) -> Result<Measured, 
         worker.until_ready().await?;
         workers.push(worker);
     }
-    let before = fresh.cost().await;
     for worker in &mut workers {
         worker.go().await?;
     }
@@ -51,7 +50,6 @@ pub(crate) async fn run(server: &Server, subject: &Subject) -> Result<Measured, 
     while let Ok(Some((_, event))) = timeout(SILENCE, receiver.recv()).await {
         *seen.entry(event).or_insert(0) += 1;
     }
-    let after = fresh.cost().await;
     for child in &mut children {
         child.kill().await.map_err(|error| error.to_string())?;
     }
@@ -59,7 +57,7 @@ pub(crate) async fn run(server: &Server, subject: &Subject) -> Result<Measured, 
     assert!(!subject.is_own() || lost == 0, "{lost} events were not handled {PATIENCE:?} after the kill");
     #[allow(clippy::cast_precision_loss)] // A benchmark's count.
     let count = |count: usize| count as f64;
-    let mut measured: Measured = after.since(before, subject.events).collect();
+    let mut measured = Measured::new();
     measured.insert("settled".to_owned(), seconds.as_secs_f64());
     measured.insert("twice".to_owned(), count(seen.values().filter(|times| **times > 1).count()));
     measured.insert("lost".to_owned(), count(lost));

@@ -1,7 +1,7 @@
-//! The time for each event, and the memory, with ten times the backlog, keys, handlers or tenants. Target: 1.3 times the time,
-//! and the same memory.
+//! The time for each event, and the memory, with ten times the backlog, keys, handlers or tenants.
 
-use outbox_benches::{Backlog, OrderPlaced, analyze, connect, drain_to, fill};
+use crate::{Size, medians};
+use outbox_benches::{Backlog, OrderPlaced, analyze, connect, drain_to, fill, usage::peak_memory};
 use outbox_core::{
     DecodeError, Envelope, HandlerError, MessageContext, MessageId, OrderingPolicy, OutboxEvent, Router,
     RouterBuilder,
@@ -12,7 +12,9 @@ use sea_orm::{DatabaseConnection, TransactionTrait};
 use serde::{Deserialize, Serialize};
 use std::{process::Command, sync::Arc};
 
-const ROUNDS: usize = 3;
+/// The first argument with which this program is the measured relay.
+pub(crate) const RELAY: &str = "relay";
+
 const NAMES: [&str; 4] = ["backlog", "keys", "handlers", "tenants"];
 
 type Count = Arc<dyn Fn() + Send + Sync>;
@@ -64,28 +66,26 @@ macro_rules! handlers {
 }
 
 /// Compares in processes of their own, so that each has its own peak of memory.
-pub(crate) async fn run(db: &DatabaseConnection, url: &str, events: usize) {
+pub(crate) async fn run(url: &str, size: Size) {
+    let (db, events) = (connect(url).await, size.of(20_000));
     let usual = [events, 1_000, 10, 100];
     let mut sizes = [usual; 5];
     (0..4).for_each(|n| sizes[n + 1][n] *= 10);
     let mut results = sizes.map(|_| Vec::new());
-    for _ in 0..ROUNDS {
+    for _ in 0..size.rounds {
         for (size, results) in sizes.iter().zip(&mut results) {
-            store(db, *size).await;
+            store(&db, *size).await;
             let mut relay = Command::new(std::env::current_exe().expect("a program"));
-            let output = relay.args([url, "relay"]).args([events, size[2], size[3]].map(|n| n.to_string()));
+            let output = relay.args([RELAY, url]).args([events, size[2], size[3]].map(|n| n.to_string()));
             let output = String::from_utf8(output.output().expect("a process").stdout).expect("text");
             let (rate, memory) = output.trim().split_once(' ').expect("a rate and megabytes");
-            results.push((rate.parse::<f64>().expect("a rate"), memory.to_owned()));
+            results.push([rate, memory].map(|figure| figure.parse().expect("a number")));
         }
     }
-    let medians = results.map(|mut rounds| {
-        rounds.sort_by(|a, b| a.0.total_cmp(&b.0));
-        rounds.swap_remove(ROUNDS / 2)
-    });
-    println!("| ten times the | events/s | time for each event | MiB |\n| --- | ---: | ---: | ---: |");
-    for (name, (rate, memory)) in ["-"].iter().chain(&NAMES).zip(&medians) {
-        println!("| {name} | {rate:.0} | {:.2} | {memory} |", medians[0].0 / rate);
+    let medians = results.map(|rounds| medians(&rounds));
+    println!("| ten times the | events/s | time for each event | MB |\n| --- | ---: | ---: | ---: |");
+    for (name, [rate, memory]) in ["-"].iter().chain(&NAMES).zip(&medians) {
+        println!("| {name} | {rate:.0} | {:.2} | {memory} |", medians[0][0] / rate);
     }
 }
 
@@ -107,12 +107,13 @@ async fn store(db: &DatabaseConnection, [backlog, keys, handlers, _]: [usize; 4]
 }
 
 /// Drains events, and prints the rate and the memory. Each key belongs to a tenant.
-pub(crate) async fn relay(url: &str, [events, handlers, tenants]: [usize; 3]) {
+pub(crate) async fn relay(arguments: &[String]) {
+    let [events, handlers, tenants]: [usize; 3] = [1, 2, 3].map(|n| arguments[n].parse().expect("a number"));
     let tenant = move |cx: &MessageContext| {
         let key: usize = cx.ordering_key()?.trim_start_matches('=').parse().expect("a number");
         Some((key % tenants).to_string())
     };
-    let db = connect(url).await;
+    let db = connect(&arguments[0]).await;
     let rate = drain_to(&db, 1, events, |count| {
         let (count, mut router) = (Count::from(count), Router::builder());
         for (n, add) in handlers!(0 1 2 3 4 5 6 7 8 9).as_flattened()[..handlers].iter().enumerate() {
@@ -120,5 +121,5 @@ pub(crate) async fn relay(url: &str, [events, handlers, tenants]: [usize; 3]) {
         }
         router.build().expect("a router")
     });
-    println!("{} {}", rate.await, crate::memory());
+    println!("{} {}", rate.await, peak_memory());
 }

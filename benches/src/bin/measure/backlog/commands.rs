@@ -1,8 +1,9 @@
-//! How long an operator waits for the command line beside millions of rows in each state.
+//! How long an operator waits for the command line beside many rows in each state.
 
+use crate::Size;
 use outbox_benches::{Backlog, analyze, fill};
 use outbox_cli::{Console, Exit};
-use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend};
+use sea_orm::{ConnectionTrait, DatabaseConnection};
 use std::{
     io::{Cursor, sink},
     time::{Duration, Instant},
@@ -26,9 +27,9 @@ const COMMANDS: [&str; 15] = [
     "purge --older-than 7d --dry-run",
 ];
 
-/// The slowest commands beside ten million rows: a third each waits, is delivered and is a dead letter.
-pub(crate) async fn commands(db: &DatabaseConnection, url: &str, percent: usize) -> String {
-    let rows = fill_each_state(db, 100_000 * percent / 100, 100).await;
+/// The slowest commands beside a million rows: a third each waits, is delivered and is a dead letter.
+pub(crate) async fn commands(db: &DatabaseConnection, url: &str, size: Size) -> String {
+    let rows = fill_each_state(db, size.of(10_000), 100).await;
     let mut slowest = Vec::new();
     for command in COMMANDS {
         let arguments = ["outbox", "--database-url", url].into_iter().chain(command.split(' '));
@@ -48,18 +49,13 @@ pub(crate) async fn commands(db: &DatabaseConnection, url: &str, percent: usize)
 /// Copies rows, which is faster than storing them one by one. Returns their number.
 async fn fill_each_state(db: &DatabaseConnection, rows: usize, copies: usize) -> usize {
     fill(db, Backlog::Keys(1_000), rows).await;
-    let message_id = match db.get_database_backend() {
-        DbBackend::Postgres => "lpad(to_hex(id + {offset}), 32, '0')::uuid",
-        DbBackend::MySql => "UNHEX(LPAD(HEX(id + {offset}), 32, '0'))",
-        _ => "CAST(printf('%016d', id + {offset}) AS BLOB)",
-    };
     for copy in 1..copies {
         let (status, finished_at, error) = [
             ("pending", "NULL", "NULL"),
             ("dispatched", "created_at", "NULL"),
             ("dead", "created_at", "'timeout'"),
         ][copy % 3];
-        let message_id = message_id.replace("{offset}", &(copy * 100_000_000).to_string());
+        let message_id = format!("lpad(to_hex(id + {}), 32, '0')::uuid", copy * 100_000_000);
         let sql = format!(
             "INSERT INTO outbox (message_id, event_type, event_version, ordering_key, ordered, payload,
                 payload_bytes, headers, occurred_at, status, finished_at, error_class, last_error)

@@ -1,9 +1,6 @@
-//! Counts the requests to SQS for each event of a backlog, checks included.
-//!
-//! Usage: `scripts/servers.sh run -- cargo run -p outbox-benches --bin sqs -- URL`. It empties the outbox of that database.
+//! Counts the requests to SQS for each event of a backlog, checks included. The argument is the URL of ElasticMQ.
 
-#![allow(clippy::print_stdout)] // It prints its results.
-
+use crate::Size;
 use aws_sdk_sqs::{
     Client, Config,
     config::{
@@ -21,8 +18,6 @@ use std::{
     sync::atomic::{AtomicU32, Ordering::Relaxed},
     time::Duration,
 };
-
-const EVENTS: u32 = 5_000;
 
 static REQUESTS: AtomicU32 = AtomicU32::new(0);
 
@@ -45,12 +40,11 @@ impl Intercept for Count {
     }
 }
 
-#[tokio::main]
-async fn main() -> Result<(), BoxError> {
-    let db = connect(&std::env::args().nth(1).ok_or("usage: sqs URL")?).await;
+pub(crate) async fn run(database: &str, url: &str, size: Size) -> Result<(), BoxError> {
+    let (db, events) = (connect(database).await, size.of(5_000));
     let config = Config::builder()
         .behavior_version_latest()
-        .endpoint_url(std::env::var("OUTBOX_TEST_ELASTICMQ_URL")?)
+        .endpoint_url(url)
         .region(Region::new("us-east-1"))
         .credentials_provider(Credentials::new("test", "test", None, None, "benches"))
         .http_client(aws_smithy_http_client::Builder::new().build_http());
@@ -60,7 +54,7 @@ async fn main() -> Result<(), BoxError> {
         let create =
             client.create_queue().queue_name("bench.fifo").attributes(QueueAttributeName::FifoQueue, "true");
         let queue = create.send().await?.queue_url;
-        fill(&db, backlog, EVENTS as usize).await;
+        fill(&db, backlog, events).await;
         REQUESTS.store(0, Relaxed);
         let publication =
             Publication::new("bench.sqs", Sqs::new(client.clone())).events("*").to("bench.fifo");
@@ -71,9 +65,9 @@ async fn main() -> Result<(), BoxError> {
         }
         relay.shutdown().await?;
         println!(
-            "{}: {:.3} requests for each event",
+            "* {}: {:.3} requests for each event",
             backlog.name(),
-            f64::from(REQUESTS.load(Relaxed)) / f64::from(EVENTS)
+            f64::from(REQUESTS.load(Relaxed)) / f64::from(u32::try_from(events)?)
         );
         client.delete_queue().set_queue_url(queue).send().await?;
     }

@@ -1,17 +1,16 @@
 //! Runs this library or the raw statements as a compared program.
 
 use outbox_benches::{
-    Backlog, bare, connect, drain, fill_plainly,
+    Backlog, bare, connect, fill_plainly,
     own::{self, Saved},
     peers::{
-        ATTEMPTS, BACKOFF, Command, LEASE, Load, POOL, PRODUCERS, Sink, Times, Trouble, answer, command,
-        ready,
+        ATTEMPTS, BACKOFF, Command, LEASE, Load, PRODUCERS, Sink, Times, Trouble, answer, command, ready,
     },
     raw::Statements,
     usual,
 };
 use outbox_core::{RelayConfig, RetryPolicy};
-use sea_orm::{ConnectOptions, ConnectionTrait, Database, DatabaseConnection, Statement};
+use sea_orm::{ConnectionTrait, DatabaseConnection, Statement};
 use std::{
     io::{BufRead, BufReader},
     process::Stdio,
@@ -31,22 +30,13 @@ pub(crate) async fn run(subject: &str, url: &str, arguments: &[String]) {
     let rows = usize::try_from(command.events()).expect("a number of rows");
     match command {
         Command::Usual(work) if subject == "raw" => bare::run(&db, work).await,
-        Command::Usual(work) => usual::run(url, work, subject != "apart").await,
-        Command::Enqueue(n, events) if subject == "unchecked" => {
-            let mut options = ConnectOptions::new(url);
-            options.max_connections(POOL).sqlx_logging(false).test_before_acquire(false);
-            enqueue(subject, &Database::connect(options).await.expect("a database"), n, events).await;
-        }
+        Command::Usual(work) => usual::run(&db, work).await,
         Command::Enqueue(n, events) => enqueue(subject, &db, n, events).await,
         Command::Drain(_, workers) => {
             let statements = Statements::record(&db, 100).await;
             fill_plainly(&db, Backlog::Unordered, rows).await;
             ready();
-            let rate = match subject {
-                "raw" => statements.drain(db.get_postgres_connection_pool(), workers, rows).await,
-                _ => drain(&db, workers, rows).await,
-            };
-            answer(&[("rate", rate)]);
+            answer(&[("rate", statements.drain(db.get_postgres_connection_pool(), workers, rows).await)]);
         }
         Command::Order(_, workers) => order(&db, command, workers).await,
         Command::Latency(load) => latency(subject, &db, url, load).await,
@@ -68,9 +58,7 @@ async fn enqueue(subject: &str, db: &DatabaseConnection, n: u64, events: u64) {
     ready();
     let rate = match subject {
         "raw" => statements.enqueue(db.get_postgres_connection_pool(), n, PRODUCERS).await,
-        "raw-text" => statements.enqueue_as_text(db.get_postgres_connection_pool(), n, PRODUCERS).await,
         "seaorm" => own::enqueue(db, n, PRODUCERS, Saved::RowAlone).await,
-        "plain" => own::enqueue(db, n, PRODUCERS, Saved::Plain).await,
         _ => own::enqueue(db, n, PRODUCERS, Saved::Events(events)).await,
     };
     answer(&[("rate", rate)]);
@@ -117,14 +105,13 @@ async fn latency(subject: &str, db: &DatabaseConnection, url: &str, load: Load) 
         _ => own::produce(db, load, Saved::Events(1), |number| times.committed(number)).await,
     }
     until(|| sink.is_done(load.events())).await;
-    let dead = if load.trouble == Trouble::Fails { dead_letters(subject, db, load).await } else { 0 };
+    let dead = if load.trouble == Trouble::Fails { dead_letters(db, load).await } else { 0 };
     relay.abort();
     sink.report(command, started, dead);
 }
 
-/// Waits for the expected dead letters: all failing events, or only the first one of a key, which blocks the others.
-async fn dead_letters(subject: &str, db: &DatabaseConnection, load: Load) -> u64 {
-    let expected = if subject == "keys" { 1 } else { load.events().div_ceil(100) };
+/// Waits until the first failing event is a dead letter. It blocks the others, which have its key.
+async fn dead_letters(db: &DatabaseConnection, load: Load) -> u64 {
     let count = async |status: &str| {
         let sql = format!("SELECT count(*) FROM outbox WHERE status {status}");
         let row = db.query_one_raw(Statement::from_string(db.get_database_backend(), sql)).await;
@@ -135,13 +122,13 @@ async fn dead_letters(subject: &str, db: &DatabaseConnection, load: Load) -> u64
     let (troubled, started) = (load.events().div_ceil(100), Instant::now());
     let (dead, waiting) = loop {
         let (dead, waiting) = (count("= 'dead'").await, count("NOT IN ('dead', 'dispatched')").await);
-        let ends = dead == expected && dead + waiting == troubled;
+        let ends = dead == 1 && dead + waiting == troubled;
         if ends || started.elapsed() > Duration::from_mins(1) {
             break (dead, waiting);
         }
         sleep(Duration::from_millis(50)).await;
     };
-    assert_eq!(dead, expected, "dead letters");
+    assert_eq!(dead, 1, "dead letters");
     assert_eq!(dead + waiting, troubled, "dead letters, and those behind them");
     dead
 }
@@ -165,7 +152,7 @@ async fn produce(db: &DatabaseConnection, arguments: &[String]) {
 async fn elsewhere(url: &str, load: Load, times: &Times) {
     let program = std::env::current_exe().expect("a program");
     let mut child = std::process::Command::new(program)
-        .args(["--as", "ours", "produce", &load.rate.to_string(), &load.seconds.to_string()])
+        .args([super::SUBJECT, "ours", "produce", &load.rate.to_string(), &load.seconds.to_string()])
         .env("DATABASE_URL", url)
         .stdout(Stdio::piped())
         .spawn()

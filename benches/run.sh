@@ -1,0 +1,129 @@
+#!/usr/bin/env bash
+# Measures the figures of RESULTS.md, and prints them as tables. It installs and starts the servers like the tests, but their
+# commits wait for the disk. Keep the machine idle meanwhile.
+#
+#   benches/run.sh [PART…]   all of these parts, or the named ones:
+#
+#   usual       the usual workload on PostgreSQL, beside other libraries
+#   databases   the same on MariaDB and SQLite
+#   others      saves, order, latency and crashes, beside other libraries
+#   order       ordered and unordered events
+#   growth      ten times the work, large backlogs, and an idle relay
+#   steady      a service under constant load
+#   brokers     publishing and receiving
+#   webhooks    webhooks, and the requests to SQS
+#   mongodb     the store on MongoDB
+#   upgrade     the upgrade from table format 1
+#
+# ROUNDS is 3. PERCENT is 100, and scales the work of most parts. PEERS names the folders of benches/peers to compare with.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+. scripts/programs.sh
+
+parts=(usual databases others order growth steady brokers webhooks mongodb upgrade)
+programs=${CARGO_TARGET_DIR:-target}/release
+
+# measure PART DATABASE_URL [ARGUMENT]
+measure() {
+  "$programs/measure" "$1" "${ROUNDS:-3}" "${PERCENT:-100}" "${@:2}"
+  echo
+}
+
+# with SERVERS FUNCTION [ARGUMENT…]: only the servers that a measurement needs run beside it.
+with() {
+  OUTBOX_TEST_SERVERS=$1 OUTBOX_TEST_DURABLE=1 OUTBOX_TEST_IGNORE_RUNNING=1 TMPDIR=/tmp \
+    scripts/servers.sh run -- benches/run.sh --with-servers "${@:2}"
+}
+
+# on_postgres PART [ARGUMENT]
+on_postgres() { measure "$1" "$OUTBOX_TEST_POSTGRES_URL" "${@:2}"; }
+
+usual() { with postgres on_postgres compare usual@1,one@2; }
+others() { with postgres on_postgres compare save,order,latency,latency@10,failing,crash; }
+order() { with postgres on_postgres order; }
+mongodb() { benches/mongodb/run.sh rates "${ROUNDS:-3}" $((200 * ${PERCENT:-100})); }
+
+databases() {
+  with mysql usual_on_mariadb
+  echo SQLite
+  PERCENT=$((${PERCENT:-100} / 2)) measure compare "sqlite://$scratch/bench?mode=rwc" usual
+}
+
+usual_on_mariadb() { PERCENT=$((${PERCENT:-100} / 2)) measure compare "$OUTBOX_TEST_MYSQL_URL" usual@1; }
+
+growth() {
+  local part
+  for part in scale backlog idle; do with postgres on_postgres "$part"; done
+}
+
+steady() {
+  with postgres on_postgres steady 1
+  with postgres on_postgres steady 10
+}
+
+brokers() {
+  local name
+  for name in kafka nats rabbitmq artemis; do with "postgres $name" on_broker "$name"; done
+}
+
+on_broker() {
+  local url
+  case $1 in
+    kafka) url=kafka://$OUTBOX_TEST_KAFKA_URL ;;
+    nats) url=$OUTBOX_TEST_NATS_URL ;;
+    rabbitmq) url=$OUTBOX_TEST_RABBITMQ_URL ;;
+    artemis) url=artemis://${OUTBOX_TEST_ARTEMIS_URL#amqp://} ;;
+  esac
+  on_postgres publish "$url"
+  # Each round of the consumer needs a new queue, and this server creates none.
+  if [ "$1" != artemis ]; then on_postgres consume "$url"; fi
+}
+
+webhooks() {
+  with postgres on_postgres webhooks
+  with 'postgres elasticmq' on_sqs
+}
+
+on_sqs() { on_postgres sqs "$OUTBOX_TEST_ELASTICMQ_URL"; }
+
+upgrade() {
+  # The command only prints the SQL, so it needn't be optimised.
+  cargo build --quiet --locked --profile test --workspace --exclude outbox-benches --bin outbox
+  export OUTBOX=${CARGO_TARGET_DIR:-target}/debug/outbox
+  with postgres upgrade_postgres
+  with mysql upgrade_mariadb
+  echo SQLite
+  benches/upgrade.sh "sqlite://$scratch/upgrade?mode=rwc" sqlite3 "$scratch/upgrade"
+}
+
+upgrade_postgres() { benches/upgrade.sh "$OUTBOX_TEST_POSTGRES_URL" psql --quiet "$OUTBOX_TEST_POSTGRES_URL"; }
+
+upgrade_mariadb() {
+  [[ $OUTBOX_TEST_MYSQL_URL =~ ^mysql://([^:]+):([^@]*)@([^:]+):([0-9]+)/ ]]
+  local client=(mariadb --user="${BASH_REMATCH[1]}" --host="${BASH_REMATCH[3]}" --port="${BASH_REMATCH[4]}")
+  export MYSQL_PWD=${BASH_REMATCH[2]}
+  "${client[@]}" --execute='CREATE DATABASE outbox_upgrade'
+  benches/upgrade.sh "${OUTBOX_TEST_MYSQL_URL%/*}/outbox_upgrade" "${client[@]}" outbox_upgrade
+}
+
+if [ "${1:-}" = --with-servers ]; then
+  "${@:2}"
+  exit
+fi
+for part in "$@"; do
+  if [[ " ${parts[*]} " != *" $part "* ]]; then
+    printf 'benches: there is no part "%s"\n' "$part" >&2
+    sed -n 's/^#   //p' benches/run.sh >&2
+    exit 2
+  fi
+done
+[ $# != 0 ] || set -- "${parts[@]}"
+
+cargo build --release --locked --package outbox-benches --bin measure
+scratch=$(mktemp -d /tmp/outbox-bench.XXXXXX)
+trap 'rm -rf "$scratch"' EXIT
+echo "commit $(git describe --always --dirty), $(nproc) cores:$(grep -m 1 'model name' /proc/cpuinfo | cut -d: -f2)"
+for part in "$@"; do
+  printf '\n## %s, after %d s\n\n' "$part" "$SECONDS"
+  "$part"
+done
