@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-const COMMANDS: [&str; 15] = [
+const COMMANDS: [&str; 14] = [
     "status",
     "doctor",
     "events",
@@ -21,7 +21,6 @@ const COMMANDS: [&str; 15] = [
     "list --failed --event bench.order-placed",
     "list --key key-7",
     "list --key key-7 --live",
-    "show 17",
     "replay --class timeout --dry-run",
     "replay --older-than 1d --dry-run",
     "purge --older-than 7d --dry-run",
