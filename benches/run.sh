@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Measures the figures of RESULTS.md, and prints them as tables. It installs and starts the servers like the tests, but their
-# commits wait for the disk. Keep the machine idle meanwhile.
+# commits wait for the disk. Keep the machine idle meanwhile. A variable such as OUTBOX_TEST_POSTGRES_URL makes it use that
+# server instead, with that server's settings, and it then empties the outbox of that database.
 #
 #   benches/run.sh [PART…]   all of these parts, or the named ones:
 #
