@@ -290,7 +290,8 @@ fn of_state(
         StateFilter::Skipped => Some(("o.resolved_at IS NOT NULL AND o.operated_by IS NOT NULL", none())),
         _ => waits(state).map(|waits| (waits, none().with("now", store.dialect.time(at)))),
     };
-    let has_no_replay = "(SELECT 1 FROM {outbox} AS r WHERE {open_replay o}) IS NULL";
+    // With `IS NULL`, PostgreSQL expects that hardly a row passes. It then sorts all dead letters to find the first few.
+    let has_no_replay = "COALESCE((SELECT 1 FROM {outbox} AS r WHERE {open_replay o}), 0) <> 1";
     condition.into_iter().chain((state == StateFilter::Replayable).then(|| (has_no_replay, none())))
 }
 

@@ -32,7 +32,7 @@ const ROWS: i32 = 5_000;
 const SLACK: i64 = 60;
 
 /// The settings with which the store searches on PostgreSQL.
-const SEARCH: &str = "SET LOCAL enable_bitmapscan = off; SET LOCAL enable_seqscan = off";
+pub(super) const SEARCH: &str = "SET LOCAL enable_bitmapscan = off; SET LOCAL enable_seqscan = off";
 
 /// The cost of a claim of ten rows and a recovery: pages on PostgreSQL, rows on MySQL. SQLite doesn't report it.
 async fn cost(database: &TestDatabase) -> Option<i64> {
@@ -72,7 +72,7 @@ async fn cost(database: &TestDatabase) -> Option<i64> {
 }
 
 /// Runs a statement and returns the number of pages that it read.
-async fn pages_of(db: &impl ConnectionTrait, sql: &str) -> i64 {
+pub(super) async fn pages_of(db: &impl ConnectionTrait, sql: &str) -> i64 {
     let explain = format!("EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) {sql}");
     let row = db.query_one_raw(Statement::from_string(DbBackend::Postgres, explain)).await.unwrap().unwrap();
     let plan: serde_json::Value = row.try_get_by_index(0).unwrap();

@@ -1,6 +1,10 @@
-use super::{conformance, cost::store_many};
+use super::{
+    conformance,
+    cost::{SEARCH, pages_of, store_many},
+};
 use outbox_core::{
     Envelope, OutboxStore,
+    operate::{ListFilter, ReplayPlan},
     spi::{ClaimedRow, Mark, Transition},
 };
 use outbox_seaorm::SeaOrmStore;
@@ -9,6 +13,7 @@ use outbox_tests::{
     database::{Backend, TestDatabase, connect},
     events::placed_many,
     for_each_database,
+    statements::Statements,
     subject::{Sql, Subject},
     wait::until,
 };
@@ -17,6 +22,7 @@ use sea_orm::{ConnectionTrait, DbBackend, QueryResult, Statement, TransactionTra
 for_each_database! {
     no_statement_scans_a_table_with_statistics_of_an_empty_one,
     a_backlog_is_not_scanned_with_plans_for_an_empty_table on [postgres], // The others plan each statement again.
+    a_replay_reads_only_the_first_of_many_dead_letters on [postgres], // The others don't estimate what a subquery finds.
 }
 
 /// Tables that grow.
@@ -99,6 +105,36 @@ async fn a_backlog_is_not_scanned_with_plans_for_an_empty_table(database: &TestD
     let scanned: i64 = scanned.unwrap().unwrap().try_get_by_index(0).unwrap();
     // Only the first claim of each kind can't know yet that many rows are waiting. It looks at a few keys.
     assert!(scanned <= i64::from(20 * CLAIMS * 100), "{scanned} rows were read by scans");
+}
+
+/// More than a list sorts.
+const DEAD_LETTERS: i64 = 101_000;
+
+async fn a_replay_reads_only_the_first_of_many_dead_letters(database: &TestDatabase) {
+    // Without the dispatched rows, the index of dead letters would be as large as the table, and no choice.
+    for (status, class, first, rows) in
+        [("dead", "'timeout'", 1, DEAD_LETTERS), ("dispatched", "NULL", DEAD_LETTERS + 1, 20_000)]
+    {
+        let insert = format!(
+            "INSERT INTO outbox (message_id, event_type, event_version, payload, payload_bytes, headers, occurred_at,
+                    status, finished_at, error_class, last_error)
+             SELECT lpad(to_hex(n), 32, '0')::uuid, 'tests.old', 1, '{{}}', 2, '{{}}', now(), '{status}', now(), {class}, {class}
+               FROM generate_series({first}, {first} + {rows} - 1) AS n"
+        );
+        database.db.execute_unprepared(&insert).await.unwrap();
+    }
+    database.db.execute_unprepared("ANALYZE outbox").await.unwrap();
+    let mut db = connect(&database.url, 1).await;
+    let statements = Statements::listen(&mut db);
+    let plan = ReplayPlan::find(&SeaOrmStore::new(db.clone()), &ListFilter::default(), 999).await.unwrap();
+    assert_eq!((plan.rows().len(), plan.is_complete()), (999, false));
+    let list = statements.take_filled().into_iter().find(|sql| sql.starts_with("SELECT o.id")).unwrap();
+    let tx = db.begin().await.unwrap();
+    tx.execute_unprepared(&format!("{SEARCH}; SET LOCAL jit = off")).await.unwrap();
+    let pages = pages_of(&tx, &list).await;
+    tx.rollback().await.unwrap();
+    assert!(pages < DEAD_LETTERS / 4, "{pages} pages");
+    db.close().await.unwrap();
 }
 
 pub(super) async fn empty(database: &TestDatabase) {
