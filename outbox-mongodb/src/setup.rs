@@ -141,6 +141,8 @@ pub(crate) async fn check_server(db: &Db) -> Result<()> {
     let hello = db.hello().await?;
     let problem = if hello.get("msg").and_then(Bson::as_str) == Some("isdbgrid") {
         "this MongoDB is a sharded cluster, on which the order of events isn't certain; connect to a replica set"
+    } else if hello.contains_key("isreplicaset") {
+        "this MongoDB isn't a member of a replica set yet; run `rs.initiate()` on it once, or add it to its set"
     } else if !hello.contains_key("setName") {
         "this MongoDB is a standalone server, which has no transactions; start it with `--replSet rs0` and run \
          `rs.initiate()` once. One member is enough"

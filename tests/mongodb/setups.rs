@@ -42,6 +42,12 @@ async fn a_standalone_server_is_refused() {
 }
 
 #[tokio::test]
+async fn a_server_whose_replica_set_was_not_initiated_is_refused() {
+    let server = OwnServer::start_with("mongodb", Vec::new());
+    assert_refused(&store_at(&server.url).await, "isn't a member of a replica set yet", false).await;
+}
+
+#[tokio::test]
 async fn a_sharded_cluster_is_refused() {
     let config = own_server("--configsvr");
     connect(&config.url).await;
