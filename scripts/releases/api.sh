@@ -19,7 +19,7 @@ RUSTC_BOOTSTRAP=1 exec rustdoc "$@" -Z unstable-options --output-format json --c
   --document-private-items --document-hidden-items
 SCRIPT
   chmod +x "$2/rustdoc"
-  # With an example, dependencies have the features of `cargo clippy --all-targets`, and aren't checked again.
+  # With an example, dependencies have the features of the lints in .ci/run, and aren't checked again.
   # Cargo doesn't track JSON files, so a new flag makes it run rustdoc each time.
   RUSTDOC=$2/rustdoc RUSTDOCFLAGS="--cfg run_$$_$RANDOM" cargo doc --quiet --workspace --no-deps --lib --example quickstart
   for directory in outbox-*/ brokers/*/; do

@@ -170,6 +170,23 @@ fn only_the_published_crates_can_be_published_and_contain_the_licences() {
     }
 }
 
+/// `test = false` saves a build of the library, but cargo would then ignore its unit tests.
+#[test]
+fn a_library_that_is_not_built_for_tests_has_none() {
+    let mut ignored = Vec::new();
+    for member in members() {
+        let manifest = fs::read_to_string(root().join(&member).join("Cargo.toml")).unwrap();
+        let library = manifest.split("\n[").find(|section| section.starts_with("lib]"));
+        if let Some(section) = library.filter(|section| section.contains("\ntest = false")) {
+            let directory = if section.contains("\npath = ") { member } else { format!("{member}/src") };
+            let is_test = |(_, line): (usize, &str)| line.contains("cfg(test)") || line.contains("#[test]");
+            let sources = files(&directory, &[".rs"]).into_iter();
+            ignored.extend(sources.filter(|file| code(&file.text).any(is_test)).map(|file| file.path));
+        }
+    }
+    none("these tests never run; remove `test = false` from [lib] in the manifest of their crate", &ignored);
+}
+
 #[test]
 fn the_libraries_do_not_depend_on_the_command_line() {
     for package in ["outbox-core", "outbox-derive", "outbox-seaorm", "outbox-web"] {
