@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Measures the figures of RESULTS.md, and prints them as tables. It installs and starts the servers like the tests, but their
 # commits wait for the disk. Keep the machine idle meanwhile. A variable such as OUTBOX_TEST_POSTGRES_URL makes it use that
-# server instead, with that server's settings, and it then empties the outbox of that database.
+# server instead, with that server's settings. It empties the outbox of such a database, which you allow with MAY_EMPTY=1.
 #
 #   benches/run.sh [PART…]   all of these parts, or the named ones:
 #
@@ -119,6 +119,12 @@ for part in "$@"; do
   fi
 done
 [ $# != 0 ] || set -- "${parts[@]}"
+for given in OUTBOX_TEST_POSTGRES_URL OUTBOX_TEST_MYSQL_URL; do
+  if [ -n "${!given:-}" ] && [ "${MAY_EMPTY:-}" != 1 ]; then
+    echo "benches: this would empty the outbox in the database of $given; unset that to get a private server, or set MAY_EMPTY=1" >&2
+    exit 2
+  fi
+done
 
 cargo build --release --locked --package outbox-benches --bin measure
 scratch=$(mktemp -d /tmp/outbox-bench.XXXXXX)
