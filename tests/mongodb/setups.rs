@@ -41,10 +41,16 @@ async fn a_standalone_server_is_refused() {
     assert_refused(&store_at(&server.url).await, "--replSet", false).await;
 }
 
+/// A save waits for a primary instead, because a member that is starting answers in the same way.
 #[tokio::test]
 async fn a_server_whose_replica_set_was_not_initiated_is_refused() {
     let server = OwnServer::start_with("mongodb", Vec::new());
-    assert_refused(&store_at(&server.url).await, "isn't a member of a replica set yet", false).await;
+    let store = store_at(&server.url).await;
+    for error in
+        [store.check().await.unwrap_err().to_string(), store.migrate().await.unwrap_err().to_string()]
+    {
+        assert!(error.contains("isn't a member of a replica set yet; run `rs.initiate()`"), "{error}");
+    }
 }
 
 #[tokio::test]
