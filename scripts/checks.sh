@@ -112,6 +112,8 @@ features() {
 packages() {
   build_apart
   select_published
+  # The packages get each other from a temporary registry, and cargo assumes that a version in a registry never changes.
+  cargo clean --quiet --workspace
   cargo package --locked "${published[@]}" "$@"
 }
 
