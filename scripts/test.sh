@@ -8,6 +8,7 @@
 #   scripts/test.sh service-bus the scenarios for Azure Service Bus, on OUTBOX_TEST_SERVICE_BUS or on a stand-in
 #   scripts/test.sh mongodb     the store on MongoDB
 #   scripts/test.sh browser     the console
+#   scripts/test.sh macros      what the compiler says about mistakes
 #   scripts/test.sh upgrade     the data of each release, and its relay beside the current one
 #
 # Further arguments go to `cargo nextest run`: `scripts/test.sh quick claim` runs the tests with "claim" in their names.
@@ -37,6 +38,7 @@ case $area in
   service-bus) servers=none targets=(--test brokers) only=(--test-threads=1 service_bus::scenarios) ;;
   mongodb) servers=mongodb targets=(--test mongodb --test log) ;;
   browser) servers='postgres mysql chromium' targets=(--test browser) ;;
+  macros) servers=none targets=(--test ui) ;;
   upgrade) servers='postgres mysql' targets=(--test upgrade) ;;
   *)
     printf 'test: there is no area "%s"; to choose tests by name, put an area or -- before it\n' "$area" >&2
