@@ -1,6 +1,6 @@
 //! What only the stand-in can show: its counts, its logins, and faults on command.
 
-use super::{KEY, QUEUE, SESSIONS, StandIn, TOPIC, message, take_until};
+use super::{KEY, QUEUE, SESSIONS, StandIn, TOPIC, message, take_until, try_take_until};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use outbox_amqp::{Amqp, Token};
 use outbox_core::{
@@ -142,6 +142,36 @@ async fn a_publisher_connects_again_wherever_its_connection_ends() {
                 .unwrap_or_else(|error| panic!("{end} {frames}: {error}"));
             if stand_in.count("interruptions").await == before {
                 assert!(frames > 12, "a check and a message took only {frames} frames");
+                break;
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_consumer_notices_the_end_of_its_connection_at_any_frame() {
+    let stand_in = StandIn::start().await;
+    for (queue, end) in [(QUEUE, "close"), (QUEUE, "break"), (SESSIONS, "close"), (SESSIONS, "break")] {
+        for frames in 1.. {
+            let command = format!("{end} {frames}");
+            stand_in.client().publish(message(queue, &*command)).await.unwrap();
+            let mut source = stand_in.client().subscribe(queue).max_sessions(1);
+            source.connect(&Positions::new()).await.unwrap();
+            let before = stand_in.count("interruptions").await;
+            stand_in.command(&command).await;
+            if let Err(error) = try_take_until(&mut source, &command).await {
+                // Only its time limit would end a wait that misses the end of the connection.
+                let is_noticed = !error.to_string().contains("doesn't answer");
+                assert!(
+                    matches!(error, SourceError::Unavailable(_)) && is_noticed,
+                    "{queue}, {command}: {error}"
+                );
+                source.connect(&Positions::new()).await.unwrap();
+                take_until(&mut source, &command).await;
+            }
+            source.disconnect().await;
+            if stand_in.count("interruptions").await == before {
+                assert!(frames > 5, "a message took only {frames} frames");
                 break;
             }
         }

@@ -6,7 +6,7 @@ mod scenarios;
 use outbox_amqp::{Amqp, Subscription};
 use outbox_core::{
     OutboxEvent,
-    consume::{Received, Source},
+    consume::{Received, Source, SourceError},
     publish::Outgoing,
 };
 use outbox_tests::{events::OrderNumbered, foreign::python, wait::TIMEOUT};
@@ -70,10 +70,14 @@ fn message(destination: &str, payload: impl Into<Vec<u8>>) -> Outgoing {
 
 /// Receives and acknowledges messages, until one has this payload.
 async fn take_until(source: &mut Subscription, last: &str) -> Vec<Received> {
+    try_take_until(source, last).await.unwrap()
+}
+
+async fn try_take_until(source: &mut Subscription, last: &str) -> Result<Vec<Received>, SourceError> {
     let mut all: Vec<Received> = Vec::new();
     while all.last().is_none_or(|message| *message.payload != *last.as_bytes()) {
-        all.extend(timeout(TIMEOUT, source.receive(500)).await.expect("a message arrives").unwrap());
-        source.acknowledge().await.unwrap();
+        all.extend(timeout(TIMEOUT, source.receive(500)).await.expect("a message arrives")?);
+        source.acknowledge().await?;
     }
-    all
+    Ok(all)
 }
