@@ -8,7 +8,7 @@
 #   scripts/test.sh service-bus the scenarios for Azure Service Bus, on OUTBOX_TEST_SERVICE_BUS or on a stand-in
 #   scripts/test.sh mongodb     the store on MongoDB
 #   scripts/test.sh browser     the console
-#   scripts/test.sh macros      what the compiler says about mistakes
+#   scripts/test.sh macros      what the compiler says about mistakes; builds all libraries
 #   scripts/test.sh upgrade     the data of each release, and its relay beside the current one
 #
 # Further arguments go to `cargo nextest run`: `scripts/test.sh quick claim` runs the tests with "claim" in their names.

@@ -1,7 +1,7 @@
 //! Removes from the compiler's output what depends on the machine, or changes with each edit of a library.
 
 /// The folder of the cases in the workspace.
-pub(crate) const CASES: &str = "tests/ui/";
+pub const CASES: &str = "tests/ui/";
 
 /// The lines with which the compiler ends.
 const ENDS: [&str; 3] = ["error: aborting due to", "Some errors have detailed", "For more information about"];
@@ -9,7 +9,8 @@ const ENDS: [&str; 3] = ["error: aborting due to", "Some errors have detailed", 
 /// The notes about a file with a random name.
 const LONG_TYPE: [&str; 2] = ["the full name for the type has been written", "consider using `--verbose`"];
 
-pub(crate) fn portable(output: &str) -> String {
+/// The text that a `.stderr` has for this output.
+pub fn portable(output: &str) -> String {
     let lines = output.lines().take_while(|line| !ENDS.iter().any(|end| line.starts_with(end)));
     let lines: Vec<_> = lines.filter(|line| !LONG_TYPE.iter().any(|note| line.contains(note))).collect();
     let diagnostics = lines.split(|line| line.is_empty()).filter(|lines| !lines.is_empty());

@@ -6,8 +6,7 @@
 //!
 //! The cases use the libraries that cargo has built for the other tests. trybuild would compile SeaORM once more.
 
-mod message;
-
+use outbox_ui_tests::{CASES, portable};
 use std::{
     env, fs,
     path::{Path, PathBuf},
@@ -39,7 +38,7 @@ fn saves_that_would_lose_events_do_not_compile() {
 fn check(folder: &str) {
     let (libraries, mut changed) = (libraries(), Vec::new());
     for case in cases(folder) {
-        let message = message::portable(&errors(&case, &libraries));
+        let message = portable(&errors(&case, &libraries));
         let file = Path::new(HERE).join(&case).with_extension("stderr");
         if env::var_os("OUTBOX_MESSAGES").is_some_and(|what| what == "overwrite") {
             fs::write(&file, &message).unwrap();
@@ -79,13 +78,13 @@ fn libraries() -> Vec<String> {
 
 /// What the compiler prints for a case.
 fn errors(case: &Path, libraries: &[String]) -> String {
-    let output = Command::new("rustc")
+    let output = Command::new(env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()))
         // The compiler shows code of the workspace's libraries only from there.
         .current_dir(Path::new(HERE).join("../.."))
         .args(["--edition=2024", "--emit=metadata", "--out-dir", env!("CARGO_TARGET_TMPDIR")])
         .args(["--diagnostic-width=140", "--color=never", "-Adead_code"])
         .args(libraries)
-        .arg(Path::new(message::CASES).join(case))
+        .arg(Path::new(CASES).join(case))
         .output()
         .unwrap();
     assert!(!output.status.success(), "{} compiles", case.display());
