@@ -6,7 +6,11 @@ use super::{
     writer::FirstPlace,
 };
 use crate::sql::{
-    Dialect, explain_begin, immediate, is_read_only, lacks_named_locks, probe::start, tag::Tag,
+    Dialect, explain_begin,
+    handler::{CREATE_GUARD, POSTGRES_START},
+    immediate, is_read_only, lacks_named_locks,
+    probe::start,
+    tag::Tag,
 };
 use sea_orm::{
     ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr, ExecResult, IsolationLevel,
@@ -104,11 +108,26 @@ impl WatchedPool {
         limits: Limits,
         first: Option<&str>,
     ) -> Result<GuardedTransaction, DbErr> {
+        self.begin_tagged(limits, None, first).await
+    }
+
+    /// The same for a handler, which could change settings or end the transaction.
+    pub(crate) async fn begin_for_handler(&self, limits: Limits) -> Result<GuardedTransaction, DbErr> {
+        let values = (self.get_database_backend() == DbBackend::Postgres).then_some(POSTGRES_START);
+        self.begin_tagged(limits, values, Some(CREATE_GUARD)).await
+    }
+
+    async fn begin_tagged(
+        &self,
+        limits: Limits,
+        values: Option<&str>,
+        first: Option<&str>,
+    ) -> Result<GuardedTransaction, DbErr> {
         let dialect = Dialect::of(self.get_database_backend())?;
         let settings = (dialect.settings)(limits.idle, limits.waits_briefly);
         let is_mysql = dialect.backend == DbBackend::MySql;
-        let tag = self.is_server().then(|| Tag::new(dialect.backend));
-        let (take_tag, first) = (tag.map(Tag::take), first.map(str::to_owned));
+        let tag = (self.is_server() || values.is_some()).then(|| Tag::new(dialect.backend));
+        let (take_tag, first) = (tag.map(|tag| tag.take(values)), first.map(str::to_owned));
         // On PostgreSQL, an error releases the locks behind the last savepoint. MySQL may refuse the lock.
         let statements = if is_mysql { [settings, first, take_tag] } else { [settings, take_tag, first] };
         let statements = statements.into_iter().flatten().collect::<Vec<_>>().join("; ");
@@ -117,7 +136,9 @@ impl WatchedPool {
         tx.restore = dialect.restore_settings;
         if !statements.is_empty() {
             match tx.execute_unprepared(&statements).await {
-                Ok(_) => *tx.session.tag() = tag,
+                // Without a pool of the driver, no other connection could end the session.
+                Ok(_) if self.is_server() => *tx.session.tag() = tag,
+                Ok(_) => {}
                 Err(error) if lacks_named_locks(&error) => {}
                 Err(error) => return Err(error),
             }

@@ -5,7 +5,6 @@ use crate::{
     connection::Limits,
     handler_pool::HandlerPool,
     save::{OutboxTransaction, transaction::Witness},
-    sql::handler,
 };
 use outbox_core::{
     HandlerError,
@@ -80,7 +79,7 @@ impl CallTransaction {
             let limits = Limits { idle: time_left + Limits::USUAL.idle, ..Limits::USUAL };
             let (db, witness) = (self.pool.db.clone(), self.witness.clone());
             let begun = unstoppable(async move {
-                let tx = db.begin(limits, Some(handler::begin(db.get_database_backend()))).await?;
+                let tx = db.begin_for_handler(limits).await?;
                 Ok(Begun { tx: OutboxTransaction::top(tx, Some(witness)), permit })
             });
             let begun = begun.await;

@@ -9,31 +9,28 @@ pub(crate) const CREATE_GUARD: &str = "SAVEPOINT outbox_handler";
 pub(crate) const RELEASE_GUARD: &str = "RELEASE SAVEPOINT outbox_handler";
 pub(crate) const RETURN_TO_GUARD: &str = "ROLLBACK TO SAVEPOINT outbox_handler";
 
-/// The settings of PostgreSQL that decide whether and where later statements write. The first one resets the second.
-macro_rules! settings {
-    ($before:literal, $after:literal) => {
-        settings!($before, $after, "session_authorization" "role" "search_path" "statement_timeout" "lock_timeout" "default_transaction_read_only")
-    };
-    ($before:literal, $after:literal, $first:literal $($name:literal)+) => {
-        concat!("ARRAY[", $before, $first, $after, $(", ", $before, $name, $after,)+ "]")
-    };
-}
-
-/// Where it can, the server also looks whether the client has gone. That ends a statement if no further connection is accepted.
-const POSTGRES_BEGIN: &str = concat!(
-    "SELECT set_config('outbox.settings', CAST(",
-    settings!("current_setting('", "')"),
-    " AS text), true), CASE WHEN CAST(current_setting('server_version_num') AS integer) >= 140000 AND version() LIKE '%linux%' \
-    THEN set_config('client_connection_check_interval', '1000', true) END; SAVEPOINT outbox_handler"
-);
+/// Values that PostgreSQL computes at the start of the transaction.
+///
+/// The first notes the settings that decide whether and where later statements write. Their order matters, because setting
+/// `session_authorization` resets `role`. With the second, the server looks whether the client has gone, if it can. That ends a
+/// statement if no further connection is accepted.
+pub(crate) const POSTGRES_START: &str = "set_config('outbox.settings', CAST(json_build_object(\
+    'session_authorization', current_setting('session_authorization'), \
+    'role', current_setting('role'), \
+    'search_path', current_setting('search_path'), \
+    'statement_timeout', current_setting('statement_timeout'), \
+    'lock_timeout', current_setting('lock_timeout'), \
+    'default_transaction_read_only', current_setting('default_transaction_read_only')) AS text), true), \
+    CASE WHEN CAST(current_setting('server_version_num') AS integer) >= 140000 AND version() LIKE '%linux%' \
+    THEN set_config('client_connection_check_interval', '1000', true) END";
 
 /// Deferred triggers run first, because they need the handler's settings. It returns no row, whatever it restores.
-const POSTGRES_RESTORE: &str = concat!(
-    "SET CONSTRAINTS ALL IMMEDIATE; SELECT FROM unnest(",
-    settings!("'", "'"),
-    ", CAST(NULLIF(current_setting('outbox.settings'), '') AS text[])) AS saved (name, value) \
-    WHERE CASE WHEN value <> current_setting(name) THEN set_config(name, value, false) IS NULL END"
-);
+///
+/// The server parses and plans it for each call, which takes far longer than running it. With two arrays instead of JSON,
+/// that takes almost twice as long.
+const POSTGRES_RESTORE: &str = "SET CONSTRAINTS ALL IMMEDIATE; \
+    SELECT FROM json_each_text(CAST(NULLIF(current_setting('outbox.settings'), '') AS json)) \
+    WHERE CASE WHEN value <> current_setting(key) THEN set_config(key, value, false) IS NULL END";
 
 /// The same for MySQL. The end of each transaction restores `autocommit`.
 const MYSQL_SETTINGS: [&str; 9] = [
@@ -57,11 +54,6 @@ pub(crate) const MYSQL_COMMITS: &str = "SHOW SESSION STATUS LIKE 'Com_commit'";
 pub(crate) const MYSQL_FORBID_LATER_WRITES: &str = "SET SESSION TRANSACTION READ ONLY";
 
 pub(crate) const SQLITE_RESTORE: &str = "PRAGMA query_only = OFF";
-
-/// The first statements of the transaction.
-pub(crate) fn begin(backend: DbBackend) -> &'static str {
-    if backend == DbBackend::Postgres { POSTGRES_BEGIN } else { CREATE_GUARD }
-}
 
 /// Undoes settings of the handler, on backends on which each call has saved them.
 pub(crate) fn restore(backend: DbBackend) -> Option<&'static str> {

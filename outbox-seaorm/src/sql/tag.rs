@@ -17,12 +17,13 @@ impl Tag {
         Self { is_mysql: backend == DbBackend::MySql, key: random_key() }
     }
 
-    pub(crate) fn take(self) -> String {
+    /// On PostgreSQL, the statement also computes `values`. One statement costs the server less than two.
+    pub(crate) fn take(self, values: Option<&str>) -> String {
         let key = self.key;
-        if self.is_mysql {
-            format!("DO GET_LOCK('outbox-{key}', 0)")
-        } else {
-            format!("SELECT pg_try_advisory_xact_lock({key})")
+        match values {
+            _ if self.is_mysql => format!("DO GET_LOCK('outbox-{key}', 0)"),
+            Some(values) => format!("SELECT pg_try_advisory_xact_lock({key}), {values}"),
+            None => format!("SELECT pg_try_advisory_xact_lock({key})"),
         }
     }
 

@@ -18,6 +18,7 @@ for_each_server! {
 for_each_database! {
     a_handler_that_commits_is_uncertain_however_it_ends,
     a_setting_of_the_session_ends_with_its_call,
+    a_connection_gets_back_the_settings_that_a_function_has_changed on [postgres], // Only it has them saved for each call.
 }
 
 fn notes(count: i32) -> Vec<Envelope> {
@@ -162,4 +163,20 @@ async fn a_setting_of_the_session_ends_with_its_call(database: &TestDatabase) {
         let changed = format!("(SELECT 1 AS n) AS one WHERE {changed}");
         assert_eq!(outbox_tests::database::count(&effects.pool, &changed).await.unwrap(), 0, "{setting}");
     }
+}
+
+/// The text of the handler's statement doesn't show the change, so the connection isn't closed.
+async fn a_connection_gets_back_the_settings_that_a_function_has_changed(database: &TestDatabase) {
+    let mut effects = Effects::new(database).await;
+    effects.pool = connect(&database.url, 1).await;
+    let prepare = r#"CREATE FUNCTION switch() RETURNS text LANGUAGE sql AS $$
+            SELECT set_config('search_path', '', false), set_config('session_authorization', 'pg_monitor', false); SELECT '' $$;
+        SELECT set_config('role', session_user, false), set_config('search_path', '"a\ ""ü"", {b}", public', false);
+        CREATE VIEW settings AS SELECT pg_backend_pid(), current_setting('role') AS role, current_setting('search_path') AS path;
+        CREATE TABLE at_first AS SELECT * FROM settings"#;
+    effects.pool.execute_unprepared(prepare).await.unwrap();
+    effects.subject.append(&[placed(1)]).await;
+    assert_eq!(effects.pass(|event, tx| set(event, tx, "SELECT switch()", false)).await.dispatched, 1);
+    let same = outbox_tests::database::count(&effects.pool, "settings NATURAL JOIN at_first").await;
+    assert_eq!(same.unwrap(), 1);
 }
