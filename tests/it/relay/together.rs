@@ -6,7 +6,7 @@ use outbox_core::{
 use outbox_seaorm::{Outbox, SeaOrmStore};
 use outbox_tests::{
     conformance::{BESIDE, at, claim, mark, request},
-    database::{Backend, TestDatabase},
+    database::{Backend, TestDatabase, connect},
     entities::Order,
     events::{OrderPlaced, placed, placed_many},
     for_each_database,
@@ -105,7 +105,12 @@ fn purging(store: &SeaOrmStore, errors: &Errors, ended: &Arc<AtomicBool>) -> Joi
 async fn produce(database: &TestDatabase, producers: i64, errors: &Errors) {
     let mut producing = JoinSet::new();
     for producer in 0..producers {
-        let (db, errors) = (database.db.clone(), errors.clone());
+        let (mut db, errors) = (database.db.clone(), errors.clone());
+        if database.backend == Backend::Sqlite {
+            // SQLite has no queue for its lock. On a slow machine, nine busy writers can keep a save out for the usual 5 s.
+            db = connect(&database.url, 1).await;
+            db.execute_unprepared("PRAGMA busy_timeout = 120000").await.unwrap();
+        }
         producing.spawn(async move {
             for n in 0..SAVES {
                 if let Err(error) = Order::place(&format!("{producer}-{n}")).save(&db).await {

@@ -229,10 +229,13 @@ pub async fn any_headers_that_a_save_accepts_arrive_unchanged<B: Broker>(_: &B, 
     let mut events: Vec<Envelope> = (0..200).map(any).collect();
     events[0] = numbered(0).with_header("long", "line\n".repeat(10_000));
     events[1] = NAMES.into_iter().fold(numbered(1), |event, name| event.with_header(name, "1"));
-    publish(publication(B::publisher(&B::url()), destination), &events[..150]).await;
-    publish(publication(B::publisher(&B::url()), destination).structured(), &events[150..]).await;
     let service = Service::default();
-    service.run_until_all(B::source(&B::url(), destination), 200).await;
+    // In rounds, because moto reads the whole queue for each message that it hands out, and would miss the client's time limit.
+    for end in [50, 100, 150, 200] {
+        let binary = publication(B::publisher(&B::url()), destination);
+        publish(if end < 200 { binary } else { binary.structured() }, &events[end - 50..end]).await;
+        service.run_until_all(B::source(&B::url(), destination), end).await;
+    }
     for (event, number) in events.iter().zip(0..) {
         let cx = service.context(number);
         let mut headers = cx.headers().clone();
