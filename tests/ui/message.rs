@@ -30,7 +30,7 @@ fn diagnostic(lines: &[&str]) -> String {
                 line = line.replace(place, &library_file(place));
             }
         } else if !has_margin(&line, margin) && !line.starts_with("...") {
-            // A new note, whose code is that of the case unless it names a file.
+            // A new note begins. It quotes the case, unless its next line names a file of a library.
             is_in_library = false;
         }
         split.push(match has_margin(&line, margin) {
