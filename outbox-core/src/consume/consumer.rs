@@ -221,7 +221,7 @@ impl<C: Source, S: InboundStore> Consumer<C, S> {
         let handle = async {
             let stopped = async { drop(relay_stopped.wait_for(|stop| *stop).await) };
             let announced = || started.send(()).unwrap_or_default();
-            let result = relay.run_until(stopped, announced).await;
+            let result = relay.run_until(stopped, Box::new(announced)).await;
             stop.send_replace(true);
             result
         };

@@ -14,7 +14,7 @@ use crate::{
     raise::trace,
     router::{Entry, patience::PatienceLeft},
     row::{ClaimedRow, ErrorClass, Failure},
-    store::{OutboxStore, delivery::Table},
+    store::delivery::Table,
     tuning::SLOW_CALL,
 };
 use std::{
@@ -30,7 +30,7 @@ const IN_A_BATCH: &str =
 /// Calls the handlers of a row one after the other, or the one handler of a batch. If one fails, the others still run.
 ///
 /// Each result is added to its row at once, so that it isn't lost if the task is aborted. Rows of a batch can get none.
-pub(super) async fn call_handlers<S: OutboxStore>(shared: &Shared<S>, rows: &mut [OwnedRow]) {
+pub(super) async fn call_handlers(shared: &Shared, rows: &mut [OwnedRow]) {
     let (first, mut slot) = (rows[0].row.clone(), None);
     for handler in &first.work.handlers {
         if call(shared, *handler, rows, &mut slot).await.is_none() {
@@ -44,12 +44,7 @@ pub(super) async fn call_handlers<S: OutboxStore>(shared: &Shared<S>, rows: &mut
 
 /// Takes rows through the gate of a handler, and calls it. Returns `None` if the relay stops, or has no slot or permit in time.
 /// The row keeps its `slot` for its later handlers.
-async fn call<S: OutboxStore>(
-    shared: &Shared<S>,
-    handler: usize,
-    rows: &mut [OwnedRow],
-    slot: &mut Option<Slot>,
-) -> Option<()> {
+async fn call(shared: &Shared, handler: usize, rows: &mut [OwnedRow], slot: &mut Option<Slot>) -> Option<()> {
     let (entry, gate) = (shared.router.entry(handler), shared.gates.get(handler));
     let (first, slots, half_lease) = (rows[0].row.clone(), rows[0].slots.clone(), shared.config.lease / 2);
     let mut ticket = Ticket::new(rows[0].take_role(handler), is_batch(rows));
@@ -83,7 +78,7 @@ async fn call<S: OutboxStore>(
     };
     if let Some(patience) = entry.patience {
         let message = rows[0].message(shared, entry);
-        ticket.patience = Some(Box::pin(patience.left(&*shared.store, &message, shared.now)).await);
+        ticket.patience = Some(Box::pin(patience.left(&shared.store, &message, shared.now)).await);
     }
     let claimed = rows.iter().map(|owned| &*owned.row.work.claimed);
     if let Err(failure) = gate.admit(&mut ticket, &first.work.claimed, claimed) {
@@ -115,7 +110,7 @@ async fn call<S: OutboxStore>(
 
 /// Whether no other handler waits for the keys of such rows. Then a first try may take its whole time, as it does if it has to wait
 /// for a connection.
-fn has_one_reader<S>(shared: &Shared<S>, row: &Row) -> bool {
+fn has_one_reader(shared: &Shared, row: &Row) -> bool {
     let routes = shared.router.routes_in(Table::Outbox);
     routes.of_message(&row.work.claimed.envelope).is_some_and(|route| routes.readers(route).len() == 1)
 }
@@ -129,8 +124,8 @@ fn is_batch(rows: &[OwnedRow]) -> bool {
 type Outcomes<'a> = Vec<(&'a OwnedRow, Result<(), Failure>)>;
 
 /// Makes a call that the gate has admitted, and tells the gate its result.
-async fn invoke<'a, S: OutboxStore>(
-    shared: &Shared<S>,
+async fn invoke<'a>(
+    shared: &Shared,
     handler: usize,
     ticket: &mut Ticket,
     rows: &'a mut [OwnedRow],
@@ -165,8 +160,8 @@ async fn invoke<'a, S: OutboxStore>(
 }
 
 /// The same for several rows. Those without a result get calls of their own, unless they are behind a row that has failed.
-async fn invoke_batch<'a, S: OutboxStore>(
-    shared: &Shared<S>,
+async fn invoke_batch<'a>(
+    shared: &Shared,
     handler: usize,
     ticket: &mut Ticket,
     rows: &'a mut [OwnedRow],
@@ -217,7 +212,7 @@ async fn invoke_batch<'a, S: OutboxStore>(
 }
 
 /// Notes that a batch has failed. Returns whether its events get further calls instead of this result.
-fn is_repeated<S>(shared: &Shared<S>, handler: usize, rows: &[OwnedRow], failure: &Failure) -> bool {
+fn is_repeated(shared: &Shared, handler: usize, rows: &[OwnedRow], failure: &Failure) -> bool {
     let (gate, handler) = (shared.gates.get(handler), &*shared.router.entry(handler).id);
     let (events, error, is_uncertain) = (rows.len(), &failure.error, failure.class == ErrorClass::Uncertain);
     if rows[0].row.work.is_first_try {
@@ -263,13 +258,7 @@ fn first_of_keys<'a>(rows: &'a [OwnedRow], proceed: &[&str]) -> impl Iterator<It
 }
 
 /// Adds the result of a call, or the refusal of the gate, to a row.
-fn report<S>(
-    shared: &Shared<S>,
-    handler: usize,
-    ticket: &Ticket,
-    owned: &OwnedRow,
-    result: Result<(), Failure>,
-) {
+fn report(shared: &Shared, handler: usize, ticket: &Ticket, owned: &OwnedRow, result: Result<(), Failure>) {
     let entry = shared.router.entry(handler);
     let result = result.map_err(|failure| match ticket.patience {
         Some(patience) => patience.apply(failure),

@@ -56,7 +56,7 @@ impl<'a> Wanted<'a> {
         Self { rows, rows_of_event, payload_bytes: self.payload_bytes / 2, ..self }
     }
 
-    fn request<'b, S>(&self, shared: &'b Shared<S>) -> ClaimRequest<'b>
+    fn request<'b>(&self, shared: &'b Shared) -> ClaimRequest<'b>
     where
         'a: 'b,
     {
@@ -79,11 +79,11 @@ impl<'a> Wanted<'a> {
 
 /// The claims from one table.
 #[expect(clippy::struct_excessive_bools, reason = "each is a fact about the last claims")]
-pub(super) struct Feed<S> {
-    shared: Arc<Shared<S>>,
-    peers: Arc<Peers<S>>,
+pub(super) struct Feed {
+    shared: Arc<Shared>,
+    peers: Arc<Peers>,
     table: Table,
-    pub(super) running: Running<S>,
+    pub(super) running: Running,
     pub(super) timer: PollTimer,
     /// Whether a claim has seen a row that waits for a relay which runs nothing else.
     pub(super) needs_idle_relay: bool,
@@ -100,8 +100,8 @@ pub(super) struct Feed<S> {
     skips_ordered: bool,
 }
 
-impl<S: OutboxStore> Feed<S> {
-    pub(super) fn new(peers: Arc<Peers<S>>, table: Table) -> Self {
+impl Feed {
+    pub(super) fn new(peers: Arc<Peers>, table: Table) -> Self {
         let shared = peers.shared().clone();
         Self {
             running: Running::new(shared.clone(), table),

@@ -8,7 +8,7 @@ use crate::{
     observe::AttemptResult,
     row::{DeadLetter, Status, Transition},
     store::{
-        LOCK_TIMEOUT, Mark, MarksHeldUp, OutboxStore, STORE_TIMEOUT, StoreError, delivery::Table,
+        DynStore, LOCK_TIMEOUT, Mark, MarksHeldUp, OutboxStore, STORE_TIMEOUT, StoreError, delivery::Table,
         with_time_limit,
     },
     tuning::{BUSY_MARK_DELAY, MARK_DELAY, MARK_RETRY_DELAY, MAX_MARK_RETRIES, MAX_WRITES},
@@ -152,8 +152,8 @@ fn in_order(mut marks: Vec<PendingMark>) -> (Vec<PendingMark>, Vec<PendingMark>)
 }
 
 /// The marks of a relay that aren't written yet.
-pub(crate) struct Marks<S> {
-    store: Arc<S>,
+pub(crate) struct Marks {
+    store: DynStore,
     now: Option<DateTime<Utc>>,
     batch: usize,
     waiting: Vec<PendingMark>,
@@ -202,8 +202,8 @@ impl Written {
     }
 }
 
-impl<S: OutboxStore> Marks<S> {
-    pub(crate) fn new(store: Arc<S>, batch: usize, now: Option<DateTime<Utc>>) -> Self {
+impl Marks {
+    pub(crate) fn new(store: DynStore, batch: usize, now: Option<DateTime<Utc>>) -> Self {
         let (waiting, writes) = (Vec::new(), JoinSet::new());
         Self {
             store,
@@ -305,7 +305,7 @@ impl<S: OutboxStore> Marks<S> {
         runs.dedup_by(|a, b| Arc::ptr_eq(a, b));
         let count = marks.len();
         let write =
-            async move { Written { frees, awaited, was_held, ..write_batch(&*store, marks, now).await } };
+            async move { Written { frees, awaited, was_held, ..write_batch(&store, marks, now).await } };
         self.runs_of_write.insert(self.writes.spawn(write.instrument(span)).id(), (runs, count));
     }
 
@@ -349,11 +349,7 @@ impl<S: OutboxStore> Marks<S> {
     }
 }
 
-async fn write_batch<S: OutboxStore>(
-    store: &S,
-    marks: Vec<PendingMark>,
-    now: Option<DateTime<Utc>>,
-) -> Written {
+async fn write_batch(store: &DynStore, marks: Vec<PendingMark>, now: Option<DateTime<Utc>>) -> Written {
     let batch: Vec<_> = marks.iter().map(|pending| pending.mark.clone()).collect();
     let written = with_time_limit(LOCK_TIMEOUT, store.mark(&batch, now)).await;
     let held_up = written.as_ref().err().and_then(|error| error.source()?.downcast_ref::<MarksHeldUp>());
@@ -384,7 +380,7 @@ async fn write_batch<S: OutboxStore>(
 
 /// Returns the results that are certainly stored. The store doesn't report which marks were lost. If there are any,
 /// all their runs are broken, and only dead letters are looked up, because they can alert someone.
-async fn stored_results<S: OutboxStore>(store: &S, marks: Vec<PendingMark>, lost: u64) -> Vec<AttemptResult> {
+async fn stored_results(store: &DynStore, marks: Vec<PendingMark>, lost: u64) -> Vec<AttemptResult> {
     if lost > 0 {
         marks.iter().flat_map(|pending| &pending.order).for_each(|order| order.set_broken());
     }
@@ -411,11 +407,7 @@ fn retries(marks: Vec<PendingMark>) -> Vec<PendingMark> {
 
 /// Writes marks one by one. Those that the database keeps rejecting are dropped, and their rows are recovered when the
 /// leases expire.
-async fn write_one_by_one<S: OutboxStore>(
-    store: &S,
-    marks: Vec<PendingMark>,
-    now: Option<DateTime<Utc>>,
-) -> Written {
+async fn write_one_by_one(store: &DynStore, marks: Vec<PendingMark>, now: Option<DateTime<Utc>>) -> Written {
     let mut written = Written::default();
     let mut marks = marks.into_iter();
     while let Some(pending) = marks.next() {

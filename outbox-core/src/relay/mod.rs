@@ -53,7 +53,10 @@ use crate::{
     observe::{AttemptResult, Observed, Observers},
     router::Router,
     row::DeadLetter,
-    store::{Control, LOCK_TIMEOUT, OutboxStore, STORE_TIMEOUT, StoreError, StoreErrorKind, with_time_limit},
+    store::{
+        Control, DynStore, LOCK_TIMEOUT, OutboxStore, STORE_TIMEOUT, StoreError, StoreErrorKind,
+        erased::Boxed, with_time_limit,
+    },
     tuning::LAST_WRITE,
 };
 use chrono::{DateTime, Utc};
@@ -66,7 +69,11 @@ use pump::Pump;
 use recovery::RecoverySchedule;
 use shared::Shared;
 use shutdown::Shutdown;
-use std::{fmt, future::Future, pin::pin, sync::Arc};
+use std::{
+    fmt,
+    future::{Future, pending},
+    sync::Arc,
+};
 use tokio::{sync::watch, time::timeout};
 use upkeep::{CHECK_SETUP, Upkeep};
 
@@ -214,25 +221,81 @@ impl<S: OutboxStore> Relay<S> {
         &self,
         shutdown: F,
     ) -> impl Future<Output = Result<(), RelayError>> + use<S, F> {
-        // Owns everything that it uses, so that it can be spawned.
-        let relay = Self {
-            store: self.store.clone(),
+        self.run_until(shutdown, Box::new(|| {}))
+    }
+
+    /// As [`run`](Self::run). Calls `started` when the other relays know the handlers of this one.
+    pub(crate) fn run_until<F: Future<Output = ()>>(
+        &self,
+        shutdown: F,
+        started: Box<dyn FnOnce() + Send>,
+    ) -> impl Future<Output = Result<(), RelayError>> + use<S, F> {
+        let (signal, signalled) = Shutdown::new(self.config.shutdown_timeout);
+        let serving = self.to_dyn().boxed_serve(signalled, started);
+        async move {
+            let forward = async {
+                shutdown.await;
+                drop(signal);
+                pending().await
+            };
+            tokio::select! {
+                biased;
+                never = forward => never,
+                result = serving => result,
+            }
+        }
+    }
+
+    /// Makes a single pass: recovers rows of crashed relays, then claims one batch, runs its handlers and writes the
+    /// marks. It does the same with one batch of deliveries. A row that has to run alone runs after that.
+    ///
+    /// It is for tests, and for callers with their own schedule.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`run`](Self::run), and any error of the store during the pass. Rows that were claimed by then are
+    /// recovered when their leases expire.
+    pub async fn pass(&self) -> Result<PassReport, RelayError> {
+        self.pass_at(None).await
+    }
+
+    /// Makes a single pass at the given time instead of the database's.
+    ///
+    /// # Errors
+    ///
+    /// As [`pass`](Self::pass).
+    #[doc(hidden)]
+    pub async fn pass_at(&self, now: Option<DateTime<Utc>>) -> Result<PassReport, RelayError> {
+        self.to_dyn().boxed_pass(now).await
+    }
+
+    /// A copy that owns everything that it uses, so that it can be spawned.
+    fn to_dyn(&self) -> Relay<DynStore> {
+        Relay {
+            store: Arc::new(DynStore::new(self.store.clone())),
             router: self.router.clone(),
             config: self.config.clone(),
             health: self.health.clone(),
             observers: self.observers.clone(),
-        };
-        async move { relay.run_until(shutdown, || {}).await }
+        }
+    }
+}
+
+// A future is compiled in the crate that boxes or awaits it. The boxes also keep the caller's future small.
+impl Relay<DynStore> {
+    fn boxed_serve(
+        self,
+        shutdown: Shutdown,
+        started: Box<dyn FnOnce() + Send>,
+    ) -> Boxed<'static, Result<(), RelayError>> {
+        Box::pin(async move { self.serve(shutdown, started).await })
     }
 
-    /// As [`run`](Self::run). Calls `started` when the other relays know the handlers of this one.
-    pub(crate) async fn run_until(
-        &self,
-        shutdown: impl Future<Output = ()>,
-        started: impl FnOnce(),
-    ) -> Result<(), RelayError> {
-        let signal = pin!(shutdown);
-        let mut shutdown = Shutdown::new(signal, self.config.shutdown_timeout);
+    fn boxed_pass(self, now: Option<DateTime<Utc>>) -> Boxed<'static, Result<PassReport, RelayError>> {
+        Box::pin(async move { self.make_pass(now).await })
+    }
+
+    async fn serve(&self, mut shutdown: Shutdown, started: impl FnOnce()) -> Result<(), RelayError> {
         let starting = async {
             let (peers, control) = self.start(None).await?;
             destinations::check(&self.router).await?;
@@ -261,64 +324,43 @@ impl<S: OutboxStore> Relay<S> {
         };
         tokio::select! {
             biased;
-            // Boxed to keep the caller's future small.
-            () = Box::pin(upkeep.run(stopped)) => {}
-            () = Box::pin(work) => {}
+            () = upkeep.run(stopped) => {}
+            () = work => {}
         }
         Ok(())
     }
 
-    /// Makes a single pass: recovers rows of crashed relays, then claims one batch, runs its handlers and writes the
-    /// marks. It does the same with one batch of deliveries. A row that has to run alone runs after that.
-    ///
-    /// It is for tests, and for callers with their own schedule.
-    ///
-    /// # Errors
-    ///
-    /// The errors of [`run`](Self::run), and any error of the store during the pass. Rows that were claimed by then are
-    /// recovered when their leases expire.
-    pub async fn pass(&self) -> Result<PassReport, RelayError> {
-        self.pass_at(None).await
-    }
-
-    /// Makes a single pass at the given time instead of the database's.
-    ///
-    /// # Errors
-    ///
-    /// As [`pass`](Self::pass).
-    #[doc(hidden)]
-    pub async fn pass_at(&self, now: Option<DateTime<Utc>>) -> Result<PassReport, RelayError> {
+    async fn make_pass(&self, now: Option<DateTime<Utc>>) -> Result<PassReport, RelayError> {
         let (peers, control) = self.start(now).await?;
         peers.register_for_pass(control).await?;
-        let mut pump = Box::new(Pump::new(&peers, RecoverySchedule::new(self.config.lease)));
+        let mut pump = Pump::new(&peers, RecoverySchedule::new(self.config.lease));
         let upkeep = Upkeep::new(&peers);
         let (_stop, stopped) = watch::channel(false);
         let report = tokio::select! {
             biased;
-            // Boxed to keep the caller's future small.
-            report = Box::pin(pump.pass()) => report?,
+            report = pump.pass() => report?,
             () = upkeep.renew_leases(stopped) => unreachable!("the sender lives as long as this pass"),
         };
-        drop(Box::pin(timeout(STORE_TIMEOUT, self.store.warn_of_setup())).await);
+        drop(timeout(STORE_TIMEOUT, self.store.warn_of_setup()).await);
         Ok(report)
     }
 
     /// Checks the configuration, the router and the store.
-    async fn start(&self, now: Option<DateTime<Utc>>) -> Result<(Arc<Peers<S>>, Control), RelayError> {
+    async fn start(&self, now: Option<DateTime<Utc>>) -> Result<(Arc<Peers>, Control), RelayError> {
         self.config.validate()?;
         with_time_limit(LOCK_TIMEOUT, self.store.check()).await?;
         let forgotten = self.router.forgotten_handlers();
         if !forgotten.is_empty() {
             return Err(RelayError::ForgottenHandlers(forgotten));
         }
-        with_time_limit(LOCK_TIMEOUT, Box::pin(self.store.check_states(self.router.states()))).await?;
+        with_time_limit(LOCK_TIMEOUT, self.store.check_states(self.router.states())).await?;
         if self.router.routes().is_empty() {
             tracing::warn!(
                 "the router has no handlers, so this relay claims nothing; call .discover(), .on(...) or .publish(...)"
             );
         }
         let shared = Arc::new(Shared {
-            store: self.store.clone(),
+            store: DynStore::clone(&self.store),
             router: self.router.clone(),
             config: self.config.clone(),
             name: self.config.unique_name(),
@@ -329,7 +371,7 @@ impl<S: OutboxStore> Relay<S> {
             observers: self.observers.clone(),
             now,
         });
-        match with_time_limit(LOCK_TIMEOUT, Box::pin(self.store.check_setup())).await {
+        match with_time_limit(LOCK_TIMEOUT, self.store.check_setup()).await {
             Err(error) if error.kind() == StoreErrorKind::Setup => return Err(error.into()),
             checked => drop(shared.record(CHECK_SETUP, checked)),
         }

@@ -17,8 +17,8 @@ const TRIES: usize = 3;
 const UNFINISHED: &str = "an earlier call has ended without a result";
 
 /// One attempt of a handler.
-pub(super) struct Once<'a, S> {
-    pub(super) shared: &'a Shared<S>,
+pub(super) struct Once<'a> {
+    pub(super) shared: &'a Shared,
     pub(super) entry: &'a Entry,
     pub(super) message: &'a MessageContext,
 }
@@ -29,16 +29,13 @@ pub(super) fn uncertain(failure: &Failure) -> Failure {
     Failure::new(ErrorClass::Uncertain, &format!("{advice}: {}", failure.error))
 }
 
-async fn change_effect<S: OutboxStore>(
-    shared: &Shared<S>,
-    change: &EffectChange<'_>,
-) -> Result<Option<Effect>, StoreError> {
+async fn change_effect(shared: &Shared, change: &EffectChange<'_>) -> Result<Option<Effect>, StoreError> {
     with_time_limit(STORE_TIMEOUT, shared.store.change_effect(change)).await
 }
 
 /// Reports the calls that earlier claims of a row have left without a result, for a row that calls its `handlers` no more.
-pub(super) async fn unfinished_calls<S: OutboxStore>(
-    shared: &Shared<S>,
+pub(super) async fn unfinished_calls(
+    shared: &Shared,
     handlers: &[usize],
     row: &ClaimedRow,
 ) -> Result<Vec<HandlerReport>, StoreError> {
@@ -64,7 +61,7 @@ pub(super) async fn unfinished_calls<S: OutboxStore>(
     Ok(reports)
 }
 
-impl<S: OutboxStore> Once<'_, S> {
+impl Once<'_> {
     /// Returns the result, and whether a failure is [`uncertain`]. Until then it keeps its class, so that timeouts open the
     /// circuit. Otherwise a provider that hangs would turn a whole backlog into dead letters.
     pub(super) async fn call(self) -> (Result<(), Failure>, bool) {

@@ -19,15 +19,15 @@ use tokio::time::Instant;
 
 const TAKE_PERMITS: &str = "take permits";
 
-async fn ask<S: OutboxStore>(shared: &Shared<S>, handler: usize, wanted: u32) -> Result<Permits, StoreError> {
+async fn ask(shared: &Shared, handler: usize, wanted: u32) -> Result<Permits, StoreError> {
     let entry = shared.router.entry(handler);
     let Some(rate) = entry.rate else { return Ok(Permits::default()) };
     let request = PermitRequest { handler: &entry.id, rate, wanted, now: shared.now };
-    with_time_limit(STORE_TIMEOUT, Box::pin(shared.store.take_permits(&request))).await
+    with_time_limit(STORE_TIMEOUT, shared.store.take_permits(&request)).await
 }
 
 /// Checks that the store has permits, if a handler needs them.
-pub(super) async fn check_rates<S: OutboxStore>(shared: &Shared<S>) -> Result<(), StoreError> {
+pub(super) async fn check_rates(shared: &Shared) -> Result<(), StoreError> {
     let Some(handler) = shared.router.entries().iter().position(|entry| entry.rate.is_some()) else {
         return Ok(());
     };
@@ -35,7 +35,7 @@ pub(super) async fn check_rates<S: OutboxStore>(shared: &Shared<S>) -> Result<()
 }
 
 /// Takes a permit for a call that starts now, if there is one.
-pub(super) async fn take_permit<S: OutboxStore>(shared: &Shared<S>, handler: usize) -> bool {
+pub(super) async fn take_permit(shared: &Shared, handler: usize) -> bool {
     let take = |wanted| async move {
         shared.record(TAKE_PERMITS, ask(shared, handler, wanted).await).map_or(0, |permits| permits.taken)
     };
@@ -100,11 +100,7 @@ impl Paces {
     }
 
     /// Asks how many permits a handler has, unless it had none a moment ago.
-    pub(super) async fn allowance<S: OutboxStore>(
-        &mut self,
-        shared: &Shared<S>,
-        handler: usize,
-    ) -> Option<Allowance> {
+    pub(super) async fn allowance(&mut self, shared: &Shared, handler: usize) -> Option<Allowance> {
         let asked = Instant::now();
         if self.0.get(&handler)?.paused_until.is_some_and(|until| until > asked) {
             return None;

@@ -16,16 +16,11 @@ use super::{
 };
 use crate::{
     observe::Observed,
-    store::{LOCK_TIMEOUT, OutboxStore, StoreError, StoreErrorKind, delivery::Table},
+    store::{LOCK_TIMEOUT, StoreError, StoreErrorKind, delivery::Table},
     tuning::LAST_WRITE,
     wake::Commits,
 };
-use std::{
-    future::{Future, pending},
-    pin::pin,
-    sync::Arc,
-    time::Duration,
-};
+use std::{future::pending, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep_until};
 
 #[derive(Clone, Copy, PartialEq)]
@@ -54,12 +49,12 @@ enum Step {
     Claim(Table),
 }
 
-pub(super) struct Pump<S> {
-    shared: Arc<Shared<S>>,
+pub(super) struct Pump {
+    shared: Arc<Shared>,
     /// The outbox and the deliveries each have their own slots and rows, so neither holds up the other.
-    feeds: [Feed<S>; 2],
-    first_tries: FirstTries<S>,
-    marks: Marks<S>,
+    feeds: [Feed; 2],
+    first_tries: FirstTries,
+    marks: Marks,
     recovery: RecoverySchedule,
     commits: Commits,
     mode: Mode,
@@ -70,8 +65,8 @@ pub(super) struct Pump<S> {
     lost: u64,
 }
 
-impl<S: OutboxStore> Pump<S> {
-    pub(super) fn new(peers: &Arc<Peers<S>>, recovery: RecoverySchedule) -> Self {
+impl Pump {
+    pub(super) fn new(peers: &Arc<Peers>, recovery: RecoverySchedule) -> Self {
         let shared = peers.shared().clone();
         let feeds = Table::ALL.map(|table| Feed::new(peers.clone(), table));
         Self {
@@ -92,7 +87,7 @@ impl<S: OutboxStore> Pump<S> {
     }
 
     /// Delivers rows until the signal, and then stops gracefully; see [`Relay::run`](super::Relay::run).
-    pub(super) async fn serve<F: Future<Output = ()>>(&mut self, shutdown: &mut Shutdown<'_, F>) {
+    pub(super) async fn serve(&mut self, shutdown: &mut Shutdown) {
         if self.work(shutdown).await.is_err() {
             tracing::error!(
                 "the relay stopped with unwritten marks; their rows are recovered when the leases expire"
@@ -104,8 +99,7 @@ impl<S: OutboxStore> Pump<S> {
 
     /// Makes one claim of each kind, and finishes its rows before the next; see [`Relay::pass`](super::Relay::pass).
     pub(super) async fn pass(&mut self) -> Result<PassReport, StoreError> {
-        let no_signal = pin!(pending());
-        let mut never = Shutdown::new(no_signal, Duration::ZERO);
+        let (_signal, mut never) = Shutdown::new(Duration::ZERO);
         self.mode = Mode::Pass;
         self.recover(false).await?;
         self.work(&mut never).await?;
@@ -123,10 +117,7 @@ impl<S: OutboxStore> Pump<S> {
     }
 
     /// Takes steps until the relay serves no more, and all its rows are marked.
-    async fn work<F: Future<Output = ()>>(
-        &mut self,
-        shutdown: &mut Shutdown<'_, F>,
-    ) -> Result<(), StoreError> {
+    async fn work(&mut self, shutdown: &mut Shutdown) -> Result<(), StoreError> {
         while self.mode == Mode::Serve || self.is_running() || !self.marks.is_all_written() {
             let is_serving = self.mode == Mode::Serve;
             if !is_serving && !self.is_running() {

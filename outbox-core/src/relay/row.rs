@@ -82,14 +82,14 @@ impl Row {
     }
 
     /// Takes the reports, and decides the next state of the row.
-    pub(super) fn decide<S>(&self, shared: &Shared<S>) -> Transition {
+    pub(super) fn decide(&self, shared: &Shared) -> Transition {
         let reports = std::mem::take(&mut self.results().reports);
         next_state(shared, &self.work.claimed, &reports)
     }
 }
 
 /// Decides by the retry policy of the row's event.
-pub(super) fn next_state<S>(shared: &Shared<S>, row: &ClaimedRow, reports: &[HandlerReport]) -> Transition {
+pub(super) fn next_state(shared: &Shared, row: &ClaimedRow, reports: &[HandlerReport]) -> Transition {
     let policy = shared.router.retry(&row.envelope.event_type).unwrap_or(&shared.config.retry);
     decide(row, reports, policy, fastrand::f64())
 }
@@ -131,7 +131,7 @@ pub(super) struct OwnedRow {
 
 impl OwnedRow {
     /// Prepares the first call of the row. Returns false if the row has to be released.
-    pub(super) fn begin<S>(&mut self, shared: &Shared<S>) -> bool {
+    pub(super) fn begin(&mut self, shared: &Shared) -> bool {
         let Work { claimed, token, .. } = &self.row.work;
         if self.lease.is_some() && !self.row.results().reports.is_empty() {
             return true;
@@ -152,7 +152,7 @@ impl OwnedRow {
     }
 
     /// The message for a call that starts now.
-    pub(super) fn message<S>(&self, shared: &Shared<S>, handler: &Entry) -> MessageContext {
+    pub(super) fn message(&self, shared: &Shared, handler: &Entry) -> MessageContext {
         let Work { claimed, token, is_first_try, .. } = &self.row.work;
         let limit = handler.timeout.unwrap_or(shared.config.handler_timeout);
         let limit = if *is_first_try { limit.min(FIRST_TRY) } else { limit };
@@ -176,7 +176,7 @@ impl OwnedRow {
     }
 
     /// Decides by the reports. Returns whether the next row of the run can begin.
-    pub(super) fn end<S>(mut self, shared: &Shared<S>) -> bool {
+    pub(super) fn end(mut self, shared: &Shared) -> bool {
         *self.transition.insert(self.row.decide(shared)) == Transition::Dispatched
     }
 }

@@ -7,12 +7,11 @@ use super::{
     row::{Message, OwnedRow, Run},
     shared::Shared,
 };
-use crate::store::OutboxStore;
 use std::{collections::BTreeMap, pin::pin, sync::Arc};
 use tokio::time::timeout_at;
 
 /// The task of one run.
-pub(super) async fn handle_run<S: OutboxStore>(shared: Arc<Shared<S>>, mut run: Run) {
+pub(super) async fn handle_run(shared: Arc<Shared>, mut run: Run) {
     while !run.is_empty() {
         let mut rows: Vec<_> = run.drain(..rows_of_next_call(&run)).collect();
         {
@@ -35,7 +34,7 @@ pub(super) async fn handle_run<S: OutboxStore>(shared: Arc<Shared<S>>, mut run: 
 }
 
 /// The task of several runs that fit into one call of a batch handler.
-pub(super) async fn handle_batch<S: OutboxStore>(shared: Arc<Shared<S>>, runs: Vec<Run>) {
+pub(super) async fn handle_batch(shared: Arc<Shared>, runs: Vec<Run>) {
     let mut rows: Vec<_> = runs.into_iter().flatten().collect();
     rows.sort_by_key(|owned| owned.row.work.claimed.id.0.unsigned_abs());
     call_handlers(&shared, &mut rows).await;
@@ -58,7 +57,7 @@ pub(super) fn rows_of_next_call(run: &Run) -> usize {
 }
 
 /// Ends the rows of one run after a call. Returns the rows of a batch that need calls of their own, or `None` if the run ends.
-fn end_rows<S>(shared: &Shared<S>, rows: Vec<OwnedRow>, is_batch: bool) -> Option<Run> {
+fn end_rows(shared: &Shared, rows: Vec<OwnedRow>, is_batch: bool) -> Option<Run> {
     let (mut unhandled, mut goes_on) = (Run::new(), true);
     for mut owned in rows {
         if is_batch && owned.row.results().reports.is_empty() {

@@ -18,7 +18,7 @@ use crate::{
         ErrorClass, Failure, HandlerReport, Isolation, LeaseToken, Recovery, Transition, decide_unreadable,
         isolation,
     },
-    store::{Claimed, Mark, OutboxStore, delivery::Table},
+    store::{Claimed, Mark, delivery::Table},
     tuning::{LAST_COURTESY, MAX_PUBLISHING, PATIENCE, ROW_PAUSE, ROWS_WITHOUT_PAUSE},
 };
 use std::{
@@ -46,8 +46,8 @@ pub(super) struct NewRow {
     pub(super) roles: Vec<(usize, Role)>,
 }
 
-pub(super) struct Running<S> {
-    shared: Arc<Shared<S>>,
+pub(super) struct Running {
+    shared: Arc<Shared>,
     pub(super) slots: Arc<Slots>,
     tasks: JoinSet<()>,
     /// The rows of the tasks by their numbers, each with the time of its start.
@@ -71,8 +71,8 @@ pub(super) struct Running<S> {
     pub(super) report: PassReport,
 }
 
-impl<S: OutboxStore> Running<S> {
-    pub(super) fn new(shared: Arc<Shared<S>>, table: Table) -> Self {
+impl Running {
+    pub(super) fn new(shared: Arc<Shared>, table: Table) -> Self {
         let (group_of_route, called) = shared.router.groups(table);
         let limits: Vec<_> = called.iter().map(|handlers| limits(handlers, &shared.config)).collect();
         let max_running: Vec<_> = limits.iter().map(|limits| limits.max_running).collect();

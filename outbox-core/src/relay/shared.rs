@@ -6,13 +6,12 @@ use super::{
 use crate::{
     observe::{Observed, Observers},
     router::Router,
-    store::StoreError,
+    store::{DynStore, StoreError},
 };
 use chrono::{DateTime, Utc};
-use std::sync::Arc;
 
-pub(super) struct Shared<S> {
-    pub(super) store: Arc<S>,
+pub(super) struct Shared {
+    pub(super) store: DynStore,
     pub(super) router: Router,
     pub(super) config: RelayConfig,
     /// The name under which this relay appears in the tables.
@@ -26,7 +25,7 @@ pub(super) struct Shared<S> {
     pub(super) now: Option<DateTime<Utc>>,
 }
 
-impl<S> Shared<S> {
+impl Shared {
     /// Reports the result of a store operation to health, outage detection, log and observers.
     pub(super) fn record<T>(&self, operation: &'static str, result: Result<T, StoreError>) -> Option<T> {
         self.outage.record(&result);

@@ -1,18 +1,23 @@
 //! The shutdown signal and its deadline.
 
-use std::{future::Future, pin::Pin, time::Duration};
-use tokio::time::{Instant, sleep_until};
+use std::time::Duration;
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep_until},
+};
 
 /// Remembers that the signal came, because a completed future must not be polled again.
-pub(crate) struct Shutdown<'a, F> {
-    signal: Pin<&'a mut F>,
+pub(crate) struct Shutdown {
+    signal: oneshot::Receiver<()>,
     timeout: Duration,
     deadline: Option<Instant>,
 }
 
-impl<'a, F: Future<Output = ()>> Shutdown<'a, F> {
-    pub(crate) fn new(signal: Pin<&'a mut F>, timeout: Duration) -> Self {
-        Self { signal, timeout, deadline: None }
+impl Shutdown {
+    /// Dropping the sender gives the signal.
+    pub(crate) fn new(timeout: Duration) -> (oneshot::Sender<()>, Self) {
+        let (sender, signal) = oneshot::channel();
+        (sender, Self { signal, timeout, deadline: None })
     }
 
     /// Waits for the signal. Returns the deadline for the shutdown. Cancel safe.
@@ -20,7 +25,7 @@ impl<'a, F: Future<Output = ()>> Shutdown<'a, F> {
         if let Some(deadline) = self.deadline {
             return deadline;
         }
-        self.signal.as_mut().await;
+        (&mut self.signal).await.unwrap_or_default();
         let now = Instant::now();
         let deadline = now.checked_add(self.timeout).unwrap_or(now);
         *self.deadline.insert(deadline)
@@ -36,12 +41,11 @@ impl<'a, F: Future<Output = ()>> Shutdown<'a, F> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::pin::pin;
 
     #[tokio::test(start_paused = true)]
     async fn the_deadline_counts_from_the_signal() {
-        let signal = pin!(async {});
-        let mut shutdown = Shutdown::new(signal, Duration::from_secs(5));
+        let (signal, mut shutdown) = Shutdown::new(Duration::from_secs(5));
+        drop(signal);
         let deadline = shutdown.signalled().await;
         tokio::time::advance(Duration::from_secs(3)).await;
         assert_eq!(shutdown.signalled().await, deadline);

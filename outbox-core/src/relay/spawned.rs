@@ -34,7 +34,7 @@ impl<S: OutboxStore> Relay<S> {
             }
         };
         let task = tokio::spawn(async move {
-            self.run_until(shutdown, || started.send(()).unwrap_or_default()).await?;
+            self.run_until(shutdown, Box::new(|| started.send(()).unwrap_or_default())).await?;
             stopped.send_replace(true);
             Ok(())
         });

@@ -18,7 +18,7 @@ use crate::{
         UnreadableRow, decide_after_crashes, isolation,
     },
     store::{
-        Claimed, OutboxStore,
+        Claimed,
         delivery::{Table, take_handler},
     },
     tuning::{MAX_RUN, MIN_PUBLISHED_RUN},
@@ -39,7 +39,7 @@ pub(super) struct Claim {
 }
 
 /// Starts the rows of a claim. Those that can't be started get their marks at once.
-pub(super) async fn start<S: OutboxStore>(peers: &Peers<S>, running: &mut Running<S>, claim: Claim) {
+pub(super) async fn start(peers: &Peers, running: &mut Running, claim: Claim) {
     let Claim { claimed, table, token, asked } = claim;
     let shared = peers.shared();
     let plan = peers.plan_of(claimed.relays_version.as_deref()).await;
@@ -96,7 +96,7 @@ pub(super) async fn start<S: OutboxStore>(peers: &Peers<S>, running: &mut Runnin
     running.start(runs, asked + shared.config.lease);
 }
 
-fn observe<S>(shared: &Shared<S>, claimed: &Claimed, asked: Instant) {
+fn observe(shared: &Shared, claimed: &Claimed, asked: Instant) {
     let rows = (claimed.rows.len() + claimed.unreadable.len()) as u64;
     shared.observers.notify(&Observed::Claimed { rows, took: asked.elapsed() });
 }
@@ -110,11 +110,7 @@ fn is_behind(row: &ClaimedRow, unreadable: &[UnreadableRow]) -> bool {
 
 /// The end of a row whose `give_up_after` is over, or that was running in too many crashes. If a handler has refused it, or may
 /// have had an effect that mustn't repeat, an operator has to see that.
-async fn end_without_calls<S: OutboxStore>(
-    shared: &Shared<S>,
-    handlers: &[usize],
-    row: &ClaimedRow,
-) -> Transition {
+async fn end_without_calls(shared: &Shared, handlers: &[usize], row: &ClaimedRow) -> Transition {
     match unfinished_calls(shared, handlers, row).await {
         Ok(reports) if row.time_left != Some(Duration::ZERO) => decide_after_crashes(row, reports),
         Ok(reports) if !reports.is_empty() => next_state(shared, row, &reports),
@@ -151,7 +147,7 @@ fn without_handlers(
 
 /// Finds out whether a row can share a call. It must need nothing else, because the next row of its key mustn't begin before it is
 /// dispatched. A row that has failed or was in a crash would probably spoil the call.
-fn batching<S>(shared: &Shared<S>, work: &Work) -> Option<Batching> {
+fn batching(shared: &Shared, work: &Work) -> Option<Batching> {
     let &[handler] = &work.handlers[..] else { return None };
     let (entry, row) = (shared.router.entry(handler), &work.claimed);
     if row.attempts > 1 || row.crashes > 0 || entry.rate.is_some() || entry.tenant_of.is_some() {

@@ -16,21 +16,20 @@ use crate::{
     store::{
         Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, Mark, MarkReport, OutboxStore,
         Pause, PermitRequest, Permits, Purge, PurgeReport, RegistryUpdate, Renewal, RenewalReport,
-        RetryFailing, RetryReport, StoreError, catch_up::Step,
+        RetryFailing, RetryReport,
+        catch_up::Step,
+        erased::{Answer, Boxed, Now, argument, forward},
     },
 };
 use chrono::{DateTime, Utc};
-use std::{collections::BTreeSet, fmt, future::Future, pin::Pin, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
-type Answer<T> = Result<T, StoreError>;
 type Operated<T> = Result<T, OperateError>;
 type Time = DateTime<Utc>;
-type Now = Option<Time>;
-type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Any store, behind one type. The traits of stores return `impl Future`, so they can't be `dyn` themselves.
+/// Any store, behind one type.
 #[derive(Clone)]
-pub struct AnyStore(Arc<dyn erased::Store>);
+pub struct AnyStore(Arc<dyn methods::Store>);
 
 impl AnyStore {
     /// Hides the type of a store.
@@ -45,97 +44,24 @@ impl fmt::Debug for AnyStore {
     }
 }
 
-/// The type of an argument, with one lifetime for all that it borrows.
-macro_rules! argument {
-    ($life:lifetime, (Option<&str>)) => { Option<&$life str> };
-    ($life:lifetime, (&mut $type:ty)) => { &$life mut $type };
-    ($life:lifetime, (&$type:ident<'_>)) => { &$life $type<$life> };
-    ($life:lifetime, (&$type:ty)) => { &$life $type };
-    ($life:lifetime, $type:ident) => { $type };
+/// The methods of [`OutboxTools`] that return no future.
+trait Immediate: fmt::Debug {
+    fn command_with(&self, arguments: &str) -> String;
+    fn with_archive(&self, archive: Archive) -> AnyStore;
 }
 
-/// Declares a trait with the same methods that can be `dyn`, and implements the listed traits through it.
-macro_rules! forward {
-    ($($trait:ident { $(fn $name:ident($($argument:ident: $type:tt),*) -> $output:ty;)* } and { $($other:item)* })*) => {
-        // The new trait has a module of its own, so that its methods don't collide with those of the listed traits.
-        #[allow(clippy::elidable_lifetime_names, clippy::needless_lifetimes)] // Some methods have no other reference.
-        mod erased {
-            use super::*;
+impl<S: OutboxTools> Immediate for S {
+    fn command_with(&self, arguments: &str) -> String {
+        self.command(arguments)
+    }
 
-            pub(super) trait Store: fmt::Debug + Send + Sync {
-                $($(fn $name<'a>(&'a self, $($argument: argument!('a, $type)),*) -> Boxed<'a, $output>;)*)*
-                fn claims_at_once(&self) -> bool;
-                fn has_archive(&self) -> bool;
-                fn command(&self, arguments: &str) -> String;
-                fn archived_to(&self, archive: Archive) -> AnyStore;
-            }
-
-            impl<S: OutboxTools> Store for S {
-                $($(fn $name<'a>(&'a self, $($argument: argument!('a, $type)),*) -> Boxed<'a, $output> {
-                    Box::pin($trait::$name(self, $($argument),*))
-                })*)*
-
-                fn claims_at_once(&self) -> bool {
-                    OutboxStore::claims_at_once(self)
-                }
-
-                fn has_archive(&self) -> bool {
-                    OutboxStore::has_archive(self)
-                }
-
-                fn command(&self, arguments: &str) -> String {
-                    OutboxTools::command(self, arguments)
-                }
-
-                fn archived_to(&self, archive: Archive) -> AnyStore {
-                    AnyStore::new(OutboxTools::archived_to(self.clone(), archive))
-                }
-            }
-        }
-
-        $(impl $trait for AnyStore {
-            $(async fn $name(&self, $($argument: argument!('_, $type)),*) -> $output {
-                self.0.$name($($argument),*).await
-            })*
-            $($other)*
-        })*
-    };
+    fn with_archive(&self, archive: Archive) -> AnyStore {
+        AnyStore::new(self.clone().archived_to(archive))
+    }
 }
 
 forward! {
-    OutboxStore {
-        fn check() -> Answer<()>;
-        fn check_setup() -> Answer<()>;
-        fn warn_of_setup() -> ();
-        fn check_states(states: (&States)) -> Answer<()>;
-        fn claim(request: (&ClaimRequest<'_>)) -> Answer<Claimed>;
-        fn claim_ordered(request: (&ClaimRequest<'_>), recovery: Recovery) -> Answer<Claimed>;
-        fn recover(request: (&ClaimRequest<'_>), recovery: Recovery) -> Answer<Claimed>;
-        fn mark(marks: (&[Mark]), now: Now) -> Answer<MarkReport>;
-        fn renew(renewal: (&Renewal<'_>)) -> Answer<RenewalReport>;
-        fn retry_failing(request: (&RetryFailing<'_>)) -> Answer<RetryReport>;
-        fn purge(purge: (&Purge)) -> Answer<PurgeReport>;
-        fn catch_up_step(step: (&mut Step)) -> Answer<()>;
-        fn announce(announcement: (&Announcement<'_>)) -> Answer<()>;
-        fn withdraw(relay: (&str)) -> Answer<()>;
-        fn control(now: Now) -> Answer<Control>;
-        fn update_registry(update: (&RegistryUpdate<'_>)) -> Answer<u64>;
-        fn open_queue_keys(keys: (&BTreeSet<String>)) -> Answer<BTreeSet<String>>;
-        fn take_permits(request: (&PermitRequest<'_>)) -> Answer<Permits>;
-        fn change_effect(change: (&EffectChange<'_>)) -> Answer<Option<Effect>>;
-        fn unfinished_events() -> Answer<BTreeSet<EventName>>;
-        fn correct_due_times(now: Now) -> Answer<u64>;
-        fn age_of(id: RowId, now: Now) -> Answer<Option<Duration>>;
-        fn find(id: MessageId) -> Answer<Option<OutboxRow>>;
-    } and {
-        fn claims_at_once(&self) -> bool {
-            self.0.claims_at_once()
-        }
-
-        fn has_archive(&self) -> bool {
-            self.0.has_archive()
-        }
-    }
+    AnyStore(OutboxTools, Immediate)
 
     OutboxOperator {
         fn replay(id: RowId, by: (&str), reason: (Option<&str>)) -> Operated<RowId>;
@@ -169,11 +95,11 @@ forward! {
         fn stored_ahead(now: Now) -> Answer<Vec<RowId>>;
     } and {
         fn command(&self, arguments: &str) -> String {
-            self.0.command(arguments)
+            self.0.command_with(arguments)
         }
 
         fn archived_to(self, archive: Archive) -> Self {
-            self.0.archived_to(archive)
+            self.0.with_archive(archive)
         }
     }
 }

@@ -35,8 +35,8 @@ struct Ended {
     row: Arc<Row>,
 }
 
-pub(super) struct FirstTries<S> {
-    shared: Arc<Shared<S>>,
+pub(super) struct FirstTries {
+    shared: Arc<Shared>,
     /// The slots of the deliveries. A first try replaces the call of a delivery, so it takes such a slot.
     slots: Arc<Slots>,
     /// The handlers that get first tries, each with its group among the deliveries.
@@ -54,8 +54,8 @@ pub(super) struct FirstTries<S> {
     payload_bytes: u64,
 }
 
-impl<S: OutboxStore> FirstTries<S> {
-    pub(super) fn new(shared: Arc<Shared<S>>, slots: Arc<Slots>) -> Self {
+impl FirstTries {
+    pub(super) fn new(shared: Arc<Shared>, slots: Arc<Slots>) -> Self {
         let (routes, (groups, _)) =
             (shared.router.routes_in(Table::Deliveries), shared.router.groups(Table::Deliveries));
         let handlers = groups.into_iter().enumerate().map(|(route, group)| (routes.readers(route)[0], group));

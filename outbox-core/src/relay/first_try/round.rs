@@ -54,12 +54,12 @@ pub(super) enum Tried {
     },
 }
 
-pub(super) struct Round<S> {
-    pub(super) shared: Arc<Shared<S>>,
+pub(super) struct Round {
+    pub(super) shared: Arc<Shared>,
     pub(super) slots: Arc<Slots>,
 }
 
-impl<S: OutboxStore> Round<S> {
+impl Round {
     pub(super) async fn run(self, mut candidates: Vec<Candidate>) -> Vec<Outcome> {
         let begin_by = crate::clock::now() + FIRST_TRY;
         // A call that fails is awaited until it is undone, because only then is it known whether it may be repeated.
@@ -175,7 +175,7 @@ impl Candidate {
 
 /// Calls a handler with one batch after the other, until one fails or the time is over. The row at `needs_more` is the first
 /// that a success wouldn't dispatch.
-async fn call_in_turn<S: OutboxStore>(shared: Arc<Shared<S>>, mut rows: Vec<OwnedRow>, needs_more: usize) {
+async fn call_in_turn(shared: Arc<Shared>, mut rows: Vec<OwnedRow>, needs_more: usize) {
     let (size, mut end) = (shared.router.entry(rows[0].row.work.handlers[0]).batch_size.unwrap_or(1), 0);
     for batch in rows.chunks_mut(size) {
         if crate::clock::now() > batch[0].begin_by {

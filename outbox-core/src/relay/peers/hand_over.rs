@@ -25,8 +25,8 @@ pub(in crate::relay) struct HandOvers<'a> {
 impl<'a> HandOvers<'a> {
     /// Finds out which handlers are behind with the keys of these rows. The claim came after the marks of all earlier rows, so
     /// their deliveries are visible. Returns `None` if the store fails.
-    pub(in crate::relay) async fn read<S: OutboxStore>(
-        shared: &'a Shared<S>,
+    pub(in crate::relay) async fn read(
+        shared: &'a Shared,
         plan: &'a Plan,
         table: Table,
         rows: &[ClaimedRow],

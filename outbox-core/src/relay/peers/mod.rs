@@ -29,8 +29,8 @@ use std::{
 use tokio::time::Instant;
 
 /// A relay's view of the other relays and of the operators' commands.
-pub(super) struct Peers<S> {
-    shared: Arc<Shared<S>>,
+pub(super) struct Peers {
+    shared: Arc<Shared>,
     known: Mutex<Known>,
 }
 
@@ -41,12 +41,12 @@ struct Known {
     announced: Option<Instant>,
 }
 
-impl<S: OutboxStore> Peers<S> {
-    pub(super) fn new(shared: Arc<Shared<S>>) -> Self {
+impl Peers {
+    pub(super) fn new(shared: Arc<Shared>) -> Self {
         Self { shared, known: Mutex::default() }
     }
 
-    pub(super) fn shared(&self) -> &Arc<Shared<S>> {
+    pub(super) fn shared(&self) -> &Arc<Shared> {
         &self.shared
     }
 

@@ -7,8 +7,8 @@ use crate::{
 use tokio::sync::watch;
 
 /// Makes events due that were stored in what is now the future. They would wait until then, and so would their keys.
-pub(super) async fn correct_due_times<S: OutboxStore>(
-    shared: &Shared<S>,
+pub(super) async fn correct_due_times(
+    shared: &Shared,
     stop: &watch::Receiver<bool>,
 ) -> Result<(), StoreError> {
     let mut rows = 0;

@@ -28,13 +28,13 @@ use unhandled::Unhandled;
 
 pub(super) const CHECK_SETUP: &str = "check the setup";
 
-pub(super) struct Upkeep<S> {
-    shared: Arc<Shared<S>>,
-    peers: Arc<Peers<S>>,
+pub(super) struct Upkeep {
+    shared: Arc<Shared>,
+    peers: Arc<Peers>,
 }
 
-impl<S: OutboxStore> Upkeep<S> {
-    pub(super) fn new(peers: &Arc<Peers<S>>) -> Self {
+impl Upkeep {
+    pub(super) fn new(peers: &Arc<Peers>) -> Self {
         Self { shared: peers.shared().clone(), peers: peers.clone() }
     }
 
@@ -117,7 +117,7 @@ impl<S: OutboxStore> Upkeep<S> {
             tokio::select! {
                 biased;
                 _ = stop.wait_for(|stop| *stop) => {}
-                _ = Box::pin(timeout(STORE_TIMEOUT, self.shared.store.warn_of_setup())) => {}
+                _ = timeout(STORE_TIMEOUT, self.shared.store.warn_of_setup()) => {}
             }
         }
     }
@@ -207,7 +207,7 @@ impl<S: OutboxStore> Upkeep<S> {
     async fn finish_abandoned(&self) -> Result<(), StoreError> {
         let control = self.peers.control().await?;
         for job in control.abandoned_catch_ups() {
-            match finish_catch_up(&*self.shared.store, job.clone(), &control, self.shared.now).await {
+            match finish_catch_up(&self.shared.store, job.clone(), &control, self.shared.now).await {
                 Ok(()) => {}
                 Err(OperateError::Store(error)) => return Err(error),
                 Err(refusal) => return Err(StoreError::new(StoreErrorKind::Other, refusal.to_string())),

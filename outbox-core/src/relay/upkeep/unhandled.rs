@@ -22,7 +22,7 @@ pub(super) struct Unhandled {
 }
 
 impl Unhandled {
-    pub(super) async fn report<S: OutboxStore>(&mut self, peers: &Peers<S>) -> Result<(), StoreError> {
+    pub(super) async fn report(&mut self, peers: &Peers) -> Result<(), StoreError> {
         let mut waiting = with_time_limit(STORE_TIMEOUT, peers.shared().store.unfinished_events()).await?;
         waiting.retain(|event| !peers.shared().router.routes().contains(event));
         if waiting.is_empty() && peers.plan().needed.is_empty() {

@@ -124,7 +124,7 @@ impl OutboxStore for MemoryStore {
         let now = self.at(request.now);
         let mut tables = self.table(Table::of_events(request.routes));
         let mut picked = Vec::new();
-        for rows in tables.due_by_event(request, now, |row| row.lease.is_none() && row.crashes == 0) {
+        for rows in tables.due_by_event(request, now, &|row| row.lease.is_none() && row.crashes == 0) {
             let room = (request.limit as usize).saturating_sub(picked.len());
             picked.extend(rows.into_iter().take(room.min(request.event_limit as usize)));
         }
@@ -355,9 +355,9 @@ impl Tables {
         let mut lost = Vec::new();
         for event in request.routes {
             let request = ClaimRequest { routes: std::slice::from_ref(event), ..*request };
-            let free = self.due_by_event(&request, now, is_free);
+            let free = self.due_by_event(&request, now, &is_free);
             let first_free = free.first().and_then(|rows| rows.first()).map(|(due, _)| *due);
-            let rows = self.due_by_event(&request, now, is_lost).into_iter().flatten();
+            let rows = self.due_by_event(&request, now, &is_lost).into_iter().flatten();
             lost.extend(rows.filter(|(due, _)| first_free.is_none_or(|first| *due <= first)));
         }
         lost.sort_unstable();
@@ -370,14 +370,14 @@ impl Tables {
         &self,
         request: &ClaimRequest<'_>,
         now: DateTime<Utc>,
-        state: impl Fn(&OutboxRow) -> bool,
+        state: &dyn Fn(&OutboxRow) -> bool,
     ) -> Vec<Vec<(DateTime<Utc>, RowId)>> {
         let due = |event: &EventName| {
             let is_due = |row: &&OutboxRow| {
                 row.finished_at.is_none()
                     && row.envelope.ordering_key.is_none()
-                    && row.envelope.event_name() == *event
                     && row.turn_at <= now
+                    && row.envelope.event_name() == *event
                     && request.since.is_none_or(|since| row.turn_at >= since)
                     && state(row)
             };

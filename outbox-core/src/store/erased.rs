@@ -1,0 +1,121 @@
+//! Hides the type of a store. The traits of stores return `impl Future`, so they can't be `dyn` themselves.
+
+use super::{
+    Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, Mark, MarkReport, OutboxStore,
+    PermitRequest, Permits, Purge, PurgeReport, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
+    RetryReport, StoreError, catch_up::Step,
+};
+use crate::{
+    event::{EventName, MessageId},
+    handler::States,
+    row::{OutboxRow, Recovery, RowId},
+};
+use chrono::{DateTime, Utc};
+use std::{collections::BTreeSet, future::Future, pin::Pin, sync::Arc, time::Duration};
+
+pub(crate) type Answer<T> = Result<T, StoreError>;
+pub(crate) type Now = Option<DateTime<Utc>>;
+pub(crate) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// The store of a running relay. With it the relay isn't generic, so it is compiled once, and not with each program.
+#[derive(Clone)]
+pub(crate) struct DynStore(Arc<dyn methods::Store>);
+
+impl DynStore {
+    pub(crate) fn new(store: Arc<impl OutboxStore>) -> Self {
+        Self(store)
+    }
+}
+
+/// The type of an argument, with one lifetime for all that it borrows.
+macro_rules! argument {
+    ($life:lifetime, (Option<&str>)) => { Option<&$life str> };
+    ($life:lifetime, (&mut $type:ty)) => { &$life mut $type };
+    ($life:lifetime, (&$type:ident<'_>)) => { &$life $type<$life> };
+    ($life:lifetime, (&$type:ty)) => { &$life $type };
+    ($life:lifetime, $type:ident) => { $type };
+}
+
+/// Declares `methods::Store`, which has the methods of the listed traits and can be `dyn`. Implements the listed traits for a
+/// wrapper of it. `OutboxStore` is always listed, so the caller imports the types of its methods.
+macro_rules! forward {
+    (@all $wrapper:ident($bound:ident $(, $base:ident)?)
+        $($trait:ident { $(fn $name:ident($($argument:ident: $type:tt),*) -> $output:ty;)* } and { $($other:item)* })*
+    ) => {
+        // The new trait has a module of its own, so that its methods don't collide with those of the listed traits.
+        #[allow(clippy::elidable_lifetime_names, clippy::needless_lifetimes)] // Some methods have no other reference.
+        mod methods {
+            use super::*;
+
+            pub(super) trait Store: $($base +)? Send + Sync {
+                $($(fn $name<'a>(&'a self, $($argument: argument!('a, $type)),*) -> Boxed<'a, $output>;)*)*
+                fn claims_at_once(&self) -> bool;
+                fn has_archive(&self) -> bool;
+            }
+
+            impl<S: $bound> Store for S {
+                $($(fn $name<'a>(&'a self, $($argument: argument!('a, $type)),*) -> Boxed<'a, $output> {
+                    Box::pin($trait::$name(self, $($argument),*))
+                })*)*
+
+                fn claims_at_once(&self) -> bool {
+                    OutboxStore::claims_at_once(self)
+                }
+
+                fn has_archive(&self) -> bool {
+                    OutboxStore::has_archive(self)
+                }
+            }
+        }
+
+        $(impl $trait for $wrapper {
+            $(async fn $name(&self, $($argument: argument!('_, $type)),*) -> $output {
+                self.0.$name($($argument),*).await
+            })*
+            $($other)*
+        })*
+    };
+    ($wrapper:ident $bounds:tt $($further_traits:tt)*) => {
+        forward! {
+            @all $wrapper $bounds
+            OutboxStore {
+                fn check() -> Answer<()>;
+                fn check_setup() -> Answer<()>;
+                fn warn_of_setup() -> ();
+                fn check_states(states: (&States)) -> Answer<()>;
+                fn claim(request: (&ClaimRequest<'_>)) -> Answer<Claimed>;
+                fn claim_ordered(request: (&ClaimRequest<'_>), recovery: Recovery) -> Answer<Claimed>;
+                fn recover(request: (&ClaimRequest<'_>), recovery: Recovery) -> Answer<Claimed>;
+                fn mark(marks: (&[Mark]), now: Now) -> Answer<MarkReport>;
+                fn renew(renewal: (&Renewal<'_>)) -> Answer<RenewalReport>;
+                fn retry_failing(request: (&RetryFailing<'_>)) -> Answer<RetryReport>;
+                fn purge(purge: (&Purge)) -> Answer<PurgeReport>;
+                fn catch_up_step(step: (&mut Step)) -> Answer<()>;
+                fn announce(announcement: (&Announcement<'_>)) -> Answer<()>;
+                fn withdraw(relay: (&str)) -> Answer<()>;
+                fn control(now: Now) -> Answer<Control>;
+                fn update_registry(update: (&RegistryUpdate<'_>)) -> Answer<u64>;
+                fn open_queue_keys(keys: (&BTreeSet<String>)) -> Answer<BTreeSet<String>>;
+                fn take_permits(request: (&PermitRequest<'_>)) -> Answer<Permits>;
+                fn change_effect(change: (&EffectChange<'_>)) -> Answer<Option<Effect>>;
+                fn unfinished_events() -> Answer<BTreeSet<EventName>>;
+                fn correct_due_times(now: Now) -> Answer<u64>;
+                fn age_of(id: RowId, now: Now) -> Answer<Option<Duration>>;
+                fn find(id: MessageId) -> Answer<Option<OutboxRow>>;
+            } and {
+                fn claims_at_once(&self) -> bool {
+                    self.0.claims_at_once()
+                }
+
+                fn has_archive(&self) -> bool {
+                    self.0.has_archive()
+                }
+            }
+            $($further_traits)*
+        }
+    };
+}
+
+pub(crate) use {argument, forward};
+
+forward!(DynStore(OutboxStore));
