@@ -53,7 +53,7 @@ pub(crate) struct GuardedTransaction {
     is_savepoint: bool,
     /// Restores the settings of the session, which the application uses next.
     restore: Option<&'static str>,
-    first_place: FirstPlace,
+    first_place: Option<FirstPlace>,
 }
 
 /// The connection of a transaction and its savepoints.

@@ -33,6 +33,9 @@ mod setups;
 /// The same for the search path and row-level security of PostgreSQL.
 mod tenants;
 
+/// The writers of one SQLite file.
+mod writers;
+
 use chrono::{DateTime, Utc};
 use outbox_core::{
     Envelope, HandlerError, OutboxStore, Relay, RelayConfig, Router,

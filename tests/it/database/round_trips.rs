@@ -292,24 +292,6 @@ async fn the_function_reads_no_more_rows_for_a_larger_backlog_or_more_events() {
     database.drop().await;
 }
 
-/// Without a busy timeout, a writer that meets the lock of another one fails.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writers_of_a_sqlite_file_wait_in_line() {
-    let database = TestDatabase::ready(Backend::Sqlite, "round_trips::line").await;
-    append(&database.db, &(0..300).map(|order| keyed(order, &order.to_string())).collect::<Vec<_>>()).await;
-    let mut options = ConnectOptions::new(&database.url);
-    options.max_connections(4).sqlx_logging(false);
-    options.map_sqlx_sqlite_opts(|options| options.busy_timeout(Duration::ZERO));
-    let [db, handlers] =
-        [Database::connect(options.clone()).await.unwrap(), Database::connect(options).await.unwrap()];
-    let running = Running::start(super::booking(&db, &handlers));
-    until_unfinished(&database.db, 0).await;
-    running.stop().await;
-    // A writer leaves the line if the machine is very slow.
-    assert!(database.count("outbox WHERE attempts > 1").await <= 3);
-    database.drop().await;
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_function_passes_the_turn_to_the_next_row() {
     let database = TestDatabase::ready(Backend::Postgres, "round_trips::turn").await;
