@@ -4,18 +4,19 @@
 /// there are tests only for those.
 #[macro_export]
 macro_rules! for_each_database {
-    ($($name:ident $(on $only:tt)?),+ $(,)?) => { $($crate::for_each_database!(@tests ready $name $($only)?);)+ };
+    ($($name:ident $(on $only:tt)?),+ $(,)?) => { $($crate::for_each_database!(@tests on_ready_database $name $($only)?);)+ };
     (@tests $new:ident $name:ident) => { $crate::for_each_database!(@tests $new $name [sqlite, postgres, mysql]); };
     (@tests $new:ident $name:ident [$($kind:ident),+]) => {
-        mod $name { $(
-            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            async fn $kind() {
-                let (backend, path) = ($crate::for_each_database!(@backend $kind), concat!(module_path!(), "::", stringify!($kind)));
-                let database = $crate::database::TestDatabase::$new(backend, path).await;
-                super::$name(&database).await;
-                database.drop().await;
-            }
-        )+ }
+        mod $name {
+            const TEST: $crate::runner::Test = |database| Box::pin(super::$name(database));
+            $($crate::for_each_database!(@test $new $kind);)+
+        }
+    };
+    (@test $new:ident $kind:ident) => {
+        #[test]
+        fn $kind() {
+            $crate::runner::$new($crate::for_each_database!(@backend $kind), concat!(module_path!(), "::", stringify!($kind)), TEST);
+        }
     };
     (@backend sqlite) => { $crate::database::Backend::Sqlite };
     (@backend postgres) => { $crate::database::Backend::Postgres };
@@ -42,29 +43,23 @@ macro_rules! for_each_store {
 
         $(
         mod $name {
-            $crate::for_each_store!(@sql $module, $name, sqlite, Sqlite);
-            $crate::for_each_store!(@sql $module, $name, postgres, Postgres);
-            $crate::for_each_store!(@sql $module, $name, mysql, MySql);
+            const TEST: $crate::runner::Test = |database| {
+                Box::pin(async { $crate::conformance::$module::$name(&$crate::subject::Sql::new(database)).await })
+            };
+            $crate::for_each_database!(@test on_ready_database sqlite);
+            $crate::for_each_database!(@test on_ready_database postgres);
+            $crate::for_each_database!(@test on_ready_database mysql);
 
-            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            async fn memory() {
-                $crate::conformance::$module::$name(&$crate::subject::Memory::default()).await;
+            #[test]
+            fn memory() {
+                $crate::runner::block_on(Box::pin($crate::conformance::$module::$name(&$crate::subject::Memory::default())));
             }
         }
     )+ };
-    (@sql $suite:ident, $name:ident, $module:ident, $backend:ident) => {
-        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-        async fn $module() {
-            let path = concat!(module_path!(), "::", stringify!($module));
-            let database = $crate::database::TestDatabase::ready($crate::database::Backend::$backend, path).await;
-            $crate::conformance::$suite::$name(&$crate::subject::Sql::new(&database)).await;
-            database.drop().await;
-        }
-    };
 }
 
 /// Like [`for_each_database`], without any tables.
 #[macro_export]
 macro_rules! for_each_empty_database {
-    ($($name:ident $(on $only:tt)?),+ $(,)?) => { $($crate::for_each_database!(@tests empty $name $($only)?);)+ };
+    ($($name:ident $(on $only:tt)?),+ $(,)?) => { $($crate::for_each_database!(@tests on_empty_database $name $($only)?);)+ };
 }

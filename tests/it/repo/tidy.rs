@@ -180,7 +180,9 @@ fn a_library_that_is_not_built_for_tests_has_none() {
         if let Some(section) = library.filter(|section| section.contains("\ntest = false")) {
             let directory = if section.contains("\npath = ") { member } else { format!("{member}/src") };
             let is_test = |(_, line): (usize, &str)| line.contains("cfg(test)") || line.contains("#[test]");
-            let sources = files(&directory, &[".rs"]).into_iter();
+            // The tests that these macros declare belong to their callers.
+            let sources =
+                files(&directory, &[".rs"]).into_iter().filter(|file| file.path != "tests/src/macros.rs");
             ignored.extend(sources.filter(|file| code(&file.text).any(is_test)).map(|file| file.path));
         }
     }
