@@ -1,6 +1,6 @@
 //! Records SQL statements.
 
-use sea_orm::DatabaseConnection;
+use sea_orm::{DatabaseConnection, Statement};
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex},
@@ -8,7 +8,7 @@ use std::{
 
 /// The statements of one pool, in order, without BEGIN, COMMIT and savepoints.
 #[derive(Clone, Debug, Default)]
-pub struct Statements(Arc<Mutex<Vec<(String, String)>>>);
+pub struct Statements(Arc<Mutex<Vec<Statement>>>);
 
 impl Statements {
     /// Starts recording. Clones of `db` that were made before are not recorded.
@@ -16,7 +16,7 @@ impl Statements {
         let statements = Self::default();
         let sink = statements.clone();
         db.set_metric_callback(move |info| {
-            sink.0.lock().unwrap().push((info.statement.sql.clone(), info.statement.to_string()));
+            sink.0.lock().unwrap().push(info.statement.clone());
         });
         statements
     }
@@ -27,7 +27,7 @@ impl Statements {
     ///
     /// If a recording thread panicked.
     pub fn take(&self) -> Vec<String> {
-        self.take_both().into_iter().map(|(sql, _)| sql).collect()
+        self.take_unfilled().into_iter().map(|statement| statement.sql).collect()
     }
 
     /// Like [`take`](Self::take), with the values inserted into the text.
@@ -36,7 +36,7 @@ impl Statements {
     ///
     /// As [`take`](Self::take).
     pub fn take_filled(&self) -> Vec<String> {
-        self.take_both().into_iter().map(|(_, filled)| filled).collect()
+        self.take_unfilled().iter().map(Statement::to_string).collect()
     }
 
     /// Like [`take_filled`](Self::take_filled), with one statement for each distinct text.
@@ -45,11 +45,12 @@ impl Statements {
     ///
     /// As [`take`](Self::take).
     pub fn take_each(&self) -> Vec<String> {
-        let each: BTreeMap<_, _> = self.take_both().into_iter().collect();
-        each.into_values().collect()
+        let all = self.take_unfilled();
+        let each: BTreeMap<_, _> = all.iter().map(|statement| (&statement.sql, statement)).collect();
+        each.into_values().map(Statement::to_string).collect()
     }
 
-    fn take_both(&self) -> Vec<(String, String)> {
+    fn take_unfilled(&self) -> Vec<Statement> {
         std::mem::take(&mut *self.0.lock().unwrap())
     }
 }

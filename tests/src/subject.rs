@@ -7,8 +7,16 @@ use outbox_core::{
     spi::FailedAttempt,
     testing::{HistoryEntry, Inspect},
 };
-use outbox_seaorm::{Outbox, SeaOrmStore};
-use sea_orm::{ConnectionTrait, DatabaseConnection, Statement, TransactionTrait};
+use outbox_seaorm::{
+    Outbox, SeaOrmStore,
+    entity::{Column, Entity},
+};
+use sea_orm::{
+    ColumnTrait, ConnectionTrait, DatabaseConnection, EntityTrait, QueryFilter, QueryOrder, QuerySelect,
+    Statement, TransactionTrait,
+};
+use std::collections::HashMap;
+use uuid::Uuid;
 
 /// A store in a test database.
 #[derive(Debug)]
@@ -33,6 +41,22 @@ impl Sql {
         let mut db = database.connect().await;
         let statements = Statements::listen(&mut db);
         (Self { store: SeaOrmStore::new(db), db: database.db.clone() }, statements)
+    }
+
+    /// The ids of the newest rows of stored messages.
+    ///
+    /// # Panics
+    ///
+    /// If a message has no row.
+    pub async fn ids(&self, envelopes: &[Envelope]) -> Vec<RowId> {
+        let messages: Vec<Uuid> = envelopes.iter().map(|envelope| envelope.message_id.as_uuid()).collect();
+        let mut ids = HashMap::new();
+        for some in messages.chunks(500) {
+            let rows = Entity::find().select_only().columns([Column::MessageId, Column::Id]);
+            let rows = rows.filter(Column::MessageId.is_in(some.to_vec())).order_by_asc(Column::Id);
+            ids.extend(rows.into_tuple::<(Uuid, i64)>().all(&self.db).await.unwrap());
+        }
+        messages.iter().map(|message| RowId(ids[message])).collect()
     }
 
     async fn query(&self, sql: &str) -> Vec<sea_orm::QueryResult> {
@@ -61,11 +85,7 @@ impl Subject for Sql {
 
     async fn append(&self, envelopes: &[Envelope]) -> Vec<RowId> {
         append(&self.db, envelopes).await;
-        let mut ids = Vec::new();
-        for envelope in envelopes {
-            ids.push(self.row(envelope).await.id);
-        }
-        ids
+        self.ids(envelopes).await
     }
 
     async fn ids_of_key(&self, key: &str) -> Vec<RowId> {

@@ -29,7 +29,8 @@ fn kind<P: Payload>() -> Kind {
     Kind {
         name: std::any::type_name::<P>(),
         event: event::<Placed<P>>(),
-        write: |json| serde_json::to_string(&P::deserialize(json).ok()?).ok(),
+        // From text, as `reads` does: a second deserializer for each type would add much to the build.
+        write: |json| serde_json::to_string(&serde_json::from_str::<P>(&json.to_string()).ok()?).ok(),
         reads: |row| Placed::<P>::decode(1, row).is_ok(),
     }
 }

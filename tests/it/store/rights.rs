@@ -131,11 +131,7 @@ impl Subject for LeastRights {
 
     async fn append(&self, envelopes: &[Envelope]) -> Vec<RowId> {
         append(&self.producer, envelopes).await;
-        let mut ids = Vec::new();
-        for envelope in envelopes {
-            ids.push(self.row(envelope).await.id);
-        }
-        ids
+        self.all.ids(envelopes).await
     }
 
     async fn history(&self) -> Vec<HistoryEntry> {
