@@ -2,7 +2,7 @@
 # The checks before a release, which take too long for `.ci/run` or need the network. Each installs its tools.
 #
 #   scripts/checks.sh full [CHECK…]           all of these, or the named ones, with a table of their times and results
-#   scripts/checks.sh seeds                   20,000 further seeds of the simulation
+#   scripts/checks.sh seeds                   further seeds of the simulation, in memory and on each database
 #   scripts/checks.sh handlers                2,000 random handlers with `Tx` on each database
 #   scripts/checks.sh saves                   5,000 random programs of saves on each database, with and without events
 #   scripts/checks.sh generated               entities that sea-orm-cli generates again keep their events, or don't compile
@@ -57,7 +57,10 @@ full() {
 }
 
 seeds() {
-  scripts/simulate.sh 20000 1000
+  scripts/simulate.sh 20700 300
+  export OUTBOX_TEST_SIMULATION_SEEDS=2..10
+  scripts/test.sh databases simulation::
+  scripts/test.sh mongodb simulation::
 }
 
 handlers() {

@@ -1,16 +1,15 @@
-//! Seeds of the simulation on real databases; see `tests/simulation/README.md`.
+//! Seeds of the simulation on real databases; see `tests/simulation/README.md`. `OUTBOX_TEST_SIMULATION_SEEDS` chooses them.
 
 use chrono::{DateTime, TimeDelta, Utc};
 use outbox_core::Envelope;
 use outbox_seaorm::{SeaOrmStore, TableNames, migrate_for};
 use outbox_simulation::{Database, Detail, Scenario, Side, run_on};
-use outbox_tests::{database::TestDatabase, for_each_database, subject::append};
+use outbox_tests::{database::TestDatabase, for_each_database, seeds, subject::append};
 use sea_orm::DatabaseConnection;
 use tokio::{runtime::Handle, task::spawn_blocking};
 
 for_each_database!(seeds_keep_the_promises);
 
-const SEEDS: u64 = 6;
 const INBOUND: TableNames = TableNames::new().prefix("in_");
 
 struct RealTables {
@@ -43,7 +42,7 @@ impl Database for RealTables {
 }
 
 async fn seeds_keep_the_promises(database: &TestDatabase) {
-    for seed in 0..SEEDS {
+    for seed in seeds::chosen_by("OUTBOX_TEST_SIMULATION_SEEDS", 0..2) {
         let own = TestDatabase::ready(database.backend, &format!("simulation_{seed}")).await;
         migrate_for(&own.db, INBOUND).await.unwrap();
         let tables = RealTables {

@@ -1,9 +1,10 @@
-//! Seeds of the simulation; see `tests/simulation/README.md`. `OUTBOX_TEST_MONGODB_SEEDS=0..200` runs others.
+//! Seeds of the simulation; see `tests/simulation/README.md`. `OUTBOX_TEST_SIMULATION_SEEDS` chooses them.
 
 use crate::harness::{Mongo, save};
 use chrono::{DateTime, SubsecRound, TimeDelta, Utc};
 use outbox_mongodb::{Envelope, MongoStore};
 use outbox_simulation::{Database, Detail, Scenario, Side, run_on};
+use outbox_tests::seeds;
 use tokio::{runtime::Handle, task::spawn_blocking};
 
 struct Collections {
@@ -36,10 +37,8 @@ impl Database for Collections {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn seeds_keep_the_promises() {
-    let seeds = std::env::var("OUTBOX_TEST_MONGODB_SEEDS").unwrap_or_else(|_| "0..4".to_owned());
-    let (first, end) = seeds.split_once("..").unwrap();
     let mut mongo = Mongo::new().await;
-    for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
+    for seed in seeds::chosen_by("OUTBOX_TEST_SIMULATION_SEEDS", 0..2) {
         mongo = mongo.emptied().await;
         let stores = [mongo.store.clone(), mongo.store.received()];
         stores[1].migrate().await.unwrap();

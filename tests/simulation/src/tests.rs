@@ -3,7 +3,7 @@
 use crate::{Detail, Scenario, run, shrink};
 use std::ops::Range;
 
-/// Makes a test of each hundred seeds, so that they use all cores, and a quick run can leave some out.
+/// Makes a test of each hundred seeds, so that they use all cores.
 macro_rules! seeds_keep_the_promises {
     ($($name:ident $first:literal)*) => { $(
         #[test]
@@ -15,8 +15,6 @@ macro_rules! seeds_keep_the_promises {
 
 seeds_keep_the_promises! {
     first_seeds_0 0 first_seeds_100 100 first_seeds_200 200
-    more_seeds_300 300 more_seeds_400 400 more_seeds_500 500 more_seeds_600 600
-    more_seeds_700 700 more_seeds_800 800 more_seeds_900 900
 }
 
 /// The deliveries of 100 events whose calls hang are stored in another order than the events, with a healthy one among them.

@@ -48,9 +48,7 @@ enum Kind {
 impl Kind {
     fn seeds(self) -> Range<u32> {
         let usual = if self == Self::Single { 0..60 } else { 60..80 };
-        let Ok(seeds) = std::env::var("OUTBOX_TEST_TX_SEEDS") else { return usual };
-        let (first, end) = seeds.split_once("..").unwrap_or(("0", &seeds));
-        first.parse().unwrap()..end.parse().unwrap()
+        outbox_tests::seeds::chosen_by("OUTBOX_TEST_TX_SEEDS", usual)
     }
 
     /// The seeds that share a relay and a pool. After a first try has failed, its relay makes none for a while.

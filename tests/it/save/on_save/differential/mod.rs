@@ -28,9 +28,7 @@ for_each_database!(random_saves_do_the_same_with_events_and_the_events_are_true)
 const SEEDS: u32 = 60;
 
 fn seeds() -> Range<u32> {
-    let Ok(seeds) = std::env::var("OUTBOX_TEST_SAVE_SEEDS") else { return 0..SEEDS };
-    let (first, end) = seeds.split_once("..").unwrap_or(("0", &seeds));
-    first.parse().unwrap()..end.parse().unwrap()
+    outbox_tests::seeds::chosen_by("OUTBOX_TEST_SAVE_SEEDS", 0..SEEDS)
 }
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
