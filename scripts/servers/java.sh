@@ -24,6 +24,7 @@ download_jars() {
 run_java() { # JARS CLASS ARGUMENTS…
   local jars=$1
   shift
-  "${as[@]}" java -Xms32m -Xmx256m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -Djava.io.tmpdir="$directory" \
-    -cp "$jars/*" "$@"
+  # Each server lives for a short time, so its start counts most. Growing the memory would cost several full collections.
+  "${as[@]}" java -Xms128m -Xmx256m -XX:MetaspaceSize=128m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 \
+    -Djava.io.tmpdir="$directory" -cp "$jars/*" "$@"
 }
