@@ -15,6 +15,8 @@ json() { # WORKSPACE DIRECTORY
   # JSON is an unstable option. Only rustdoc gets RUSTC_BOOTSTRAP, because cargo would build all dependencies again.
   cat >"$2/rustdoc" <<'SCRIPT'
 #!/bin/sh
+# Examples and tests promise nothing. Cargo also asks for the version, without a package.
+! grep -qs '^publish = false' "${CARGO_MANIFEST_DIR:-/nowhere}/Cargo.toml" || exit 0
 RUSTC_BOOTSTRAP=1 exec rustdoc "$@" -Z unstable-options --output-format json --cap-lints allow \
   --document-private-items --document-hidden-items
 SCRIPT
