@@ -17,7 +17,7 @@ pub(crate) type Answer<T> = Result<T, StoreError>;
 pub(crate) type Now = Option<DateTime<Utc>>;
 pub(crate) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// The store of a running relay. With it the relay isn't generic, so it is compiled once, and not with each program.
+/// The store of a running relay. It keeps the relay from being generic, so programs don't compile the relay again.
 #[derive(Clone)]
 pub(crate) struct DynStore(Arc<dyn methods::Store>);
 
@@ -42,7 +42,7 @@ macro_rules! forward {
     (@all $wrapper:ident($bound:ident $(, $base:ident)?)
         $($trait:ident { $(fn $name:ident($($argument:ident: $type:tt),*) -> $output:ty;)* } and { $($other:item)* })*
     ) => {
-        // The new trait has a module of its own, so that its methods don't collide with those of the listed traits.
+        // `Store` repeats the names of the listed traits' methods. In a separate module, it makes no call ambiguous.
         #[allow(clippy::elidable_lifetime_names, clippy::needless_lifetimes)] // Some methods have no other reference.
         mod methods {
             use super::*;

@@ -107,7 +107,7 @@ async fn produce(database: &TestDatabase, producers: i64, errors: &Errors) {
     for producer in 0..producers {
         let (mut db, errors) = (database.db.clone(), errors.clone());
         if database.backend == Backend::Sqlite {
-            // On a slow machine, the nine busy writers leave their line, and can keep a save out for the usual 5 s.
+            // On a slow machine, nine busy writers can keep a save out for the usual 5 s.
             db = connect(&database.url, 1).await;
             db.execute_unprepared("PRAGMA busy_timeout = 120000").await.unwrap();
         }
