@@ -87,6 +87,8 @@ pub(super) struct Feed {
     pub(super) timer: PollTimer,
     /// Whether a claim has seen a row that waits for a relay which runs nothing else.
     pub(super) needs_idle_relay: bool,
+    /// Whether the last claim needed the permits of a handler.
+    pub(super) needs_permits: bool,
     paces: Paces,
     unordered: ClaimHistory,
     ordered: ClaimHistory,
@@ -110,6 +112,7 @@ impl Feed {
             peers,
             table,
             needs_idle_relay: false,
+            needs_permits: false,
             paces: Paces::default(),
             unordered: ClaimHistory::new(),
             ordered: ClaimHistory::new(),
@@ -141,13 +144,15 @@ impl Feed {
         let began = Instant::now();
         // Otherwise a claim that fails before it finds out would be repeated at once.
         self.left_out = false;
+        let operation = if self.table == Table::Outbox { "claim" } else { "claim deliveries" };
         // Most relays have no queues, and don't ask for deliveries.
         let result = if self.table == Table::Deliveries && self.peers.plan().open(self.table).is_empty() {
+            self.needs_permits = false;
+            self.shared.health.has_no_work(operation);
             ClaimResult::Empty
         } else if self.shared.outage.may_try() {
             let span = tracing::debug_span!("outbox.claim", relay = self.shared.name);
             let found = self.claim(unmarked).instrument(span).await;
-            let operation = if self.table == Table::Outbox { "claim" } else { "claim deliveries" };
             self.shared.record(operation, found).unwrap_or(ClaimResult::Failed)
         } else {
             ClaimResult::Failed
@@ -164,6 +169,7 @@ impl Feed {
         routes.retain(|route| !self.running.is_route_crowded(*route));
         self.left_out = routes.len() < claimable;
         let by_rate = self.paces.sort(&shared.router, &plan, self.table, routes);
+        self.needs_permits = !by_rate.busy.is_empty();
         let mut rated_rows = 0;
         for (handler, routes) in &by_rate.busy {
             rated_rows += self.claim_rated(*handler, routes, unmarked).await?;

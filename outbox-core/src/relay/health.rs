@@ -2,7 +2,6 @@
 
 use crate::{clock::now, tuning::STALLED_AFTER};
 use std::{
-    collections::BTreeMap,
     fmt::Display,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Instant,
@@ -48,10 +47,19 @@ pub enum HealthStatus {
 #[derive(Debug, Default)]
 struct State {
     running: u32,
-    /// Failing operations, with the time of the first error and the text of the last one.
-    failing: BTreeMap<&'static str, (Instant, String)>,
+    /// Failing operations, in the order of their last errors.
+    failing: Vec<Failing>,
     busy_since: Option<Instant>,
     blocked: Option<(Instant, String)>,
+}
+
+#[derive(Debug)]
+struct Failing {
+    operation: &'static str,
+    /// The time of its first error.
+    since: Instant,
+    /// The text of its last one.
+    error: String,
 }
 
 impl RelayHealth {
@@ -64,8 +72,9 @@ impl RelayHealth {
         if let Some(since) = state.busy_since.filter(|since| now().duration_since(*since) > STALLED_AFTER) {
             return HealthStatus::Stalled { since };
         }
-        match state.failing.values().min_by_key(|(since, _)| *since) {
-            Some((since, error)) => HealthStatus::Failing { since: *since, error: error.clone() },
+        // During an outage, most operations are postponed, so their errors may be out of date.
+        match state.failing.iter().map(|failing| failing.since).min().zip(state.failing.last()) {
+            Some((since, last)) => HealthStatus::Failing { since, error: last.error.clone() },
             None => match state.blocked.clone() {
                 Some((since, reason)) => HealthStatus::Blocked { since, reason },
                 None => HealthStatus::Working,
@@ -93,13 +102,20 @@ impl RelayHealth {
     /// a relay on a read-only standby can read but not claim.
     pub(crate) fn record<T, E: Display>(&self, operation: &'static str, result: &Result<T, E>) {
         let mut state = self.lock();
-        match result {
-            Ok(_) => drop(state.failing.remove(operation)),
-            Err(error) => {
-                let since = state.failing.get(operation).map_or_else(now, |(since, _)| *since);
-                state.failing.insert(operation, (since, error.to_string()));
-            }
+        let place = state.failing.iter().position(|failing| failing.operation == operation);
+        let since = place.map(|place| state.failing.remove(place).since);
+        if let Err(error) = result {
+            state.failing.push(Failing {
+                operation,
+                since: since.unwrap_or_else(now),
+                error: error.to_string(),
+            });
         }
+    }
+
+    /// An operation without work doesn't fail any more.
+    pub(crate) fn has_no_work(&self, operation: &'static str) {
+        self.lock().failing.retain(|failing| failing.operation != operation);
     }
 
     /// Records why nothing can be delivered, if that is so.
@@ -145,6 +161,17 @@ mod tests {
         assert!(matches!(health.status(), HealthStatus::Stalled { .. }));
         health.busy(false);
         assert!(health.is_healthy());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failure_has_the_time_of_the_first_error_and_the_text_of_the_last() {
+        let (health, since) = (RelayHealth::default(), now());
+        let _started = health.started();
+        for (operation, error) in [("purge", "refused"), ("claim", "read-only"), ("purge", "locked")] {
+            health.record::<(), _>(operation, &Err(error));
+            assert_eq!(health.status(), HealthStatus::Failing { since, error: error.to_owned() });
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
     }
 
     #[test]

@@ -17,7 +17,7 @@ use crate::{
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 
-const TAKE_PERMITS: &str = "take permits";
+pub(super) const TAKE_PERMITS: &str = "take permits";
 
 async fn ask(shared: &Shared, handler: usize, wanted: u32) -> Result<Permits, StoreError> {
     let entry = shared.router.entry(handler);

@@ -5,6 +5,7 @@ use super::{
     first_try::FirstTries,
     log::log_stop,
     mark::{Marks, PendingMark, Written},
+    pace::TAKE_PERMITS,
     peers::Peers,
     recovery::{Load, RecoverySchedule},
     report::PassReport,
@@ -297,6 +298,9 @@ impl Pump {
         if let Step::Claim(table) = step {
             let unmarked = self.unmarked();
             self.feeds[*table as usize].poll(unmarked).await;
+            if !self.feeds.iter().any(|feed| feed.needs_permits) {
+                self.shared.health.has_no_work(TAKE_PERMITS);
+            }
             return self.note_suspects();
         }
         self.feeds.iter_mut().for_each(|feed| feed.running.count_slow_rows());

@@ -17,6 +17,7 @@ use outbox_tests::{
     wire::Wire,
 };
 use sea_orm::{DatabaseConnection, TransactionTrait};
+use std::cell::RefCell;
 use tokio::sync::mpsc;
 
 async fn with_tables(url: &str) -> DatabaseConnection {
@@ -54,11 +55,14 @@ impl Service {
                 open.push(pool.begin().await.unwrap());
             }
         }
-        let is_read_only = |error: &str| error.contains("read-only");
-        until(
-            "it can't write",
-            async || matches!(health.status(), HealthStatus::Failing { error, .. } if is_read_only(&error)),
-        )
+        let last = RefCell::new(HealthStatus::Working);
+        until("it can't write", async || {
+            let status = health.status();
+            if last.replace(status.clone()) != status {
+                println!("{status:?}");
+            }
+            matches!(status, HealthStatus::Failing { error, .. } if error.contains("read-only"))
+        })
         .await;
         append(&new, &mixed(0..20)).await;
         self.wire.move_to(&url);

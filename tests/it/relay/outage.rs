@@ -1,5 +1,7 @@
 use outbox_core::{
-    HandlerError, HealthStatus, Relay, RelayConfig, Router, Status, spi::StoreErrorKind, testing::MemoryStore,
+    HandlerError, HealthStatus, OutboxOperator, Relay, RelayConfig, Router, Status,
+    spi::{Pause, StoreErrorKind},
+    testing::MemoryStore,
 };
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
@@ -207,6 +209,52 @@ async fn a_purge_that_fails_is_not_hidden_by_others() {
     tokio::time::sleep(Duration::from_mins(5)).await;
     assert!(matches!(health.status(), HealthStatus::Failing { .. }), "{:?}", health.status());
     running.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_purge_that_met_an_outage_is_repeated_within_ten_seconds() {
+    let is_first = AtomicBool::new(true);
+    let judge = move |asked: Asked<'_>| {
+        (matches!(asked, Asked::Purge) && is_first.swap(false, SeqCst)).then_some(StoreErrorKind::Unavailable)
+    };
+    let relay = Relay::new(Interposed::new(MemoryStore::default(), judge), accepting());
+    let health = relay.health();
+    let running = Running::start(relay);
+    until("it is unhealthy", || async { matches!(health.status(), HealthStatus::Failing { .. }) }).await;
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert_eq!(health.status(), HealthStatus::Working);
+    running.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_request_counts_only_while_its_handler_can_be_called() {
+    let second = Duration::from_secs(1);
+    for (fails, is_independent) in [("take-permits", false), ("take-permits", true), ("claim", true)] {
+        let (store, is_failing) = (MemoryStore::default(), Arc::new(AtomicBool::new(false)));
+        let judge = {
+            let is_failing = is_failing.clone();
+            move |asked: Asked<'_>| {
+                (is_failing.load(SeqCst) && asked.name() == fails).then_some(StoreErrorKind::Other)
+            }
+        };
+        let accept = |_: OrderPlaced| async { Ok::<(), HandlerError>(()) };
+        let router = Router::builder().on("tests.accept", accept).rate("tests.accept", 1, second);
+        let router = if is_independent { router.independent("tests.accept") } else { router };
+        let relay = Relay::new(Interposed::new(store.clone(), judge), router.build().unwrap());
+        let health = relay.health();
+        store.append_envelopes(&placed_many(100)).unwrap();
+        let running = Running::start(relay);
+        tokio::time::sleep(5 * second).await;
+        is_failing.store(true, SeqCst);
+        tokio::time::sleep(10 * second).await;
+        assert!(matches!(health.status(), HealthStatus::Failing { .. }), "{fails}: {:?}", health.status());
+        store.pause(&Pause::Handler("tests.accept".into()), "tests", None).await.unwrap();
+        tokio::time::sleep(2 * second).await;
+        is_failing.store(false, SeqCst);
+        tokio::time::sleep(10 * second).await;
+        assert!(!matches!(health.status(), HealthStatus::Failing { .. }), "{fails}: {:?}", health.status());
+        running.stop().await;
+    }
 }
 
 #[tokio::test]

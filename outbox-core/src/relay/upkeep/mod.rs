@@ -63,7 +63,7 @@ impl Upkeep {
         while sleep_unless_stopped(self.shared.leases.interval(), &mut stop).await {
             let due = self.shared.leases.due();
             if due.is_empty() {
-                self.skip("renew leases");
+                self.shared.health.has_no_work("renew leases");
             } else {
                 self.attempt("renew leases", self.renew(&due)).await;
             }
@@ -129,7 +129,7 @@ impl Upkeep {
             {
                 self.attempt("retry failing rows", self.retry_failing(&stop)).await;
             } else {
-                self.skip("retry failing rows");
+                self.shared.health.has_no_work("retry failing rows");
             }
         }
     }
@@ -192,14 +192,14 @@ impl Upkeep {
         const OPERATION: &str = "finish a catch-up";
         while sleep_unless_stopped(HEARTBEAT_INTERVAL, &mut stop).await {
             if !self.peers.plan().has_abandoned_catch_up {
-                self.skip(OPERATION);
+                self.shared.health.has_no_work(OPERATION);
                 continue;
             }
             // Its last step is stored, so another relay can go on.
             tokio::select! {
                 biased;
                 _ = stop.wait_for(|stop| *stop) => {}
-                () = Box::pin(self.attempt(OPERATION, self.finish_abandoned())) => {}
+                _ = Box::pin(self.attempt(OPERATION, self.finish_abandoned())) => {}
             }
         }
     }
@@ -220,12 +220,15 @@ impl Upkeep {
         let mut unhandled = Unhandled::default();
         let mut pause = FIRST_PURGE.mul_f64(fastrand::f64());
         while sleep_unless_stopped(pause, &mut stop).await {
-            pause = PURGE_INTERVAL.mul_f64(1.0 - 0.25 * fastrand::f64());
-            self.attempt("correct due times", clock::correct_due_times(&self.shared, &stop)).await;
+            let mut reached =
+                self.attempt("correct due times", clock::correct_due_times(&self.shared, &stop)).await;
             for (operation, target, older_than) in due_purges(&self.shared.config.retention) {
-                self.attempt(operation, self.purge(target, older_than, &stop)).await;
+                reached &= self.attempt(operation, self.purge(target, older_than, &stop)).await;
             }
-            self.attempt("look for unhandled events", unhandled.report(&self.peers)).await;
+            reached &= self.attempt("look for unhandled events", unhandled.report(&self.peers)).await;
+            // The relay is unhealthy until a failed step succeeds, which mustn't be long after an outage.
+            let interval = if reached { PURGE_INTERVAL } else { HEARTBEAT_INTERVAL };
+            pause = interval.mul_f64(1.0 - 0.25 * fastrand::f64());
         }
     }
 
@@ -252,17 +255,19 @@ impl Upkeep {
         Ok(())
     }
 
-    /// Runs an operation and records its result, unless an outage postpones it.
-    async fn attempt(&self, operation: &'static str, work: impl Future<Output = Result<(), StoreError>>) {
+    /// Runs an operation and records its result, unless an outage postpones it. Returns whether it reached the database.
+    async fn attempt(
+        &self,
+        operation: &'static str,
+        work: impl Future<Output = Result<(), StoreError>>,
+    ) -> bool {
         if !self.shared.outage.may_try() {
-            return;
+            return false;
         }
-        self.shared.record(operation, work.await);
-    }
-
-    /// An operation without work doesn't fail any more. That doesn't show whether the database can be reached.
-    fn skip(&self, operation: &'static str) {
-        self.shared.health.record::<(), StoreError>(operation, &Ok(()));
+        let result = work.await;
+        let is_unavailable = result.as_ref().is_err_and(|error| error.kind() == StoreErrorKind::Unavailable);
+        self.shared.record(operation, result);
+        !is_unavailable
     }
 }
 
