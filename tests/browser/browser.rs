@@ -30,6 +30,7 @@ impl Browser {
         let url = std::env::var("OUTBOX_TEST_CHROMIUM_URL").expect(
             "OUTBOX_TEST_CHROMIUM_URL is not set; run ./scripts/test.sh, which finds or installs Chromium and its driver",
         );
+        let (url, browser) = url.split_once("?browser=").unwrap_or((&url, ""));
         // The sandbox needs privileges that containers don't have.
         let arguments = [
             "--headless=new",
@@ -42,13 +43,13 @@ impl Browser {
             "--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup",
         ];
         let capabilities = json!({
-            "goog:chromeOptions": { "args": arguments },
+            "goog:chromeOptions": { "args": arguments, "binary": browser },
             "goog:loggingPrefs": { "browser": "ALL" },
             // The usual 30 s are too short for axe and the parser of AsyncAPI on a busy machine.
             "timeouts": { "script": TIMEOUT.as_secs() * 1000 },
         });
         let capabilities = capabilities.as_object().unwrap().clone();
-        let client = ClientBuilder::new(HttpConnector::new()).capabilities(capabilities).connect(&url).await;
+        let client = ClientBuilder::new(HttpConnector::new()).capabilities(capabilities).connect(url).await;
         Self(client.unwrap_or_else(|error| panic!("cannot open a browser at {url}: {error}")))
     }
 
