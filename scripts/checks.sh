@@ -5,6 +5,7 @@
 #   scripts/checks.sh seeds                   further seeds of the simulation, in memory and on each database
 #   scripts/checks.sh handlers                2,000 random handlers with `Tx` on each database
 #   scripts/checks.sh saves                   5,000 random programs of saves on each database, with and without events
+#   scripts/checks.sh apalis                  the example with the job engine apalis, also as it was released
 #   scripts/checks.sh generated               entities that sea-orm-cli generates again keep their events, or don't compile
 #   scripts/checks.sh semver                  cargo-semver-checks finds no break since the newest release; needs jq
 #   scripts/checks.sh features [DIRECTORY…]   every feature of the published crates compiles alone
@@ -23,7 +24,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/programs.sh
 
-checks=(seeds handlers saves generated semver features licences advisories msrv oldest newest outside providers packages docsrs spelling links)
+checks=(seeds handlers saves apalis generated semver features licences advisories msrv oldest newest outside providers packages docsrs spelling links)
 
 # For builds with other features or versions than the tests. Nothing in them runs, or runs for long, so C libraries aren't
 # optimised. That flag would make cargo build the dependencies of the tests again, if both had the same directory.
@@ -69,6 +70,13 @@ handlers() {
 
 saves() {
   OUTBOX_TEST_SAVE_SEEDS=5000 scripts/test.sh databases random_saves
+}
+
+apalis() {
+  local selection=(--locked --features apalis)
+  build_apart
+  cargo test "${selection[@]}" --package job-queue --package outbox-release-tests
+  cargo clippy "${selection[@]}" --package job-queue --all-targets -- -D warnings
 }
 
 generated() {

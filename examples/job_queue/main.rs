@@ -1,7 +1,7 @@
 //! Hands events to the job engine apalis, for work that takes long or needs priorities.
 //!
 //! ```text
-//! cargo run -p job-queue
+//! cargo run -p job-queue --features apalis
 //! ```
 //!
 //! Two rules make it safe with any engine: return `Ok` only when the job is stored, and use the message id as the job's key.

@@ -28,8 +28,9 @@ fn main() {
         let lints = if list.lines().last() == Some(release) { "" } else { "#[allow(deprecated)]" };
         for name in paths.iter().map(|path| stem(path)).collect::<BTreeSet<_>>() {
             let program = Program::read(release, name, &paths);
+            let has_dependencies = name != "job_queue" || cfg!(feature = "apalis");
             // Most programs are the same in the next release.
-            if seen.insert(program.files.clone()) {
+            if has_dependencies && seen.insert(program.files.clone()) {
                 modules.extend(program.write(&out).iter().map(|module| format!("{lints} {module}\n")));
             }
         }
