@@ -32,7 +32,7 @@
 #   OUTBOX_TEST_ELASTICMQ_URL    http://127.0.0.1:port of this emulator of SQS
 #   OUTBOX_TEST_MOTO_URL         the same for the emulator of SNS and EventBridge
 #   OUTBOX_TEST_MONGODB_URL      mongodb://host:port, of a replica set
-#   OUTBOX_TEST_CHROMIUM_URL     http://host:port of chromedriver
+#   OUTBOX_TEST_CHROMIUM_URL     http://host:port of chromedriver; append ?browser=/path to choose its browser
 #   OUTBOX_TEST_…_IMAGE          run this image, for example OUTBOX_TEST_MYSQL_IMAGE=mysql:8.4
 #   OUTBOX_TEST_POSTGRES_HOME    run the PostgreSQL that was unpacked here, for example /opt/postgresql-18
 #   OUTBOX_TEST_MYSQL_HOME       the same for MySQL or MariaDB
@@ -204,6 +204,8 @@ start_private() {
   directory=$temporary/$1
   run_as "$1" || return 1
   "prepare_$1" || return 1
+  # These three use a twentieth of a core while they are idle, so they start after the build.
+  while [[ $1 =~ kafka|artemis|mongodb && ! -e $temporary/built ]]; do sleep 2; done
   for attempt in 1 2 3; do # Another process may take the port first.
     free_port
     echo "attempt $attempt, port $port"
@@ -338,6 +340,7 @@ case ${1:-} in
     if [ ${#build[@]} != 0 ]; then begin "${build[@]}"; fi
     start_servers
     finish
+    touch "$temporary/built"
     await_servers
     begin "$@"
     finish

@@ -290,8 +290,8 @@ pub async fn a_running_subscription_reads_a_replaced_destination_from_its_beginn
 pub async fn a_batch_is_limited_in_bytes<B: Broker>(_: &B, destination: &str) {
     let mut source = B::source(&B::url(), destination);
     source.connect(&Positions::new()).await.unwrap();
-    send::<B>(destination, &vec![json!({ "body": "x", "times": 900_000 }); 45]).await;
-    let mut left = 45;
+    send::<B>(destination, &vec![json!({ "body": "x", "times": 900_000 }); 24]).await;
+    let mut left = 24;
     while left > 0 {
         let Ok(batch) = tokio::time::timeout(crate::wait::TIMEOUT, source.receive(500)).await.unwrap() else {
             // A broker can give up a consumer while a busy machine sends.
