@@ -227,6 +227,25 @@ async fn a_purge_that_met_an_outage_is_repeated_within_ten_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_purge_that_runs_out_of_time_is_not_repeated_early() {
+    let purges = Arc::new(AtomicUsize::new(0));
+    let loses = {
+        let purges = purges.clone();
+        move |asked: Asked<'_>| {
+            let is_purge = matches!(asked, Asked::Purge);
+            purges.fetch_add(is_purge.into(), SeqCst);
+            is_purge
+        }
+    };
+    let store = Interposed::without_answers(MemoryStore::default(), loses);
+    let running = Running::start(Relay::new(store, accepting()));
+    tokio::time::sleep(Duration::from_mins(10)).await;
+    // Each takes 30 s, and the next one follows after 45 to 60 s.
+    assert!((7..=8).contains(&purges.load(SeqCst)), "{purges:?}");
+    running.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_failed_request_counts_only_while_its_handler_can_be_called() {
     let second = Duration::from_secs(1);
     for (fails, is_independent) in [("take-permits", false), ("take-permits", true), ("claim", true)] {

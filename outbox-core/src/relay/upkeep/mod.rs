@@ -220,14 +220,17 @@ impl Upkeep {
         let mut unhandled = Unhandled::default();
         let mut pause = FIRST_PURGE.mul_f64(fastrand::f64());
         while sleep_unless_stopped(pause, &mut stop).await {
+            let started = Instant::now();
             let mut reached =
                 self.attempt("correct due times", clock::correct_due_times(&self.shared, &stop)).await;
             for (operation, target, older_than) in due_purges(&self.shared.config.retention) {
                 reached &= self.attempt(operation, self.purge(target, older_than, &stop)).await;
             }
             reached &= self.attempt("look for unhandled events", unhandled.report(&self.peers)).await;
-            // The relay is unhealthy until a failed step succeeds, which mustn't be long after an outage.
-            let interval = if reached { PURGE_INTERVAL } else { HEARTBEAT_INTERVAL };
+            // The relay is unhealthy until a failed step succeeds, which mustn't be long after an outage. But a step that
+            // has run out of time may be too much for the database.
+            let is_repeated_soon = !reached && started.elapsed() < HEARTBEAT_INTERVAL;
+            let interval = if is_repeated_soon { HEARTBEAT_INTERVAL } else { PURGE_INTERVAL };
             pause = interval.mul_f64(1.0 - 0.25 * fastrand::f64());
         }
     }
