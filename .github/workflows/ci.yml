@@ -54,7 +54,11 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - check: seeds
+          - { check: seeds, tool: nextest }
+          - { check: handlers, tool: nextest }
+          - { check: saves, tool: nextest }
+          - check: apalis
+          - check: generated
           - { check: semver, tool: cargo-semver-checks@0.51.0 }
           - check: features
           - { check: licences, tool: cargo-deny }

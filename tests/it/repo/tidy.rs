@@ -409,3 +409,12 @@ fn tests_named_in_the_guards_page_exist() {
     let missing: Vec<_> = named.into_iter().filter(|name| !code.contains(name)).map(str::to_owned).collect();
     none("tests/GUARDS.md names functions that don't exist", &missing);
 }
+
+#[test]
+fn the_workflow_runs_each_check_before_a_release() {
+    let read = |path| fs::read_to_string(root().join(path)).unwrap();
+    let (script, workflow) = (read("scripts/checks.sh"), read(".github/workflows/ci.yml"));
+    let checks = script.lines().find_map(|line| line.strip_prefix("checks=(")?.strip_suffix(')')).unwrap();
+    let listed = workflow.split(" check: ").skip(1).filter_map(|rest| rest.split([',', ' ', '\n']).next());
+    assert_eq!(listed.collect::<Vec<_>>(), checks.split(' ').collect::<Vec<_>>());
+}
