@@ -202,9 +202,10 @@ links() {
     --exclude '^https://docs\.rs/outbox-'
 }
 
-if [[ $# != 0 && " full ${checks[*]} " = *" $1 "* ]]; then
+if [[ $# != 0 && $1 != *' '* && " full ${checks[*]} " = *" $1 "* ]]; then
   "$@"
 else
+  [ $# = 0 ] || printf 'checks: there is no check "%s"\n' "$1" >&2
   sed -n 's/^#   //p' scripts/checks.sh >&2
   exit 2
 fi

@@ -53,6 +53,7 @@ temporary=    # the directory of the private servers
 password=     # of the servers started here
 groups=()     # process groups of the private servers, as name=id
 engine=       # docker or podman
+container=    # the name of the container that is being started. Podman sets this variable inside its own
 running=      # what `kill` needs to reach the running command: its id, or that of its group with a minus
 
 say() { printf 'servers: %s\n' "$*" >&2; }
@@ -76,7 +77,7 @@ variable() { # NAME
 
 # find_server NAME: sets `way` to the way to get this server, `url` if it runs, and `from` to its description.
 find_server() {
-  local given image home
+  local given image home needs=it
   given=$(variable "$1") url='' from=''
   image=${given%URL}IMAGE home=${given%URL}HOME
   if [ -n "${!given:-}" ]; then
@@ -98,7 +99,8 @@ find_server() {
   elif [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null && declare -F "$1_packages" >/dev/null; then
     way=packages from="a private server, after apt-get has installed $("$1_packages")"
   else
-    say "no $("$1_title") for the tests: install it$("$1_image" >/dev/null && echo ' or Docker'), or set $given"
+    if declare -F "$1_needs" >/dev/null; then needs=$("$1_needs"); fi
+    say "no $("$1_title") for the tests: install $needs$("$1_image" >/dev/null && echo ' or Docker'), or set $given"
     return 1
   fi
 }

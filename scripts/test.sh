@@ -20,6 +20,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 stage=${OUTBOX_TEST_STAGE:-} arguments=("$@")
 unset OUTBOX_TEST_STAGE
 
+if [[ ${1:-} =~ ^(-h|--help)$ ]]; then exec sed -n 's/^#   //p' scripts/test.sh; fi
+
 area=all
 if [[ ${1:--} != -* ]]; then area=$1 && shift; fi
 
@@ -51,11 +53,11 @@ selection=(--locked "${packages[@]}" ${targets[@]+"${targets[@]}"})
 build() {
   timed Build cargo nextest run --no-run "${selection[@]}"
   if [[ $area =~ all|brokers ]]; then cargo build --profile test --locked "${packages[@]}" --example two_services; fi
-  if [[ $area =~ all|upgrade ]]; then timed 'Build of the releases' scripts/release.sh build; fi
 }
 
 run() {
   local code=0
+  if [[ $area =~ all|upgrade ]]; then timed 'Build of the releases' scripts/release.sh build || code=$?; fi
   # nextest doesn't run them.
   if [ "$area/$#" = all/0 ]; then
     beside timed 'Examples in the docs' cargo test --doc --no-fail-fast --quiet --locked "${packages[@]}"

@@ -11,6 +11,7 @@ artemis_usual_port() { echo 5672; }
 # The tests need their own settings, so they use no container.
 artemis_image() { return 1; }
 artemis_packages() { echo default-jre-headless maven; }
+artemis_needs() { echo 'Java 17 with Maven'; }
 artemis_is_installed() { has_java_17 && { [ -d "$artemis_jars" ] || command -v mvn >/dev/null; }; }
 artemis_url() { echo "amqp://outbox:$password@127.0.0.1:$port"; }
 artemis_is_ready() { replies 'AMQP\x03\x01\x00\x00'; }

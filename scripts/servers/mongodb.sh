@@ -12,6 +12,7 @@ mongodb_cache=${XDG_CACHE_HOME:-$HOME/.cache}/outbox-tests/mongodb-$mongodb_vers
 mongodb_title() { echo MongoDB; }
 mongodb_usual_port() { echo 27017; }
 mongodb_image() { echo "${OUTBOX_TEST_MONGODB_IMAGE:-mongo:7}"; }
+mongodb_needs() { echo 'it, micromamba'; }
 mongodb_is_installed() { mongodb_tool mongod >/dev/null || conda_client >/dev/null; }
 mongodb_url() { echo "mongodb://127.0.0.1:$port/?directConnection=true"; }
 # It tells clients of HTTP that this is the wrong port.

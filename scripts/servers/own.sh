@@ -21,8 +21,12 @@
 set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+if [ $# -lt 3 ]; then
+  echo 'usage: scripts/servers/own.sh NAME PORT DIRECTORY [remove]' >&2
+  exit 2
+fi
 name=$1 port=$2 home=$3
-url_port=$port engine=
+url_port=$port engine='' container=''
 own_container=outbox-own-$name-$port
 
 say() { printf 'servers: %s\n' "$*" >&2; }
