@@ -59,7 +59,7 @@ impl Service {
         until("it can't write", async || {
             let status = health.status();
             if last.replace(status.clone()) != status {
-                println!("{status:?}");
+                eprintln!("{status:?}");
             }
             matches!(status, HealthStatus::Failing { error, .. } if error.contains("read-only"))
         })
