@@ -42,7 +42,8 @@ impl<P: Publisher> Publisher for Counted<P> {
     }
 }
 
-/// Sends messages of the same size, with at most 400 without a confirmation: as many as a relay claims at once.
+/// Sends payloads of the same size, without the attributes of an event. At most 400 lack a confirmation: as many as a relay
+/// claims at once.
 async fn client_alone(broker: &impl Broker, rows: usize) -> f64 {
     let payload = "x".repeat(100);
     let started = Instant::now();
