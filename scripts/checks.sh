@@ -75,7 +75,8 @@ saves() {
 apalis() {
   local selection=(--locked --features apalis)
   build_apart
-  cargo test "${selection[@]}" --package job-queue --package outbox-release-tests
+  # Only other programs of the releases need a server, and scripts/test.sh runs those.
+  cargo test "${selection[@]}" --package job-queue --package outbox-release-tests -- --skip ::postgres --skip ::mysql
   cargo clippy "${selection[@]}" --package job-queue --all-targets -- -D warnings
 }
 
