@@ -29,6 +29,15 @@ done
 for json in "$work"/current/*.json; do
   change_items "$json" 'if .inner.use then .attrs |= map(select(is_hidden | not)) else . end'
 done
+# cargo-semver-checks doesn't follow a re-export into another crate, and would miss a type that has moved to the core. Such a type
+# is left out for as long as its crate exports it. api.sh compares its fields and methods.
+for json in "$work"/released/*.json; do
+  from_core=$(jq --compact-output '[.index[] | select(.visibility == "public") | .inner.use // empty
+    | select(.source | startswith("outbox_core::")) | .name]' "$work/current/${json##*/}")
+  jq --compact-output --argjson moved "$from_core" \
+    '.index |= with_entries(select(.value | (.inner.struct or .inner.enum) and IN(.name; $moved[]) | not))' "$json" >"$work/part"
+  mv "$work/part" "$json"
+done
 
 code=0
 for path in "$work"/source/outbox-* "$work"/source/brokers/*; do
