@@ -113,6 +113,12 @@ async fn the_previous_migrator_starts_after_a_rollback(database: &TestDatabase) 
     site.execute(page.lines().find(|line| line.starts_with("DELETE FROM seaql_migrations")).unwrap()).await;
     site.run(FORMAT_2, "migrator").await.success();
     site.run(CURRENT, "migrator").await.success();
+
+    site.run("6fa3949", "migrator").await.failed(1, "is missing");
+    site.execute(page.split('`').find(|code| code.starts_with("DELETE FROM seaql_migrations")).unwrap())
+        .await;
+    site.run("6fa3949", "migrator").await.success();
+    site.run(CURRENT, "migrator").await.success();
 }
 
 /// Skips the first release, because later ones don't contain its scripts.

@@ -70,7 +70,7 @@ impl WatchedPool {
         &self.0.db
     }
 
-    pub(super) fn is_server(&self) -> bool {
+    pub(crate) fn is_server(&self) -> bool {
         self.0.is_server
     }
 

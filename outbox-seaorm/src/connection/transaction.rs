@@ -111,9 +111,14 @@ impl WatchedPool {
         self.begin_tagged(limits, None, first).await
     }
 
-    /// The same for a handler, which could change settings or end the transaction.
-    pub(crate) async fn begin_for_handler(&self, limits: Limits) -> Result<GuardedTransaction, DbErr> {
-        let values = (self.get_database_backend() == DbBackend::Postgres).then_some(POSTGRES_START);
+    /// The same for a handler, which could change settings or end the transaction. `call` replaces [`POSTGRES_START`].
+    pub(crate) async fn begin_for_handler(
+        &self,
+        limits: Limits,
+        call: Option<&str>,
+    ) -> Result<GuardedTransaction, DbErr> {
+        let is_postgres = self.get_database_backend() == DbBackend::Postgres;
+        let values = is_postgres.then_some(call.unwrap_or(POSTGRES_START));
         self.begin_tagged(limits, values, Some(CREATE_GUARD)).await
     }
 

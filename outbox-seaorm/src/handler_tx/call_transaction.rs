@@ -77,9 +77,10 @@ impl CallTransaction {
             let permit = self.pool.room.clone().acquire_owned().await.ok();
             let time_left = self.deadline.saturating_duration_since(Instant::now());
             let limits = Limits { idle: time_left + Limits::USUAL.idle, ..Limits::USUAL };
-            let (db, witness) = (self.pool.db.clone(), self.witness.clone());
+            let (pool, witness) = (self.pool.clone(), self.witness.clone());
             let begun = unstoppable(async move {
-                let tx = db.begin_for_handler(limits).await?;
+                let names = pool.tables.for_backend(pool.db.get_database_backend());
+                let tx = pool.functions.begin(&pool.db, &names, limits).await?;
                 Ok(Begun { tx: OutboxTransaction::top(tx, Some(witness)), permit })
             });
             let begun = begun.await;

@@ -5,7 +5,7 @@ use crate::{
     save::{OutboxTransaction, transaction::Witness},
     sql::{
         Dialect, fails_count,
-        handler::{CREATE_GUARD, RELEASE_GUARD},
+        handler::{BEFORE_END_CALL, CREATE_GUARD, END_CALL, RELEASE_GUARD},
         has_no_savepoint,
         template::{Param, Params, statement},
     },
@@ -50,6 +50,17 @@ impl<'a> Progress<'a> {
         if witness.is_in_doubt() {
             // If a later statement fails, this shows that the transaction hasn't ended.
             statements.push(CREATE_GUARD.to_owned());
+        } else if let Some(call) = self.as_call() {
+            let sql = format!("{RELEASE_GUARD}; {BEFORE_END_CALL}; SELECT WHERE {call}");
+            let ended = tx.execute_unprepared(&sql).await.inspect_err(|error| {
+                note_end(witness, error);
+                self.pool.functions.doubt(error);
+            });
+            if ended?.rows_affected() == 1 {
+                return Ok(Ok(()));
+            }
+            // The guard is released.
+            statements.clear();
         }
         statements.extend(witness.restore(self.dialect.backend));
         // Round trips to SQLite cost nothing, so there the statement is prepared.
@@ -59,9 +70,7 @@ impl<'a> Progress<'a> {
             Ok(marked) => marked,
             Err(error) if fails_count(&error) => return Ok(Err(Refusal(Some(error)))),
             Err(error) => {
-                if has_no_savepoint(&error) {
-                    witness.set_ended();
-                }
+                note_end(witness, &error);
                 return Err(error);
             }
         };
@@ -82,6 +91,14 @@ impl<'a> Progress<'a> {
         let change = Param::Each(self.change(), vec![self.params()]);
         let params = Params::default().with("change", change).with("count", self.count() as u64);
         self.statement(self.dialect.counted.unwrap_or(":change"), &params).to_string()
+    }
+
+    /// The call of the function that restores the settings and marks the handler as done. A batch is planned once for all of its
+    /// rows, so it has none.
+    fn as_call(&self) -> Option<String> {
+        let is_single = self.count() == 1 && self.handled.dispatch.is_none();
+        let schema = self.pool.functions.schema().filter(|_| is_single)?;
+        Some(schema.qualify(&self.statement(END_CALL, &self.params()).to_string()))
     }
 
     /// Finds out why the progress wasn't stored. It is a success if an earlier commit has stored it and its answer was lost. A
@@ -126,5 +143,12 @@ impl<'a> Progress<'a> {
     fn statement(&self, sql: &str, params: &Params) -> Statement {
         let names = self.pool.tables.for_backend(self.dialect.backend).of(Table::of(self.handled.row));
         statement(self.dialect.backend, &names, sql, params)
+    }
+}
+
+/// Notes whether the error of releasing the guard shows that the handler has ended the transaction.
+fn note_end(witness: &Witness, error: &DbErr) {
+    if has_no_savepoint(error) {
+        witness.set_ended();
     }
 }

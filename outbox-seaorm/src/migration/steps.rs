@@ -22,7 +22,7 @@ const ROW_COLUMNS: &str = "id message_id event_type event_version aggregate_type
 const ATTEMPT_COLUMNS: &str = "id outbox_id message_id attempt relay handler_id error_class error fingerprint times first_failed_at failed_at";
 
 /// All migrations, oldest first.
-pub(super) const STEPS: &[Step] = &[FORMAT_2, FORMAT_3, FORMAT_4];
+pub(super) const STEPS: &[Step] = &[FORMAT_2, FORMAT_3, FORMAT_4, FORMAT_5];
 
 const FORMAT_2: Step = Step {
     name: "m20261217_000001_outbox",
@@ -101,6 +101,22 @@ const FORMAT_4: Step = Step {
         ("outbox_effects", "message_id handler_id state token replay receipt started_at"),
         ("outbox_numbers", "aggregate_key last_number"),
     ],
+};
+
+const FORMAT_5: Step = Step {
+    name: "m20261231_000001_outbox_calls",
+    format: 5,
+    conversion: None,
+    up: Scripts { postgres: include_str!("sql/calls/postgres.sql"), mysql: "", sqlite: "" },
+    down: Scripts {
+        postgres: concat!(
+            "DROP FUNCTION IF EXISTS {index:outbox_begin_call};\n",
+            "@both DROP FUNCTION IF EXISTS {index:outbox_end_call};"
+        ),
+        mysql: "",
+        sqlite: "",
+    },
+    columns: &[],
 };
 
 /// The table format that the migrations of this version lead to.

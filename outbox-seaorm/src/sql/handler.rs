@@ -32,7 +32,24 @@ const POSTGRES_RESTORE: &str = "SET CONSTRAINTS ALL IMMEDIATE; \
     SELECT FROM json_each_text(CAST(NULLIF(current_setting('outbox.settings'), '') AS json)) \
     WHERE CASE WHEN value <> current_setting(key) THEN set_config(key, value, false) IS NULL END";
 
-/// The same for MySQL. The end of each transaction restores `autocommit`.
+/// Has a row with the schema for each of these functions that is beside the table, and that every role may call.
+pub(crate) const FIND_FUNCTIONS: &str = "SELECT DISTINCT ON (p.proname) quote_ident(n.nspname)
+      FROM pg_class AS c
+      JOIN pg_namespace AS n ON n.oid = c.relnamespace
+      JOIN pg_proc AS p ON p.pronamespace = n.oid
+     WHERE c.oid = to_regclass(:table) AND p.proname IN (:names)
+       AND has_schema_privilege('public', n.oid, 'USAGE') AND has_function_privilege('public', p.oid, 'EXECUTE')";
+
+/// Does the same as [`POSTGRES_START`].
+pub(crate) const BEGIN_CALL: &str = "{name:outbox_begin_call}()";
+
+/// Deferred triggers still run first.
+pub(crate) const BEFORE_END_CALL: &str = "SET CONSTRAINTS ALL IMMEDIATE";
+
+/// Restores the settings like [`POSTGRES_RESTORE`], and stores the progress of one row. It is false if it hasn't stored that.
+pub(crate) const END_CALL: &str = "{name:outbox_end_call}(:rows, :token, :handler, :done)";
+
+/// The settings to restore on MySQL. The end of each transaction restores `autocommit`.
 const MYSQL_SETTINGS: [&str; 9] = [
     "character_set_client",
     "character_set_results",

@@ -29,6 +29,9 @@ mod busy;
 /// What a handler does harms no other call and no other user of its pool.
 mod neighbours;
 
+/// The functions of PostgreSQL that begin and end a call.
+mod functions;
+
 /// Handlers that call code which takes SeaORM's own transaction.
 mod plain;
 

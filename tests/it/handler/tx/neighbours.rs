@@ -19,6 +19,7 @@ for_each_database! {
     a_handler_that_commits_is_uncertain_however_it_ends,
     a_setting_of_the_session_ends_with_its_call,
     a_connection_gets_back_the_settings_that_a_function_has_changed on [postgres], // Only it has them saved for each call.
+    settings_are_restored_in_table_format_4_too on [postgres], // The others have no functions for that.
 }
 
 fn notes(count: i32) -> Vec<Envelope> {
@@ -179,4 +180,11 @@ async fn a_connection_gets_back_the_settings_that_a_function_has_changed(databas
     assert_eq!(effects.pass(|event, tx| set(event, tx, "SELECT switch()", false)).await.dispatched, 1);
     let same = outbox_tests::database::count(&effects.pool, "settings NATURAL JOIN at_first").await;
     assert_eq!(same.unwrap(), 1);
+}
+
+async fn settings_are_restored_in_table_format_4_too(database: &TestDatabase) {
+    database.db.execute_unprepared("DROP FUNCTION outbox_begin_call").await.unwrap();
+    a_commit_works_whatever_the_handler_has_set(database).await;
+    database.db.execute_unprepared("DROP TABLE effects").await.unwrap();
+    a_connection_gets_back_the_settings_that_a_function_has_changed(database).await;
 }

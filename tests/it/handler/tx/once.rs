@@ -92,9 +92,13 @@ async fn an_unused_transaction_sends_no_statement(database: &TestDatabase) {
     assert!(effects.row(&order).await.progress.is_empty(), "only the mark stores the result");
     effects.subject.append(&[placed(2)]).await;
     assert_eq!(effects.pass(count).await.dispatched, 1);
-    // Servers get it as text, which SeaORM doesn't record.
-    let expected = 1 + usize::from(database.backend == Backend::Sqlite);
-    assert_eq!(sent.take().len(), expected, "the check at the start, and the progress");
+    // Servers get the progress as text, which SeaORM doesn't record.
+    let expected = 1 + usize::from(database.backend != Backend::MySql);
+    assert_eq!(
+        sent.take().len(),
+        expected,
+        "the start, and SQLite's progress or PostgreSQL's look for functions"
+    );
 }
 
 /// A custom extractor that uses the transaction.

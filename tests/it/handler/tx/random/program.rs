@@ -69,7 +69,7 @@ fn settings(backend: Backend) -> &'static [&'static str] {
             "SET ROLE pg_monitor",
             "SET TRANSACTION READ ONLY",
             "SET default_transaction_read_only = on",
-            "SET LOCAL statement_timeout = 0",
+            "SET LOCAL statement_timeout = '1min'",
         ],
         Backend::MySql => &[
             "SET autocommit = 0",

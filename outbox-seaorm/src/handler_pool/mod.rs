@@ -1,9 +1,12 @@
 //! The connections of handlers that take a transaction.
 
+mod functions;
+
 use crate::{
     connection::{WatchedPool, max_connections},
     sql::names::TableNames,
 };
+use functions::Functions;
 use sea_orm::{DatabaseConnection, DbBackend};
 use std::{fmt, sync::Arc};
 use tokio::sync::Semaphore;
@@ -21,6 +24,7 @@ pub struct HandlerPool {
     pub(crate) tables: TableNames,
     /// Has a permit for each transaction that may run at once.
     pub(crate) room: Arc<Semaphore>,
+    pub(crate) functions: Arc<Functions>,
 }
 
 impl HandlerPool {
@@ -32,7 +36,7 @@ impl HandlerPool {
     /// Creates a pool for an outbox with other table names; use those of the relay's store.
     pub fn with_tables(db: DatabaseConnection, tables: TableNames) -> Self {
         let room = Arc::new(Semaphore::new(room(&db)));
-        Self { db: WatchedPool::new(db), tables, room }
+        Self { db: WatchedPool::new(db), tables, room, functions: Arc::default() }
     }
 }
 

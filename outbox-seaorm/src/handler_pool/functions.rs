@@ -1,0 +1,119 @@
+//! Finds the functions of PostgreSQL that begin and end a call. They are in `migration/sql/calls/postgres.sql`.
+//!
+//! An error would abort the handler's transaction, so they are used only if they are known to work. The handler can change its
+//! role and its search path. So every role must be able to call them, and their names include the schema.
+
+use crate::{
+    connection::{GuardedTransaction, Limits, WatchedPool},
+    sql::{
+        Fault, fault,
+        handler::{BEGIN_CALL, FIND_FUNCTIONS},
+        names::QuotedNames,
+        template::{Param, Params, statement},
+    },
+};
+use sea_orm::{ConnectionTrait, DbBackend, DbErr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+const NAMES: [&str; 3] = ["outbox_begin_call", "outbox_end_call", "outbox_end_call_deliveries"];
+
+/// What a `HandlerPool` knows about them.
+#[derive(Debug, Default)]
+pub(crate) struct Functions(Mutex<State>);
+
+#[derive(Debug, Default)]
+enum State {
+    #[default]
+    Unknown,
+    Unusable,
+    In(Schema),
+}
+
+/// The quoted name of their schema.
+#[derive(Clone, Debug)]
+pub(crate) struct Schema(Arc<str>);
+
+impl Schema {
+    /// Puts it before the call of a function.
+    pub(crate) fn qualify(&self, call: &str) -> String {
+        format!("{}.{call}", self.0)
+    }
+}
+
+impl Functions {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// `None` unless they are known to work.
+    pub(crate) fn schema(&self) -> Option<Schema> {
+        match &*self.state() {
+            State::In(schema) => Some(schema.clone()),
+            State::Unknown | State::Unusable => None,
+        }
+    }
+
+    /// Begins the transaction of a call. The first one also looks for the functions.
+    pub(crate) async fn begin(
+        &self,
+        db: &WatchedPool,
+        names: &QuotedNames,
+        limits: Limits,
+    ) -> Result<GuardedTransaction, DbErr> {
+        if let Some(schema) = self.schema() {
+            match db.begin_for_handler(limits, Some(&schema.qualify(&names.fill(BEGIN_CALL)))).await {
+                // Nothing has happened yet.
+                Err(error) if self.doubt(&error) => {}
+                begun => return begun,
+            }
+        }
+        let tx = db.begin_for_handler(limits, None).await?;
+        let can_have_them = db.is_server() && db.get_database_backend() == DbBackend::Postgres;
+        if !can_have_them || !matches!(*self.state(), State::Unknown) {
+            return Ok(tx);
+        }
+        match find(&tx, names).await {
+            Ok(schema) => {
+                self.set(schema);
+                Ok(tx)
+            }
+            Err(error) if matches!(fault(&error), Fault::Unavailable | Fault::Conflict) => Err(error),
+            // The login may not read the catalogue, or the server only resembles PostgreSQL.
+            Err(_) => {
+                self.set(None);
+                tx.rollback().await?;
+                db.begin_for_handler(limits, None).await
+            }
+        }
+    }
+
+    fn set(&self, schema: Option<Schema>) {
+        let is_unusable = schema.is_none();
+        let before = std::mem::replace(&mut *self.state(), schema.map_or(State::Unusable, State::In));
+        if is_unusable && !matches!(before, State::Unusable) {
+            tracing::info!(
+                "calls with `Tx` are a little slower, because the functions of table format 5 are missing, or `PUBLIC` may not \
+                 call them; see \"Capacity\" in docs/databases.md"
+            );
+        }
+    }
+
+    /// Returns whether this error of a call may mean that a function or a right is gone. Then the next transaction looks again.
+    pub(crate) fn doubt(&self, error: &DbErr) -> bool {
+        let may_be_gone = matches!(fault(error), Fault::Other | Fault::Denied | Fault::Schema);
+        if may_be_gone {
+            *self.state() = State::Unknown;
+        }
+        may_be_gone
+    }
+}
+
+/// Returns their schema, if all of them can be used.
+async fn find(tx: &GuardedTransaction, names: &QuotedNames) -> Result<Option<Schema>, DbErr> {
+    let params = Params::default()
+        .with("table", names.qualified("outbox"))
+        .with("names", Param::Values(NAMES.map(|name| names.names().raw(name).into()).into()));
+    let found = tx.query_all_raw(statement(DbBackend::Postgres, names, FIND_FUNCTIONS, &params)).await?;
+    let Some(row) = found.first().filter(|_| found.len() == NAMES.len()) else { return Ok(None) };
+    Ok(Some(Schema(row.try_get_by_index::<String>(0)?.into())))
+}
