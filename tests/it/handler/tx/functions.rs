@@ -155,8 +155,11 @@ async fn calls_work_if_the_functions_cannot_be_looked_for(database: &TestDatabas
 async fn a_temporary_table_breaks_no_later_call(database: &TestDatabase) {
     let mut effects = watched(database).await;
     effects.pool = connect(&database.url, 1).await;
-    deliver(&effects, &sending(&effects, "CREATE TEMP TABLE text (a int) ON COMMIT DROP")).await;
+    let hidden = "CREATE FUNCTION scratch() RETURNS void LANGUAGE sql AS 'CREATE TEMP TABLE text (a int) ON COMMIT DROP'";
+    execute(database, hidden).await;
+    deliver(&effects, &sending(&effects, "SELECT scratch()")).await;
     deliver(&effects, &effects.relay(count)).await;
+    assert_eq!(writes(database).await, [6, 0]);
 }
 
 /// PostgreSQL keeps one plan after five calls.
