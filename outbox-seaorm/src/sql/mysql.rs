@@ -167,6 +167,8 @@ pub(super) const DIALECT: Dialect = Dialect {
         // SELECT. Unlike FORCE INDEX, they don't fail if the index has another name, which relays accept.
         ("by_message", " /*+ INDEX(@ {name:outbox_message_id}) */"),
         ("deliveries_by_message", " /*+ INDEX(@ {name:outbox_deliveries_message_id}) */"),
+        // Reads the left table first. Otherwise MySQL begins with a scan of a table that it believes to be empty.
+        ("ordered_join", "STRAIGHT_JOIN"),
         (
             "claimed",
             "id, message_id, event_type, event_version, aggregate_type, aggregate_id, aggregate_version, ordering_key, \
