@@ -5,7 +5,9 @@ use outbox_tests::{
     for_each_database,
     statements::Statements,
 };
-use sea_orm::{IsolationLevel, Set, TransactionTrait, entity::prelude::*, sea_query::Expr};
+use sea_orm::{
+    IsolationLevel, QuerySelect, QueryTrait, Set, TransactionTrait, entity::prelude::*, sea_query::Expr,
+};
 use ticket::{Column, Entity};
 
 for_each_database! {
@@ -230,6 +232,26 @@ async fn the_subquery_of_a_filter_spares_a_row_although_the_snapshot_is_old_on_m
     tx.commit().await.unwrap();
     assert_eq!(events(&database).await[3..], ["ticket/2 2 b:new>b:old", "ticket/2 3 -b:old"]);
     assert_eq!(database.count("desk_tickets WHERE id = 1 AND status = 'new'").await, 1);
+    database.drop().await;
+}
+
+#[tokio::test]
+async fn a_locking_subquery_of_a_filter_sees_the_latest_rows_on_mysql() {
+    let database = TestDatabase::ready(Backend::MySql, "save::on_save::locking_subquery").await;
+    create_tables(&database.db).await;
+    Entity::insert_with_events([ticket("a"), ticket("b")]).exec(&database.db).await.unwrap();
+    let session = open_session(&database, false).await;
+    let tx = session.begin().await.unwrap();
+    assert!(invoice::Entity::find().all(&tx).await.unwrap().is_empty());
+    invoice(1, "new").insert(&database.db).await.unwrap();
+    let invoices = invoice::Entity::find().select_only().column(invoice::Column::Id).lock_exclusive();
+    let billed = Column::Id.in_subquery(invoices.into_query());
+    let update = Entity::update_with_events().col_expr(Column::Status, "old".into()).filter(billed.clone());
+    update.exec(&tx).await.unwrap();
+    Entity::delete_with_events().filter(billed).exec(&tx).await.unwrap();
+    tx.commit().await.unwrap();
+    assert_eq!(events(&database).await[3..], ["ticket/1 2 a:new>a:old", "ticket/1 3 -a:old"]);
+    session.close().await.unwrap();
     database.drop().await;
 }
 
