@@ -19,11 +19,12 @@ use std::collections::HashMap;
 const KEYS_PER_PAGE: i64 = 200;
 const MAX_PAGES: usize = 10;
 
-/// Selects the dead letters that block their ordering key.
+/// Selects the dead letters that block their ordering key. With `EXISTS`, PostgreSQL could hash the whole table.
 const DEAD: &str = "SELECT d.ordering_key AS k, d.id, d.event_type, d.event_version, d.finished_at AS since,
         (SELECT{by_message n} n.id FROM {outbox} AS n WHERE n.message_id = d.message_id AND n.event_type = d.event_type ORDER BY n.replay DESC LIMIT 1) AS newest,
-        EXISTS (SELECT{by_message r} 1 FROM {outbox} AS r
-                 WHERE r.message_id = d.message_id AND r.event_type = d.event_type AND r.status IN ('pending', 'claimed')) AS replaying
+        (SELECT{by_message r} 1 FROM {outbox} AS r
+          WHERE r.message_id = d.message_id AND r.event_type = d.event_type AND r.status IN ('pending', 'claimed')
+          LIMIT 1) IS NOT NULL AS replaying
       FROM {outbox} AS d
      WHERE {unresolved d} AND d.ordering_key IS NOT NULL AND d.replay = 0 AND {event_of d.event_type} NOT IN ({proceed})
      ORDER BY d.ordering_key, d.id

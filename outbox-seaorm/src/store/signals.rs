@@ -129,7 +129,8 @@ const DISPATCHED: &str = "SELECT COUNT(*) AS n, MAX(finished_at) AS latest
              ORDER BY finished_at DESC
              LIMIT :limit) AS recent";
 
-/// Selects the latest failures of handlers, for events that are still unfinished.
+/// Selects the latest failures of handlers, for events that are still unfinished. The subquery forces a lookup by id:
+/// if the statistics show no unfinished rows, PostgreSQL would begin a plain join with a scan for them.
 const FAILURES: &str =
     "SELECT a.handler_id, a.outbox_id, a.error_class, a.error, a.first_failed_at, a.failed_at,
         {event_of o.event_type} AS event_type, o.event_version
@@ -138,8 +139,8 @@ const FAILURES: &str =
              WHERE failed_at > :since AND handler_id IS NOT NULL
              ORDER BY failed_at DESC
              LIMIT :limit) AS a
-      JOIN {outbox} AS o ON o.id = a.outbox_id
-     WHERE o.status IN ('pending', 'claimed')
+      {ordered_join} {outbox} AS o
+        ON o.id = (SELECT u.id FROM {outbox} AS u WHERE u.id = a.outbox_id AND u.status IN ('pending', 'claimed'))
      ORDER BY a.failed_at DESC";
 
 /// Returns the number of rows dispatched in the last minute, and the time of the last dispatch. The index of finished
