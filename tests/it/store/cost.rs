@@ -11,6 +11,7 @@ use outbox_tests::{
     for_each_database,
     statements::Statements,
     subject::{Sql, Subject},
+    wait::until,
 };
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, Statement, TransactionTrait};
 use std::time::Duration;
@@ -443,7 +444,13 @@ async fn analyze(database: &TestDatabase) {
 /// Removes old index entries on PostgreSQL, which otherwise stay until autovacuum runs.
 async fn vacuum(database: &TestDatabase) {
     if database.backend == Backend::Postgres {
-        database.db.execute_unprepared("VACUUM (INDEX_CLEANUP ON) outbox").await.unwrap();
+        // VACUUM keeps the rows that a concurrent snapshot can still see.
+        until("no dead rows are left", async || {
+            database.db.execute_unprepared("VACUUM (INDEX_CLEANUP ON) outbox").await.unwrap();
+            database.count("pg_class WHERE oid = to_regclass('outbox') AND relallvisible = relpages").await
+                == 1
+        })
+        .await;
     }
 }
 
