@@ -82,10 +82,13 @@ mysql() {
 }
 
 postgres() {
-  local version code=0
+  local version filter code=0
   for version in 13 18; do
+    filter='not test(/::(mysql|sqlite|memory)$/)'
+    # It has no client_connection_check_interval; docs/exactly-once.md states that limit.
+    if [ "$version" = 13 ]; then filter+=' & not test(a_statement_ends_although_its_pooler_has_no_free_session)'; fi
     timed "PostgreSQL $version" scripts/servers/with.sh postgres "$version" \
-      scripts/test.sh databases -E 'not test(/::(mysql|sqlite|memory)$/)' "$@" || code=$?
+      scripts/test.sh databases -E "$filter" "$@" || code=$?
   done
   return "$code"
 }
