@@ -247,8 +247,7 @@ async fn purges(cx: &SqlDoctorContext<'_>) -> CheckResult {
     let day = Duration::from_hours(24);
     let before = ago(cx.at, cx.options.retention.saturating_add(day));
     let params = Params::default().with("before", cx.store.dialect.time(before)).with("limit", MAX_COUNTED);
-    let row = cx.store.db.query_one_raw(cx.store.statement(sql, &params)).await?;
-    let Some(row) = row else { return Ok(Vec::new()) };
+    let Some(row) = cx.store.search(sql, &params).await?.pop() else { return Ok(Vec::new()) };
     let n: i64 = row.try_get("", "n")?;
     let since: Option<DateTime<Utc>> = row.try_get("", "since")?;
     Ok(Vec::from_iter(since.map(|since| purge_behind(cx, n.unsigned_abs(), n == MAX_COUNTED, since))))

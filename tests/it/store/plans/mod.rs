@@ -115,6 +115,10 @@ const INTENDED_SCANS: &[(&str, &str)] = &[
     ("ORDER BY lease_token IS NULL", "outbox_live"),
     ("AS gone ON", "outbox_pkey"),
     ("AS gone ON", "outbox_finished_at"),
+    // The check of the sequences reads the last entry of each primary key.
+    ("<= (SELECT max(id)", "outbox_pkey"),
+    ("<= (SELECT max(id)", "outbox_attempts_pkey"),
+    ("<= (SELECT max(id)", "outbox_delivery_attempts_pkey"),
     // The manual says that `erase` reads the whole history.
     ("SELECT DISTINCT outbox_id", ""),
     // The check of the columns reads no row.
