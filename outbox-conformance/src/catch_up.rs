@@ -166,6 +166,7 @@ pub async fn a_catch_up_keeps_the_place_of_a_delivery_whose_version_is_declined(
         let lasts = Duration::from_hours(1);
         let relay = &format!("{program}-1");
         let announcement = Announcement {
+            schedules: &[],
             relay,
             program,
             handlers: &handlers,

@@ -44,6 +44,7 @@ pub async fn a_relay_is_listed_until_its_announcement_expires(subject: &impl Sub
         let is_new = false;
         let now = at(seconds);
         let announcement = Announcement {
+            schedules: &[],
             program: "tests",
             relay,
             handlers: &handlers,
@@ -77,6 +78,7 @@ pub async fn claims_return_the_version_of_the_announcements(subject: &impl Subje
         let lasts = Duration::from_secs(30);
         let now = at(0);
         let announcement = Announcement {
+            schedules: &[],
             program: "tests",
             relay,
             handlers: &handlers,

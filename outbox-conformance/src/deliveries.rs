@@ -78,7 +78,7 @@ pub(super) async fn handed_over(subject: &impl Subject, events: &[Envelope]) -> 
     ids
 }
 
-fn queue(handler: &str) -> [EventName; 1] {
+pub(super) fn queue(handler: &str) -> [EventName; 1] {
     [EventName::stored(queue_name(handler, OrderPlaced::EVENT_TYPE), 1)]
 }
 
@@ -120,7 +120,7 @@ pub async fn deliveries_of_a_purged_event_hide_no_new_event_with_its_id(subject:
     let call = Effect::started(SMS, 0, at(2).unwrap());
     let change = EffectChange { message_id: old.message_id, handler: SMS, from: None, to: Some(&call) };
     store.change_effect(&change).await.unwrap();
-    assert_eq!(purge(subject, PurgeTarget::Dispatched, 3).await.rows, 1);
+    assert_eq!(purge(subject, PurgeTarget::Dispatched, 3).await.rows, 2, "the event, and the replay");
     let mut new = of_key(2);
     new.message_id = old.message_id;
     new.occurred_at = old.occurred_at + Duration::from_secs(1);

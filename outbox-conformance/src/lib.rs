@@ -36,6 +36,7 @@ pub mod control;
 pub mod deliveries;
 pub mod erase;
 pub mod headers;
+pub mod history;
 pub mod inbound;
 pub mod list;
 pub mod mark;
@@ -163,6 +164,7 @@ pub fn ids(rows: &[ClaimedRow]) -> Vec<outbox_core::RowId> {
 pub async fn run_program(store: &impl OutboxStore, program: &str, handler: &str) {
     let handlers = [(EventName::new("orders.order-placed", 1), [handler.to_owned()].into())].into();
     let announcement = Announcement {
+        schedules: &[],
         relay: program,
         program,
         handlers: &handlers,

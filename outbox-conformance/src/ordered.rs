@@ -298,6 +298,7 @@ pub async fn keys_that_wait_are_listed_with_their_cause(subject: &impl Subject) 
     let handlers = [(outbox_core::EventName::new("orders.order-placed", 1), BTreeSet::new())].into();
     let lasts = Duration::from_hours(1);
     let announcement = Announcement {
+        schedules: &[],
         program: "tests",
         relay: "one",
         handlers: &handlers,

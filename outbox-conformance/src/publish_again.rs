@@ -22,6 +22,7 @@ async fn announce(subject: &impl Subject) {
     let ids = ["broker.orders", "mail.confirm"].map(str::to_owned);
     let handlers: HandlerSets = [(route::<OrderPlaced>(), ids.into())].into();
     let announcement = Announcement {
+        schedules: &[],
         program: "tests",
         relay: "one",
         handlers: &handlers,

@@ -45,6 +45,7 @@ async fn announce(subject: &impl Subject, proceed: &[&'static str]) {
     let handlers = [(EventName::new("orders.order-placed", 1), BTreeSet::new())].into();
     let lasts = Duration::from_hours(1);
     let announcement = Announcement {
+        schedules: &[],
         program: "tests",
         relay: "one",
         handlers: &handlers,

@@ -34,7 +34,7 @@ use crate::{
     row::{AttemptOutcome, DeadLetter, ErrorClass, Transition, UnreadableRow},
     store::StoreError,
 };
-use chrono::Utc;
+use chrono::{DateTime, Utc};
 use std::{
     fmt,
     sync::{
@@ -60,7 +60,7 @@ pub enum Observed<'a> {
     Handled {
         /// The id of the handler that was called.
         handler: &'a str,
-        /// The row that the handler was called for.
+        /// The row that the handler was called for. The handler's latency counts from its [`due_at`](ClaimedRow::due_at).
         row: &'a ClaimedRow,
         /// The duration of the call.
         took: Duration,
@@ -155,8 +155,7 @@ impl AttemptResult {
         let event = row.envelope.event_name();
         match transition {
             Transition::Dispatched | Transition::Deleted => {
-                let age = (Utc::now() - row.envelope.occurred_at).to_std().unwrap_or_default();
-                Self::Dispatched { event, age }
+                Self::Dispatched { event, age: time_since(row.envelope.occurred_at) }
             }
             Transition::Retry { outcome, .. } => {
                 Self::Retried { event: Some(event), class: class_and_error(outcome).0 }
@@ -178,6 +177,11 @@ impl AttemptResult {
             _ => Self::Retried { event: None, class: ErrorClass::Unreadable },
         }
     }
+}
+
+/// Returns zero for a time in the future, which another machine's clock can have given.
+fn time_since(time: DateTime<Utc>) -> Duration {
+    (Utc::now() - time).to_std().unwrap_or_default()
 }
 
 fn class_and_error(outcome: &AttemptOutcome) -> (ErrorClass, &str) {

@@ -1,6 +1,8 @@
 //! Decides which operator actions a row's state allows.
 
+use super::ListedRow;
 use crate::row::Status;
+use chrono::{DateTime, Utc};
 
 /// The state of a row, as far as operator actions depend on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +27,16 @@ const RESOLVED: Refusal = "and already resolved; there is nothing left to do";
 const REPLAYED: Refusal = "and already replayed; check its replay instead";
 
 impl RowState {
+    /// Returns the state of a listed row at the time `now`, or `None` for a status that only a newer version defines.
+    pub fn of(row: &ListedRow, now: DateTime<Utc>) -> Option<Self> {
+        Some(Self {
+            status: row.known_status()?,
+            resolved: row.resolved_at.is_some(),
+            replayed: row.replayed_as.is_some(),
+            lease_expired: row.lease_expires_at.is_some_and(|at| at <= now),
+        })
+    }
+
     /// Checks that the row can be replayed.
     ///
     /// # Errors

@@ -88,7 +88,8 @@ where
     if request.newest_first {
         tables.reverse();
     }
-    tables.retain(|table| *table == Table::Deliveries || request.filter.handler.is_none());
+    let has_shared_rows = request.filter.handler.is_none() || !request.filter.handler_events.is_empty();
+    tables.retain(|table| *table == Table::Deliveries || has_shared_rows);
     tables.retain(|table| *table == Table::Outbox || !request.filter.without_deliveries);
     let first = request.after.and_then(|after| tables.iter().position(|table| *table == Table::of(after)));
     let mut all = ListPage::default();

@@ -12,7 +12,7 @@ use crate::{
 #[non_exhaustive]
 pub enum OperateError {
     /// The row doesn't exist.
-    #[error("outbox row {0} not found; it may have been purged")]
+    #[error("outbox row {0} not found; {why}", why = why_missing(*.0))]
     NotFound(RowId),
     /// The row's state doesn't allow the action.
     #[error("outbox row {id} is {status}, {problem}")]
@@ -176,5 +176,13 @@ impl OperateError {
             Ok(event) if matches!(pause, Pause::Event(_)) => Err(Self::Version { event }),
             _ => Ok(()),
         }
+    }
+}
+
+fn why_missing(id: RowId) -> &'static str {
+    if id.is_delivery() {
+        "it may have been purged, and a delivery that succeeds at its first attempt isn't kept"
+    } else {
+        "it may have been purged"
     }
 }

@@ -1,6 +1,9 @@
 //! The counts of one event in a snapshot.
 
-use crate::{event::EventName, row::ErrorClass};
+use crate::{
+    event::EventName,
+    row::{ErrorClass, HandlerState, Progress},
+};
 use chrono::{DateTime, Utc};
 use std::{collections::BTreeMap, time::Duration};
 
@@ -41,6 +44,8 @@ pub struct EventSignals {
     /// Dead letters that are neither resolved nor replayed, by error class. Counting stops at
     /// [`MAX_COUNTED`](Self::MAX_COUNTED) for all events together.
     pub dead: BTreeMap<ErrorClass, u64>,
+    /// For each handler, how many of those dead letters it has finished.
+    pub(super) dead_but_done: BTreeMap<String, u64>,
     /// When the oldest dead letter died (database clock).
     pub dead_since: Option<DateTime<Utc>>,
     /// When the newest dead letter died (database clock).
@@ -79,6 +84,7 @@ impl EventSignals {
             is_complete: true,
             oldest: None,
             dead: BTreeMap::new(),
+            dead_but_done: BTreeMap::new(),
             dead_since: None,
             last_dead: None,
             failing: 0,
@@ -123,6 +129,15 @@ impl EventSignals {
         self.failing_since = earliest(self.failing_since, other.failing_since);
         self.last_dead = self.last_dead.max(other.last_dead);
         other.dead.iter().for_each(|(class, rows)| *self.dead.entry(*class).or_default() += rows);
+    }
+
+    /// Counts dead letters that have the same error class and the same states of their handlers. For stores.
+    #[doc(hidden)]
+    pub fn add_dead(&mut self, class: ErrorClass, progress: &Progress, rows: u64) {
+        *self.dead.entry(class).or_default() += rows;
+        for (handler, _) in progress.iter().filter(|(_, state)| **state == HandlerState::Done) {
+            *self.dead_but_done.entry(handler.clone()).or_default() += rows;
+        }
     }
 
     /// Number of dead letters of all error classes.

@@ -3,7 +3,10 @@
 use super::{EventSignals, OperateError};
 use crate::{
     event::EventName,
-    store::{Control, OutboxStore, RegistryUpdate, StoreError, delivery::split_queue_name, suggestion},
+    store::{
+        Control, OutboxStore, RegisteredHandler, RegistryUpdate, StoreError, delivery::split_queue_name,
+        suggestion,
+    },
 };
 use chrono::{DateTime, Utc};
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,6 +33,8 @@ pub struct HandlerSignals {
     pub retired_by: Option<String>,
     /// The names of the events that the handler subscribes to.
     pub events: BTreeSet<String>,
+    /// The versions of those events that the handler handles, for [`ListFilter::handler_events`](super::ListFilter::handler_events).
+    pub versions: Vec<EventName>,
     /// The counts of outbox rows for each subscribed event. All handlers of an event share its rows, so this handler
     /// may have handled some already.
     pub shared: Vec<EventSignals>,
@@ -63,11 +68,10 @@ impl HandlerSignals {
         self.deliveries.iter().map(|event| event.unfinished() + event.dead_letters()).sum()
     }
 
-    /// Counts the dead letters in the handler's own queue. Unless `is_independent` is set, also counts the outbox's
-    /// dead letters of the events that the handler subscribes to.
+    /// Counts the dead letters in the handler's own queue, and the dead letters of its events that it hasn't finished.
     pub fn dead_letters(&self) -> u64 {
-        let shared = if self.is_independent { &[] } else { self.shared.as_slice() };
-        shared.iter().chain(&self.deliveries).map(EventSignals::dead_letters).sum()
+        let done: u64 = self.shared.iter().filter_map(|event| event.dead_but_done.get(&self.id)).sum();
+        self.all().map(EventSignals::dead_letters).sum::<u64>().saturating_sub(done)
     }
 
     /// Returns when the handler's oldest ready row became due. [`Signals::age`](super::Signals::age) turns this time
@@ -121,7 +125,7 @@ impl HandlerSignals {
         };
         handlers
             .into_iter()
-            .map(|(id, signals)| Self { id: id.to_owned(), ..signals })
+            .map(|(id, signals)| Self { id: id.to_owned(), versions: control.events_of(id), ..signals })
             .filter(exists)
             .collect()
     }
@@ -143,6 +147,16 @@ impl Control {
             return Ok(self.registry.stored_id(id));
         }
         Err(OperateError::Handler { id: id.to_owned(), nearest: suggestion(id, known).map(str::to_owned) })
+    }
+
+    /// Returns the event versions whose rows in the outbox are meant for the handler that is stored as `id`.
+    pub fn events_of(&self, id: &str) -> Vec<EventName> {
+        let registered = self.registry.handlers.values().flat_map(RegisteredHandler::reads);
+        let announced = self.relays.iter().flat_map(|relay| relay.handlers.keys().cloned());
+        let known: BTreeSet<_> = registered.chain(announced).collect();
+        let is_owed =
+            |event: &EventName| self.registered(id).any(|own| own.is_owed(&event.name, event.version));
+        known.into_iter().filter(is_owed).collect()
     }
 
     /// Checks that a handler's subscription to `event`, or to all events, can be ended: no running relay may still have

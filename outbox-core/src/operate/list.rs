@@ -2,7 +2,7 @@
 
 use crate::{
     event::{EventName, MessageId},
-    row::{ErrorClass, RowId, Status, UnreadableRow},
+    row::{ErrorClass, Progress, RowId, Status, UnreadableRow},
     store::HeaderFilter,
 };
 use chrono::{DateTime, Utc};
@@ -61,6 +61,12 @@ pub struct ListFilter {
     pub dead_since: Option<DateTime<Utc>>,
     /// Only the rows in one handler's own queue. The value is the handler's id in the database.
     pub handler: Option<String>,
+    /// With [`handler`](Self::handler): also the unfinished rows and dead letters of these events in the outbox, unless
+    /// that handler has finished them. Other handlers share those rows. [`Control::events_of`](crate::spi::Control::events_of)
+    /// returns the events of a handler.
+    pub handler_events: Vec<EventName>,
+    /// Only rows whose last error contains this text. It is case-sensitive, and has no wildcards.
+    pub error: Option<String>,
     /// Whether to list only rows of the outbox table, and exclude their per-handler copies (deliveries).
     pub without_deliveries: bool,
     /// Only the events of a handler or of one of its tenants, from [`Signals::backlog_filter`](super::Signals::backlog_filter).
@@ -325,6 +331,11 @@ impl ListedRow {
     /// not accept the stored version.
     pub fn event_name(&self) -> String {
         format!("{}.v{}", self.event_type, self.event_version)
+    }
+
+    /// Parses [`handler_progress`](Self::handler_progress). The result is empty if this version can't read it.
+    pub fn progress(&self) -> Progress {
+        self.handler_progress.as_deref().and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default()
     }
 
     /// Parses the status. Returns `None` for a status that only a newer version defines.

@@ -11,6 +11,7 @@ mod error;
 mod event_signals;
 mod failures;
 mod handlers;
+mod history;
 mod left_out;
 mod list;
 mod outage;
@@ -19,6 +20,7 @@ mod parse;
 mod publish_again;
 mod replay_plan;
 mod signals;
+mod undeclared;
 
 pub use crate::{
     row::{HandlerState, Lease, OperatorAction, Progress, UnreadableRow},
@@ -41,6 +43,7 @@ pub use failures::HandlerFailures;
 pub use handlers::HandlerSignals;
 #[doc(hidden)]
 pub use handlers::update_fully;
+pub use history::{HandlerHistory, HandlerOutcome};
 pub use left_out::LeftOut;
 pub use list::{
     ListFilter, ListPage, ListRequest, ListedAttempt, ListedRow, RowContents, RowDetails, StateFilter,
@@ -54,6 +57,7 @@ pub use parse::{SPAN_HINT, TIME_HINT, parse_event, parse_span, parse_time, store
 pub use publish_again::PublishAgain;
 pub use replay_plan::{ReplayPlan, ReplayReport};
 pub use signals::{BlockedSignals, Signals, Throughput};
+pub(crate) use undeclared::{UndeclaredOccurrence, stored_cursors, undeclared_occurrences};
 
 use crate::store::{OutboxStore, StoreError, StoreErrorKind};
 use crate::{event::MessageId, row::RowId};

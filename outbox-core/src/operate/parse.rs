@@ -93,7 +93,7 @@ pub fn parse_event(text: &str) -> (String, Option<u16>) {
 
 impl ListFilter {
     /// Sets a condition that an operator has written. Its name is that of the command line's flag: `event`, `handler`, `class`,
-    /// `key`, `aggregate`, `message`, `correlation`, `header`, `claimed-by`, `older-than` or `newer-than`. `failing-for` has no flag.
+    /// `error`, `key`, `aggregate`, `message`, `correlation`, `header`, `claimed-by`, `older-than`, `newer-than` or `failing-for`.
     ///
     /// ```
     /// # use outbox_core as outbox_seaorm;
@@ -120,6 +120,10 @@ impl ListFilter {
             }
             "class" => self.class = Some(stored_word(value).parse().map_err(|_| "must be an error class")?),
             "handler" => self.handler = text,
+            "error" if value.trim().is_empty() => {
+                return Err("must not be empty, which would match every error");
+            }
+            "error" => self.error = text,
             "key" => self.ordering_key = text,
             "aggregate" => {
                 let (kind, id) = value.split_once('/').map_or((value, None), |(kind, id)| (kind, Some(id)));

@@ -63,6 +63,11 @@ impl Envelope {
     /// The header with the [number](crate::MessageContext::event_number) of an event among those of its aggregate.
     pub const NUMBER_HEADER: &str = "outbox-event-number";
 
+    /// The header with the time at which a scheduled event was due, in milliseconds since 1970. Retries and copies of the
+    /// event have other due times. If the event was moved, only its first attempt and its deliveries have the new time,
+    /// because a relay may not change stored headers.
+    pub const DUE_HEADER: &str = "outbox-due";
+
     /// Wraps an event. Its id, time and payload are fixed now.
     ///
     /// # Errors
@@ -86,7 +91,15 @@ impl Envelope {
         let due = raisable.due();
         let payload = encode(event, stamp.message_id)?;
         let envelope = Self::stamped(stamp, EventInfo::of::<E::Event>(), payload, event.ordering_key());
-        Ok(Self { due, ..envelope })
+        let mut envelope = Self { due, ..envelope };
+        if let Some(due) = due.filter(|_| !envelope.is_due_when_stored()) {
+            let time = match due.storable() {
+                DueTime::At(time) => time,
+                DueTime::After(delay) => envelope.occurred_at + delay,
+            };
+            envelope.headers.insert(Self::DUE_HEADER.to_owned(), time.timestamp_millis().to_string());
+        }
+        Ok(envelope)
     }
 
     fn stamped(stamp: Stamp, info: EventInfo, payload: String, ordering_key: Option<String>) -> Self {

@@ -128,6 +128,7 @@ fn finish(shared: &RelayShared, handler: usize, ticket: &Ticket, outcomes: Outco
     for (owned, result) in outcomes {
         observe(shared, &entry.id, owned, took, &result);
         report(shared, handler, ticket, owned, result);
+        owned.row.results().record_if_unavailable();
     }
 }
 

@@ -74,10 +74,9 @@ use std::{
     fmt,
     future::{Future, pending},
     sync::Arc,
-    time::Duration,
 };
 use tokio::{sync::watch, time::timeout};
-use upkeep::{CHECK_SETUP, Upkeep, store_occurrences};
+use upkeep::{CHECK_SETUP, Schedules, Upkeep};
 
 /// Delivers rows of the outbox to their handlers.
 ///
@@ -336,7 +335,7 @@ impl Relay<DynStore> {
         };
         tokio::select! {
             biased;
-            () = upkeep.run(stopped) => {}
+            () = Box::pin(upkeep.run(stopped)) => {}
             () = work => {}
         }
         Ok(())
@@ -345,7 +344,7 @@ impl Relay<DynStore> {
     async fn make_pass(&self, now: Option<DateTime<Utc>>) -> Result<PassReport, RelayError> {
         let (peers, control) = self.start(now).await?;
         peers.register_for_pass(control).await?;
-        let (_, occurrences) = store_occurrences(&peers, Duration::ZERO).await;
+        let (_, occurrences) = Box::pin(Schedules::new(None).store_occurrences(&peers)).await;
         let mut pump = Pump::new(&peers, RecoverySchedule::new(self.config.lease));
         let upkeep = Upkeep::new(&peers);
         let (_stop, stopped) = watch::channel(false);

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     handler::{ActiveLease, Deadline, Dispatch, MessageContext},
     router::Entry,
-    row::{ClaimedRow, Failure, HandlerReport, LeaseToken, Transition, decide},
+    row::{ClaimedRow, ErrorClass, FailedAttempt, Failure, HandlerReport, LeaseToken, Transition, decide},
     tuning::MAX_FIRST_TRY_TIME,
 };
 use std::{
@@ -71,6 +71,8 @@ pub(super) struct Results {
     pub(super) is_calling: bool,
     /// The handlers for which the row is postponed, because they are paused or unavailable.
     pub(super) awaited: Vec<WaitTarget>,
+    /// The calls that failed with the class `unavailable`. They use no attempt, but belong in the row's history.
+    pub(super) unavailable: Vec<FailedAttempt>,
     /// Permission for a batch handler's transaction to also mark the row as dispatched, if the relay has granted it.
     pub(super) dispatch: Option<Dispatch>,
 }
@@ -97,7 +99,32 @@ impl Row {
     /// Takes the results of the handlers, and decides the next state of the row.
     pub(super) fn decide(&self, shared: &RelayShared) -> Transition {
         let reports = std::mem::take(&mut self.results().reports);
-        next_state(shared, &self.task.claimed, &reports)
+        let mut transition = next_state(shared, &self.task.claimed, &reports);
+        if let Transition::Retry { outcome, .. }
+        | Transition::Wait { outcome, .. }
+        | Transition::Dead(outcome) = &mut transition
+        {
+            outcome.failed.append(&mut self.results().unavailable);
+        }
+        transition
+    }
+}
+
+impl Results {
+    /// Adds the last report to the history if it is an `unavailable` failure. Call it only after a call of the handler,
+    /// because a row that an open circuit rejects gets the same class.
+    pub(super) fn record_if_unavailable(&mut self) {
+        if let Some(HandlerReport { handler, result: Err(Failure { class, error, .. }) }) =
+            self.reports.last()
+            && *class == ErrorClass::Unavailable
+            && !error.starts_with("not called: ")
+        {
+            self.unavailable.push(FailedAttempt {
+                handler: handler.clone(),
+                class: *class,
+                error: error.clone(),
+            });
+        }
     }
 }
 

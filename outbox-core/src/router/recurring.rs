@@ -6,33 +6,60 @@ use crate::{
     raise::Envelope,
 };
 use chrono::{DateTime, Utc};
-use std::fmt;
+use std::{fmt, sync::Arc, time::Duration};
 
 /// The header that carries the schedule's name in each occurrence of a recurring event.
 pub(crate) const SCHEDULE_HEADER: &str = "outbox-schedule";
 
-type NextAfter = dyn Fn(DateTime<Utc>) -> Option<DateTime<Utc>> + Send + Sync;
 type Build = dyn Fn(MessageId, DateTime<Utc>) -> Result<Envelope, EventError> + Send + Sync;
 
-/// A recurring event. Only its constructor needs the feature `cron`.
+/// The times of a schedule. Only the implementation needs the feature `cron`.
+pub(crate) trait Timetable: Send + Sync {
+    /// Returns the first occurrence after a time.
+    fn next_after(&self, time: DateTime<Utc>) -> Option<DateTime<Utc>>;
+
+    /// Returns the last occurrence at or before a time.
+    fn last_until(&self, time: DateTime<Utc>) -> Option<DateTime<Utc>>;
+
+    /// Returns the expression and the zone.
+    fn declaration(&self) -> String;
+
+    /// Whether the zone has ever changed its offset, unlike UTC.
+    fn has_rules(&self) -> bool;
+
+    /// Logs the schedule in words with its next time, and warns if other schedulers would read it differently.
+    fn log(&self, schedule: &str, now: DateTime<Utc>);
+}
+
+/// A recurring event.
 pub(crate) struct Recurring {
     pub(crate) name: String,
-    /// Returns the first occurrence after a time.
-    pub(crate) next_after: Box<NextAfter>,
+    pub(crate) timetable: Arc<dyn Timetable>,
+    pub(crate) give_up_after: Option<Duration>,
+    /// Whether an occurrence is stored while the one before it is unfinished.
+    pub(crate) may_overlap: bool,
     pub(super) build: Box<Build>,
 }
 
+/// The message id of a schedule's occurrence. Later builds find stored occurrences by this id, so its derivation must
+/// never change.
+pub(crate) fn occurrence_id(schedule: &str, at: DateTime<Utc>) -> MessageId {
+    MessageId::from_name(&format!("{SCHEDULE_HEADER} {schedule} {}", at.timestamp()))
+}
+
 impl Recurring {
-    /// The message id of the recurring event's occurrence at `at`. Later builds find stored occurrences by this id, so
-    /// its derivation must never change.
     pub(crate) fn message_id(&self, at: DateTime<Utc>) -> MessageId {
-        MessageId::from_name(&format!("{SCHEDULE_HEADER} {} {}", self.name, at.timestamp()))
+        occurrence_id(&self.name, at)
     }
 
     /// Builds the event for the occurrence at `at` with the application's function. A panic becomes an error.
     pub(crate) fn occurrence(&self, at: DateTime<Utc>) -> Result<Envelope, String> {
         match catch_panic(|| (self.build)(self.message_id(at), at)) {
-            Ok(Ok(envelope)) => Ok(envelope.with_header(SCHEDULE_HEADER, &self.name)),
+            Ok(Ok(mut envelope)) => {
+                // It is built one period ahead, but it occurs when it is due.
+                envelope.occurred_at = at;
+                Ok(envelope.with_header(SCHEDULE_HEADER, &self.name))
+            }
             Ok(Err(error)) => Err(error.to_string()),
             Err(text) => Err(format!("its function has panicked: {}", text.unwrap_or_default())),
         }

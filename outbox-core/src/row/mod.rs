@@ -219,6 +219,15 @@ pub struct ClaimedRow {
     pub time_left: Option<Duration>,
 }
 
+impl ClaimedRow {
+    /// When the event first became due: when it was raised, or the time for which it was scheduled. Retries, replays and
+    /// brokers don't change it.
+    pub fn due_at(&self) -> DateTime<Utc> {
+        let scheduled = self.envelope.headers.get(Envelope::DUE_HEADER).and_then(|text| text.parse().ok());
+        scheduled.and_then(DateTime::from_timestamp_millis).unwrap_or(self.envelope.occurred_at)
+    }
+}
+
 /// A claimed row with a value that this version can't read. A newer version may have written it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnreadableRow {

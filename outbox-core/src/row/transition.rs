@@ -81,9 +81,11 @@ impl FailedAttempt {
         Self { handler: None, class: ErrorClass::LeaseExpired, error: LEASE_EXPIRED.to_owned() }
     }
 
-    /// A hash that is the same for equal failures, so that the history of a row has one entry for them.
+    /// A hash that is the same for equal failures, so that the history of a row has one entry for them. Failures
+    /// that use no attempt are equal whatever their texts, because their number has no limit.
     pub fn fingerprint(&self) -> i64 {
         let Self { handler, class, error } = self;
+        let error = if class.uses_no_attempt() { "" } else { error };
         let text = [handler.as_deref().unwrap_or_default(), class.as_str(), error].join("\0");
         xxh3_64(text.as_bytes()).cast_signed()
     }
@@ -95,7 +97,8 @@ impl FailedAttempt {
 pub enum Transition {
     /// All handlers have succeeded.
     Dispatched,
-    /// All handlers have succeeded, and the row is deleted because finished rows aren't retained.
+    /// All handlers have succeeded, and the row is deleted because finished rows aren't retained. A delivery (a
+    /// handler's copy of an event) that didn't succeed at its first attempt is kept instead, as dispatched and resolved.
     Deleted,
     /// The row is retried later.
     Retry {
@@ -194,7 +197,7 @@ impl AttemptOutcome {
     ///
     /// The last error is chosen by priority: a side effect that may have happened (so that bulk replays exclude the
     /// row), a rejection, a failure that requested a delay, then any other failure. Failures that don't count as an
-    /// attempt are omitted from the failure history, so their text names the handler.
+    /// attempt are omitted from `failed`, because most of them had no call. So their text names the handler.
     pub fn new(progress: Progress, mut failed: Vec<FailedAttempt>) -> Self {
         let rank = |failed: &&FailedAttempt| match failed.class {
             ErrorClass::Uncertain => 0,

@@ -128,6 +128,8 @@ pub struct Announcement<'a> {
     pub publications: &'a [&'a str],
     /// Event types whose dead letters don't block their ordering key.
     pub proceed: &'a [&'static str],
+    /// The names of the relay's recurring events.
+    pub schedules: &'a [&'a str],
     /// How long the relay counts as live after this heartbeat.
     pub lasts: Duration,
     /// Whether this heartbeat has content that is new to other relays. If so, the store changes [`Control::version`] in
@@ -176,6 +178,9 @@ pub struct Control {
     /// The names of live relays whose library version ignores [`Pause::Header`].
     #[doc(hidden)]
     pub ignore_headers: BTreeSet<String>,
+    /// The names of the recurring events of each live relay. Relays of 0.1.4 and earlier announce none, and have no entry.
+    #[doc(hidden)]
+    pub schedules: BTreeMap<String, BTreeSet<String>>,
     /// The placeholder handlers stored under [`FENCE`]. They keep relays of release 0.1.1 from claiming events while
     /// any handler has its own queue.
     pub fence: HandlerSets,

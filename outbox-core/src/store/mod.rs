@@ -33,6 +33,7 @@ pub use requests::{
     ClaimRequest, Claimed, Mark, MarkReport, Purge, PurgeReport, PurgeTarget, Renewal, RenewalReport,
     RetryFailing, RetryReport,
 };
+pub(crate) use schedules::Cursor;
 pub use schedules::{ScheduleAdvance, ScheduleCursors};
 
 use crate::{
@@ -310,7 +311,7 @@ pub trait OutboxStore: Send + Sync + 'static {
     }
 
     /// Moves the cursor of a schedule and stores its occurrence, in one transaction. Returns false and changes nothing if the cursor
-    /// isn't the expected one.
+    /// isn't the expected one, or if the occurrence that it [follows](ScheduleAdvance::follows) is unfinished.
     ///
     /// # Errors
     ///

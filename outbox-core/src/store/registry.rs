@@ -50,6 +50,10 @@ pub(crate) struct RegisteredHandler {
 pub(crate) struct Subscription {
     /// The handled versions, each with the last time at which a relay had the handler for that version.
     pub(crate) reads: BTreeMap<u16, DateTime<Utc>>,
+    /// For each handled version, a time from which the handler has been subscribed without a gap. Release 0.1.4 drops
+    /// it when it writes the registry, so the subscription can be older.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    since: BTreeMap<u16, DateTime<Utc>>,
     /// The event versions that a build with this handler ignores, or routes only to other handlers.
     pub(crate) declines: BTreeSet<u16>,
     pub(crate) retired: bool,
@@ -115,6 +119,12 @@ impl RegisteredHandler {
         self.events.get(&*event.name)?.reads.get(&event.version).copied()
     }
 
+    /// Returns a time since which the handler has been owed every event of this version.
+    pub(crate) fn subscribed_since(&self, event: &EventName) -> Option<DateTime<Utc>> {
+        let subscription = self.events.get(&*event.name).filter(|subscription| !subscription.retired)?;
+        subscription.since.get(&event.version).copied()
+    }
+
     /// Ends the handler's subscription to `event`, or all its subscriptions if `event` is `None`.
     pub(crate) fn retire(&mut self, event: Option<&str>, by: &str) {
         for (name, subscription) in &mut self.events {
@@ -177,7 +187,10 @@ impl Registry {
             for (version, readers) in build.iter().filter(|(other, _)| other.name == event.name) {
                 if !readers.contains(id) {
                     subscription.declines.insert(version.version);
-                } else if evidence == Evidence::Running {
+                    continue;
+                }
+                subscription.since.entry(version.version).or_insert(at);
+                if evidence == Evidence::Running {
                     subscription.reads.insert(version.version, at);
                 } else {
                     subscription.reads.entry(version.version).or_insert(at);
@@ -210,9 +223,10 @@ impl Registry {
             let mut registry = registry.clone();
             for handler in registry.handlers.values_mut() {
                 handler.needed_at = None;
-                let times =
-                    handler.events.values_mut().flat_map(|subscription| subscription.reads.values_mut());
-                times.for_each(|time| *time = DateTime::UNIX_EPOCH);
+                for subscription in handler.events.values_mut() {
+                    subscription.since.clear();
+                    subscription.reads.values_mut().for_each(|time| *time = DateTime::UNIX_EPOCH);
+                }
             }
             registry
         };

@@ -3,10 +3,27 @@
 
 use super::{StoreError, StoreErrorKind};
 use crate::{event::MessageId, raise::Envelope, row::OutboxRow};
+use chrono::{DateTime, Utc};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The cursor of each schedule, by name. A cursor is JSON that only the relay interprets.
 pub type ScheduleCursors = BTreeMap<String, String>;
+
+/// The stored state of a schedule.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Cursor {
+    /// The time of the last stored occurrence.
+    pub(crate) due: DateTime<Utc>,
+    /// The time up to which all occurrences were stored or skipped. They aren't stored again, even if the clock is set
+    /// back.
+    pub(crate) after: DateTime<Utc>,
+    /// The relay that stored the occurrence.
+    pub(crate) relay: String,
+    /// The expression and the zone that this relay had. Release 0.1.4 doesn't store them.
+    #[serde(default)]
+    pub(crate) declaration: Option<String>,
+}
 
 /// A request to advance the cursor of a recurring event and store its next occurrence.
 #[derive(Clone, Copy, Debug)]
@@ -19,6 +36,9 @@ pub struct ScheduleAdvance<'a> {
     pub to: &'a str,
     /// The id of an outdated occurrence of the recurring event. It is deleted if it is pending and was never claimed.
     pub replaces: Option<MessageId>,
+    /// The id of the previous occurrence, if it must have finished. While it has an unfinished row in the outbox or in the
+    /// deliveries, the store changes nothing.
+    pub follows: Option<MessageId>,
     /// The next occurrence of the recurring event. It has no ordering key, and isn't stored if its id already exists.
     pub event: &'a Envelope,
 }

@@ -1,6 +1,9 @@
 //! The changes that saves and relays make to a row.
 
-use super::{HistoryEntry, after};
+use super::{
+    HistoryEntry, after,
+    states::{add_due_header, has_history},
+};
 use crate::{
     raise::{DueTime, Envelope},
     row::{
@@ -35,10 +38,11 @@ pub fn new_delivery(
     operated: Option<OperatorAction>,
     now: DateTime<Utc>,
 ) -> OutboxRow {
-    let mut envelope = row.envelope.clone();
+    let mut row = row.clone();
+    add_due_header(&mut row);
+    let OutboxRow { mut envelope, claims, created_at, give_up_at, .. } = row;
     envelope.event_type = queue_name(handler, &envelope.event_type).into();
     envelope.ordering_key = envelope.ordering_key.map(|key| queue_key(handler, &key));
-    let OutboxRow { claims, created_at, give_up_at, .. } = *row;
     OutboxRow { claims, created_at, give_up_at, operated, ..OutboxRow::pending(NO_ID, envelope, now) }
 }
 
@@ -128,6 +132,10 @@ pub fn apply(row: &mut OutboxRow, transition: &Transition, now: DateTime<Utc>) -
     let failed = match transition.of_row() {
         Transition::HandOver { .. } | Transition::Uncertain { .. } => &[][..],
         Transition::Dispatched | Transition::Deleted => {
+            if *transition.of_row() == Transition::Deleted && has_history(row) {
+                // Release 0.1.4 takes every stored delivery that isn't resolved for an open one.
+                row.resolved_at = Some(now);
+            }
             finish(row, Status::Dispatched, now);
             row.last_error = None;
             row.failing_since = None;

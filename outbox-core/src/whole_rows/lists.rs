@@ -3,7 +3,7 @@
 use super::{before, is_expired, is_unresolved};
 use crate::{
     operate::{ListFilter, ListedRow, RowContents, StateFilter, WaitsFor},
-    row::{OutboxRow, Status},
+    row::{HandlerState, OutboxRow, Status},
     store::delivery::{event_type_of, key_of, split_queue_name},
 };
 use chrono::{DateTime, Utc};
@@ -17,7 +17,9 @@ pub fn fits(row: &OutboxRow, is_replayed: bool, filter: &ListFilter, now: DateTi
         StateFilter::Status(status) => row.status == status,
         StateFilter::Unresolved => is_unresolved,
         StateFilter::Replayable => is_unresolved && !is_replayed,
-        StateFilter::Skipped => row.resolved_at.is_some() && row.operated.is_some(),
+        StateFilter::Skipped => {
+            row.status == Status::Dead && row.resolved_at.is_some() && row.operated.is_some()
+        }
         StateFilter::Expired => is_expired(row, now),
         StateFilter::Backlog => {
             let is_scheduled = row.lease.is_none() && row.available_at > now && row.last_error.is_none();
@@ -36,7 +38,14 @@ pub fn fits(row: &OutboxRow, is_replayed: bool, filter: &ListFilter, now: DateTi
     let handler = split_queue_name(&envelope.event_type).map(|(handler, _)| handler);
     let key = envelope.ordering_key.as_deref().map(|key| if handler.is_some() { key_of(key) } else { key });
     has_state
-        && is(filter.handler.as_deref(), handler)
+        && filter.handler.as_ref().is_none_or(|wanted| match handler {
+            Some(own) => own == wanted,
+            None => filter.handler_events.contains(&envelope.event_name()) && is_left_for(row, wanted),
+        })
+        && filter
+            .error
+            .as_ref()
+            .is_none_or(|text| row.last_error.as_ref().is_some_and(|(_, error)| error.contains(text)))
         && filter.waits_for.as_ref().is_none_or(|wanted| waits_for(row, handler, wanted))
         && filter
             .failing_for
@@ -100,6 +109,11 @@ pub fn listed(row: &OutboxRow, copies: &[&OutboxRow], contents: bool) -> ListedR
         ..ListedRow::pending(row.id, envelope.message_id, event, row.created_at)
     }
     .with_deprecated_fields()
+}
+
+/// Whether a row of the outbox is unfinished or a dead letter, and doesn't list the handler as done.
+fn is_left_for(row: &OutboxRow, handler: &str) -> bool {
+    row.status != Status::Dispatched && row.progress.get(handler) != Some(&HandlerState::Done)
 }
 
 /// Whether a row matches a [`WaitsFor`] filter. `handler` is set if the row is a copy of an event for that handler.

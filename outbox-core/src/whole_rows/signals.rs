@@ -48,7 +48,7 @@ pub fn blocked_key(row: &OutboxRow, copies: &[&OutboxRow], cause: BlockCause, fo
 /// Adds an unresolved dead letter to the statistics of its event.
 pub fn count_dead(event: &mut EventSignals, row: &OutboxRow) {
     let class = row.last_error.as_ref().map(|(class, _)| *class);
-    *event.dead.entry(class.unwrap_or(ErrorClass::Unreadable)).or_default() += 1;
+    event.add_dead(class.unwrap_or(ErrorClass::Unreadable), &row.progress, 1);
     event.dead_since = event.dead_since.into_iter().chain(row.finished_at).min();
     event.last_dead = event.last_dead.max(row.finished_at);
 }
@@ -88,7 +88,8 @@ pub fn recent_failures<'a>(
     now: DateTime<Utc>,
 ) -> Vec<HandlerFailures> {
     let failure = |entry: &HistoryEntry| {
-        let row = row(entry.id).filter(|row| row.finished_at.is_none())?;
+        let row =
+            row(entry.id).filter(|row| row.finished_at.is_none() && !entry.failed.class.uses_no_attempt())?;
         let [since, last] = entry.failed_at;
         let failures = HandlerFailures {
             handler: entry.failed.handler.clone()?,

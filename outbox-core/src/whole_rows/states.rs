@@ -1,10 +1,12 @@
 //! Predicates and views that are derived from the columns of a row.
 
 use crate::{
-    row::{ClaimedRow, OutboxRow, RowId, Status},
+    raise::Envelope,
+    row::{ClaimedRow, OutboxRow, RowId, Status, Transition},
     store::{
         Behind, ClaimRequest, JUST_CLAIMED, LockedRow,
         catch_up::{Past, PastRow},
+        delivery::split_queue_name,
     },
 };
 use chrono::{DateTime, TimeDelta, Utc};
@@ -44,6 +46,37 @@ pub fn is_replayed(dead: &OutboxRow, copies: &[&OutboxRow]) -> bool {
     copies.iter().any(|row| row.replay > dead.replay && is_open(row))
 }
 
+fn is_delivery(row: &OutboxRow) -> bool {
+    split_queue_name(&row.envelope.event_type).is_some()
+}
+
+/// Whether a row is a delivery (a handler's copy of an event) that has failed, waited or been replayed. Such a row is
+/// kept after its success, which it records.
+pub(super) fn has_history(row: &OutboxRow) -> bool {
+    is_delivery(row) && (row.last_error.is_some() || row.replay > 0 || row.attempts > 1)
+}
+
+/// Whether a state change deletes a claimed row. Call it before [`apply`](super::apply).
+pub fn is_deleted_by(row: &OutboxRow, transition: &Transition) -> bool {
+    *transition.of_row() == Transition::Deleted && !has_history(row)
+}
+
+/// Whether a stored delivery only records a late success, so that a new delivery of its event replaces it.
+pub fn is_replaceable(delivery: &OutboxRow) -> bool {
+    delivery.status == Status::Dispatched && delivery.replay == 0
+}
+
+/// Sets the [due time](Envelope::DUE_HEADER) of a scheduled event that hasn't been tried yet. It may have been moved
+/// since it was stored.
+pub(super) fn add_due_header(row: &mut OutboxRow) {
+    let is_scheduled =
+        !is_delivery(row) && row.envelope.ordering_key.is_none() && row.available_at > row.created_at;
+    if is_scheduled && row.finished_at.is_none() && row.last_error.is_none() {
+        let due = row.available_at.timestamp_millis().to_string();
+        row.envelope.headers.insert(Envelope::DUE_HEADER.to_owned(), due);
+    }
+}
+
 /// How long ago a row was stored; see [`age_of`](crate::OutboxStore::age_of).
 pub fn age(row: &OutboxRow, is_delivery: bool, now: DateTime<Utc>) -> Duration {
     let is_caught_up = is_delivery && row.replay == 0 && row.operated.is_some();
@@ -52,7 +85,8 @@ pub fn age(row: &OutboxRow, is_delivery: bool, now: DateTime<Utc>) -> Duration {
 }
 
 /// Converts a stored row to the form that a claim returns to the relay.
-pub fn claimed(row: OutboxRow, now: DateTime<Utc>) -> ClaimedRow {
+pub fn claimed(mut row: OutboxRow, now: DateTime<Utc>) -> ClaimedRow {
+    add_due_header(&mut row);
     let OutboxRow { id, envelope, attempts, claims, crashes, progress, replay, give_up_at, .. } = row;
     let time_left = give_up_at.map(|at| (at - now).to_std().unwrap_or_default());
     ClaimedRow { id, envelope, attempts, claims, crashes, progress, replay, time_left }

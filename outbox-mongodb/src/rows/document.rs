@@ -108,7 +108,11 @@ impl Stored {
         let new = state(after);
         let gone = old.keys().filter(|field| !new.contains_key(field));
         let mut unset: Document = gone.map(|field| (field.clone(), true.into())).collect();
-        let set: Document = new.into_iter().filter(|(field, value)| old.get(field) != Some(value)).collect();
+        let mut set: Document =
+            new.into_iter().filter(|(field, value)| old.get(field) != Some(value)).collect();
+        if after.envelope.headers != self.row.envelope.headers {
+            set.insert("headers", headers(&after.envelope));
+        }
         if set.contains_key("turn_at") || set.contains_key("finished_at") {
             unset.insert("behind", true);
         }
@@ -138,11 +142,15 @@ fn envelope(reader: &Reader<'_>) -> Envelope {
     envelope
 }
 
+fn headers(envelope: &Envelope) -> Vec<Document> {
+    envelope.headers.iter().map(|(name, value)| doc! { "name": name, "value": value }).collect()
+}
+
 /// Builds the document of a new row.
 pub(super) fn document(id: RowId, row: OutboxRow) -> Document {
     let state = state(&row);
     let envelope = row.envelope;
-    let headers = envelope.headers.into_iter().map(|(name, value)| doc! { "name": name, "value": value });
+    let headers = headers(&envelope);
     let mut document = without_empty(doc! {
         "_id": id.0,
         "event_type": &*envelope.event_type,
@@ -158,7 +166,7 @@ pub(super) fn document(id: RowId, row: OutboxRow) -> Document {
         "created_at": date(row.created_at),
         "give_up_at": row.give_up_at.map(date),
         "replay": i64::from(row.replay),
-        "headers": headers.collect::<Vec<_>>(),
+        "headers": headers,
         "bytes": i64::try_from(envelope.payload.len()).unwrap_or(i64::MAX),
         "payload": envelope.payload,
     });

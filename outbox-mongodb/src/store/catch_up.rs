@@ -5,13 +5,13 @@
 
 use super::{
     control::{self, CATCH_UP, to_json},
-    deliveries,
+    deliveries, history,
     holds::Hold,
     purge, turns,
 };
 use crate::{
     db::{Db, MAX_TRANSACTION_BYTES, Name, Result, Time, Update, back_off_after_conflict, is_cache_full},
-    rows::{Fields, Stored, by_ids, copies_of, date, first_rows, ids, lock, of_messages, read, unresolved},
+    rows::{Fields, Stored, by_ids, copies_of, date, first_rows, lock, of_messages, read, unresolved},
     setup::index,
 };
 use mongodb::bson::doc;
@@ -120,8 +120,8 @@ async fn apply_step(tx: Db, mut step: Step, hold: &Hold, now: Time) -> Result<St
     let delivery = |id| copies.get(&id).and_then(|copies| copies.last()).map(|copy| past(&copy.row));
     let chosen = step.choose(&rows, &busy, &mixed, purge::deleted_until(&tx).await?, delivery);
     if !step.dry_run {
-        let replaced = chosen.iter().filter_map(|id| copies.get(id)).flatten().map(Stored::id);
-        tx.delete(Name::Rows(Table::Deliveries), ids(replaced), doc! {}).await?;
+        let replaced = chosen.iter().filter_map(|id| copies.get(id)).flatten();
+        history::delete_with_rows(&tx, Table::Deliveries, replaced.collect::<Vec<_>>()).await?;
         add(&tx, &step, chosen, now).await?;
     }
     step.advance(&rows);

@@ -87,13 +87,17 @@ fn add(control: &mut Control, entry: &Reader<'_>) -> Result<()> {
             control.queues = from_json(entry, "queues")?;
             control.programs.insert(FENCE.to_owned(), from_json(entry, "fence")?);
         }
-        Some((RELAY, name)) if entry.time("until") > Some(control.at) => control.relays.push(LiveRelay {
-            name: name.to_owned(),
-            program: entry.text("program").unwrap_or_default(),
-            handlers: from_json(entry, "handlers")?,
-            publications: from_json(entry, "publications")?,
-            proceed: from_json(entry, "proceed")?,
-        }),
+        Some((RELAY, name)) if entry.time("until") > Some(control.at) => {
+            let schedules: Option<_> = from_json(entry, "schedules")?;
+            control.schedules.extend(schedules.map(|schedules| (name.to_owned(), schedules)));
+            control.relays.push(LiveRelay {
+                name: name.to_owned(),
+                program: entry.text("program").unwrap_or_default(),
+                handlers: from_json(entry, "handlers")?,
+                publications: from_json(entry, "publications")?,
+                proceed: from_json(entry, "proceed")?,
+            });
+        }
         Some((PROGRAM, name)) => {
             control.programs.insert(name.to_owned(), from_json(entry, "handlers")?);
         }
@@ -130,12 +134,13 @@ pub(super) async fn queues(db: &Db) -> Result<BTreeSet<String>> {
 }
 
 pub(super) async fn announce(db: &Db, announcement: &Announcement<'_>) -> Result<()> {
-    let Announcement { relay, program, handlers, publications, proceed, lasts, is_new, now } = *announcement;
+    let Announcement { relay, program, handlers, publications, proceed, schedules, lasts, is_new, now } =
+        *announcement;
     let now = db.clock(now).await?;
     let own = || {
         let fields = doc! {
             "program": program, "handlers": to_json(handlers), "publications": to_json(&publications),
-            "proceed": to_json(&proceed), "until": date(after(now, lasts)),
+            "proceed": to_json(&proceed), "schedules": to_json(&schedules), "until": date(after(now, lasts)),
         };
         Update::upsert(id(RELAY, relay), doc! { "$set": fields })
     };

@@ -1,6 +1,6 @@
 //! Adds deliveries, and finds the keys that have open ones.
 
-use super::effects;
+use super::{effects, history};
 use crate::{
     db::{Db, Name, Result, Time},
     rows::{Fields, Stored, first_rows, insert, lock, of_messages, read, unresolved},
@@ -11,7 +11,7 @@ use outbox_core::{
     spi::{
         HandlerState,
         delivery::{Table, split_queue_name},
-        whole_rows::set_uncertain,
+        whole_rows::{is_replaceable, set_uncertain},
     },
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,6 +47,15 @@ pub(super) async fn add(tx: &Db, mut new: Vec<OutboxRow>, now: Time) -> Result<(
     };
     let (same, older): (Vec<_>, Vec<_>) = stored.into_iter().partition(is_same);
     reassign_message_ids(tx, older, now).await?;
+    let is_replaced = |stored: &Stored| {
+        let old = &stored.row.envelope;
+        is_replaceable(&stored.row)
+            && new.iter().any(|row| {
+                (row.envelope.message_id, &row.envelope.event_type) == (old.message_id, &old.event_type)
+            })
+    };
+    let (replaced, same): (Vec<_>, Vec<_>) = same.into_iter().partition(is_replaced);
+    history::delete_with_rows(tx, Table::Deliveries, &replaced).await?;
     let mut updates = Vec::new();
     for stored in &same {
         let is_copy = |row: &mut OutboxRow| {

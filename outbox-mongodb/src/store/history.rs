@@ -2,7 +2,8 @@
 
 use crate::{
     db::{Db, Name, Query, Result, Update},
-    rows::{Reader, binary, date},
+    rows::{Reader, Stored, binary, date, ids},
+    setup::index,
 };
 use mongodb::bson::{Document, doc};
 use outbox_core::{
@@ -25,6 +26,21 @@ pub(super) async fn record(tx: &Db, table: Table, entries: Vec<HistoryEntry>) ->
         Update::upsert(id, doc! { "$setOnInsert": first, "$set": last, "$inc": { "times": 1 } })
     };
     tx.update(Name::Attempts(table), entries.into_iter().map(update).collect()).await.map(drop)
+}
+
+/// Deletes rows with their failures, which `erase` couldn't find afterwards. Returns the number of deleted rows.
+pub(super) async fn delete_with_rows<'a>(
+    tx: &Db,
+    table: Table,
+    rows: impl IntoIterator<Item = &'a Stored>,
+) -> Result<u64> {
+    let rows = ids(rows.into_iter().map(Stored::id));
+    if rows.is_empty() {
+        return Ok(0);
+    }
+    let failures = tx.query(Name::Attempts(table), doc! { "row": { "$in": &rows } }).index(index::ROW);
+    tx.delete(Name::Attempts(table), failures.ids().await?, doc! {}).await?;
+    tx.delete(Name::Rows(table), rows, doc! {}).await
 }
 
 pub(super) async fn read(query: Query<'_>) -> Result<Vec<HistoryEntry>> {

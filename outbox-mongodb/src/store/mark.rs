@@ -12,7 +12,10 @@ use outbox_core::{
     spi::{
         LeaseToken, Mark, MarkReport, MarksHeldUp, Transition,
         delivery::{MarkedRow, Table, writable_marks},
-        whole_rows::{HistoryEntry, apply, new_delivery, owed_deliveries, resolve_if_earlier, set_uncertain},
+        whole_rows::{
+            HistoryEntry, apply, is_deleted_by, new_delivery, owed_deliveries, resolve_if_earlier,
+            set_uncertain,
+        },
     },
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,6 +66,12 @@ async fn write_successes(db: &Db, table: Table, marks: &[Mark], now: Time) -> Re
             let rows = ids(marks.iter().map(|mark| mark.id));
             let mut filter = doc! { "lease.token": binary(token.0) };
             written += if deletes {
+                if table == Table::Deliveries {
+                    // A delivery with a history is kept, so its mark takes the other path.
+                    filter.extend(
+                        doc! { "error": { "$exists": false }, "replay": 0, "attempts": { "$lte": 1 } },
+                    );
+                }
                 tx.delete(Name::Rows(table), rows, filter).await?
             } else {
                 filter.insert("_id", doc! { "$in": rows });
@@ -231,9 +240,10 @@ impl Changes {
         }
         let mut row = stored.row.clone();
         self.history.extend(apply(&mut row, transition, now));
-        match transition.of_row() {
-            Transition::Deleted => self.deleted.push(row.id),
-            _ => self.updates.extend(stored.changed_to(&row)),
+        if is_deleted_by(&stored.row, transition) {
+            self.deleted.push(row.id);
+        } else {
+            self.updates.extend(stored.changed_to(&row));
         }
         if *is_replay && matches!(transition.of_row(), Transition::Dispatched | Transition::Deleted) {
             self.replays.push(row);

@@ -3,12 +3,13 @@
 use super::{
     control::{self, to_json},
     deliveries::exclude_hand_overs,
+    history,
     leases::lock_expired,
     turns,
 };
 use crate::{
     db::{Db, Name, Result, Time, Update},
-    rows::{Fields, Stored, date, ids, live_queues, queued_event, read, unresolved},
+    rows::{Fields, Stored, date, live_queues, queued_event, read, unresolved},
     setup::{REGISTRY_ID, index},
 };
 use mongodb::bson::{Document, doc};
@@ -76,7 +77,7 @@ async fn delete(tx: &Db, ended: &[Ended], now: Time) -> Result<u64> {
     rows.truncate(limit as usize);
     lock_expired(tx, TABLE, &mut rows, now).await?;
     rows.retain(|stored| stored.row.lease.is_none() || is_expired(&stored.row, now));
-    let deleted = tx.delete(Name::Rows(TABLE), ids(rows.iter().map(Stored::id)), doc! {}).await?;
+    let deleted = history::delete_with_rows(tx, TABLE, &rows).await?;
     let keys = rows.into_iter().filter_map(|stored| stored.row.envelope.ordering_key).collect();
     turns::pass_on(tx, TABLE, keys, now).await?;
     Ok(deleted)

@@ -28,6 +28,16 @@ pub(super) async fn advance(tx: Db, advance: &ScheduleAdvance<'_>) -> Result<boo
     if cursor.as_deref() != advance.from {
         return Ok(false);
     }
+    for table in Table::ALL {
+        let Some(previous) = advance.follows else { break };
+        if of_messages(&tx, table, vec![previous])
+            .await?
+            .iter()
+            .any(|stored| stored.row.finished_at.is_none())
+        {
+            return Ok(false);
+        }
+    }
     let update = Update::upsert(id, doc! { "$set": { "name": advance.name, "cursor": advance.to } });
     tx.update(Name::Control, vec![update]).await?;
     if let Some(outdated) = advance.replaces {

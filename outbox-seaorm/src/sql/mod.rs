@@ -140,6 +140,14 @@ const SHARED_FRAGMENTS: &[(&str, &str)] = &[
         "r.message_id = @.message_id AND r.event_type = @.event_type AND r.replay > @.replay \
          AND r.resolved_at IS NULL AND r.status <> 'dispatched' LIMIT 1",
     ),
+    // A delivery that succeeds at its first attempt. In the outbox, the fragment is empty.
+    ("and_without_history", " AND error_class IS NULL AND replay = 0 AND attempts <= 1"),
+    // A claimed, scheduled event whose `available_at` is still its due time. The argument is empty, or a table's alias with its dot.
+    // `headers_with_due` sets `Envelope::DUE_HEADER` of such an event, which may have been moved since it was stored.
+    (
+        "is_scheduled",
+        "@ordered = 0 AND @available_at > @created_at AND @lease_token IS NOT NULL AND @error_class IS NULL",
+    ),
     // The id of the first dead letter that blocks a key.
     (
         "blocking_dead_letter",

@@ -121,6 +121,10 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("event_of", "substr(@, instr(@, ':') + 1)"),
         ("tenant_mark", "CASE WHEN instr(@, ' [tenant \"') > 0 THEN substr(@, instr(@, ' [tenant \"')) END"),
         ("has_header", "CASE WHEN JSON_VALID(@) THEN JSON_CONTAINS(@, :object) ELSE 0 END = 1"),
+        ("headers_with_due", r#"CASE WHEN {is_scheduled @} AND JSON_VALID(@headers)
+            THEN JSON_SET(@headers, '$."outbox-due"', CAST(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', @available_at) DIV 1000 AS CHAR))
+            ELSE @headers END"#),
+        ("contains", "instr(@, :v) > 0"),
         ("until_colon", "substr(@, 1, instr(@, ':'))"),
         ("queue_name", "CONCAT(:queue, @)"),
         ("queue_key", "CONCAT(:queue_key, @)"),
@@ -175,7 +179,7 @@ pub(super) const DIALECT: Dialect = Dialect {
         (
             "claimed",
             "id, message_id, event_type, event_version, aggregate_type, aggregate_id, aggregate_version, ordering_key, \
-            payload, headers, correlation_id, causation_id, occurred_at, attempts, claims, crashes, turn_at, \
+            payload, {headers_with_due} AS headers, correlation_id, causation_id, occurred_at, attempts, claims, crashes, turn_at, \
             handler_progress, replay, \
             TIMESTAMPDIFF(MICROSECOND, :now, give_up_at) / 1000000e0 AS time_left, {relays_version} AS relays_version",
         ),

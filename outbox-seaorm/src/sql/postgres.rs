@@ -242,13 +242,20 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("tenant_mark", "CASE WHEN strpos(@, ' [tenant \"') > 0 THEN substr(@, strpos(@, ' [tenant \"')) END"),
         // `->>` fails if any header of the row has a NUL, so that is replaced.
         ("has_header", "COALESCE(CAST(replace(CAST(@ AS text), {json_nul}) AS json) ->> CAST(:name AS text) = replace(:value, {json_nul}), FALSE)"),
+        // It edits the text, because `jsonb` rejects a header with a NUL. Of two equal names, readers take the last.
+        ("headers_with_due", r#"CASE WHEN {is_scheduled @} AND json_typeof(@headers) = 'object'
+            THEN CAST(left(rtrim(CAST(@headers AS text), E' \t\r\n'), -1)
+                || CASE WHEN strpos(CAST(@headers AS text), '"') > 0 THEN ',' ELSE '' END || '"outbox-due":"'
+                || CAST(floor(EXTRACT(EPOCH FROM @available_at) * 1000) AS bigint) || '"' || chr(125) AS json)
+            ELSE @headers END"#),
+        ("contains", "strpos(@, :v) > 0"),
         ("json_nul", "chr(92) || 'u0000', chr(92) || 'u0001'"),
         ("until_colon", "substr(@, 1, strpos(@, ':'))"),
         ("queue_name", "CAST(:queue AS text) || @"),
         ("queue_key", "CAST(:queue_key AS text) || @"),
         ("unless_stored", "ON CONFLICT DO NOTHING"),
         ("and_all_leased", " AND :rows = (SELECT COUNT(*) FROM (
-            SELECT id FROM {outbox} WHERE id {ids} AND lease_token = :token{and_wait_briefly} ORDER BY id FOR UPDATE) AS leased)"),
+            SELECT id FROM {outbox} WHERE id {ids} AND lease_token = :token{and_without_history}{and_wait_briefly} ORDER BY id FOR UPDATE) AS leased)"),
         ("text", "CAST(@ AS text)"),
         ("json", "CAST(@ AS json)"),
         ("bigint", "CAST(@ AS bigint)"),
@@ -270,7 +277,7 @@ pub(super) const DIALECT: Dialect = Dialect {
         (
             "claimed",
             "id, message_id, event_type, event_version, aggregate_type, aggregate_id, aggregate_version, ordering_key, \
-            CAST(payload AS text) AS payload, CAST(headers AS text) AS headers, correlation_id, causation_id, occurred_at, \
+            CAST(payload AS text) AS payload, CAST({headers_with_due} AS text) AS headers, correlation_id, causation_id, occurred_at, \
             attempts, claims, crashes, turn_at, CAST(handler_progress AS text) AS handler_progress, replay, \
             CAST(EXTRACT(EPOCH FROM give_up_at - :now) AS double precision) AS time_left, {relays_version} AS relays_version",
         ),

@@ -114,11 +114,15 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("tenant_mark", "CASE WHEN instr(@, ' [tenant \"') > 0 THEN substr(@, instr(@, ' [tenant \"')) END"),
         ("has_header", "EXISTS (SELECT 1 FROM json_each(CASE WHEN json_valid(@) THEN @ END) AS h
             WHERE h.key = :name AND h.value = :value)"),
+        ("headers_with_due", r#"CASE WHEN {is_scheduled @} AND json_valid(@headers)
+            THEN json_set(@headers, '$."outbox-due"', printf('%d', round((julianday(@available_at) - 2440587.5) * 86400000)))
+            ELSE @headers END"#),
+        ("contains", "instr(@, :v) > 0"),
         ("until_colon", "substr(@, 1, instr(@, ':'))"),
         ("queue_name", ":queue || @"),
         ("queue_key", ":queue_key || @"),
         ("unless_stored", "ON CONFLICT DO NOTHING"),
-        ("and_all_leased", " AND :rows = (SELECT COUNT(*) FROM {outbox} WHERE id {ids} AND lease_token = :token)"),
+        ("and_all_leased", " AND :rows = (SELECT COUNT(*) FROM {outbox} WHERE id {ids} AND lease_token = :token{and_without_history})"),
         ("text", "@"),
         ("json", "@"),
         ("bigint", "@"),
@@ -141,7 +145,7 @@ pub(super) const DIALECT: Dialect = Dialect {
         (
             "claimed",
             "id, message_id, event_type, event_version, aggregate_type, aggregate_id, aggregate_version, ordering_key, \
-            payload, headers, correlation_id, causation_id, occurred_at, attempts, claims, crashes, turn_at, \
+            payload, {headers_with_due} AS headers, correlation_id, causation_id, occurred_at, attempts, claims, crashes, turn_at, \
             handler_progress, replay, (julianday(give_up_at) - julianday(:now)) * 86400.0 AS time_left, {relays_version} AS relays_version",
         ),
         (

@@ -101,14 +101,20 @@ impl Writer<'_> {
             return true;
         }
         let (word, argument) = inside.split_once(' ').unwrap_or((inside, ""));
-        if word == "event_of" && self.names.table == Table::Outbox {
-            self.fill(argument, params);
+        let for_other_table = match (word, self.names.table) {
+            ("event_of", Table::Outbox) => Some(argument.to_owned()),
+            ("and_without_history", Table::Outbox) => Some(String::new()),
+            ("headers_with_due", Table::Deliveries) => Some(format!("{argument}headers")),
+            _ => None,
+        };
+        if let Some(text) = for_other_table {
+            self.fill(&text, params);
             return true;
         }
         let Some(fragment) = Dialect::of(self.backend).ok().and_then(|dialect| dialect.fragment(word)) else {
             return false;
         };
-        if argument.is_empty() {
+        if !fragment.contains('@') {
             self.fill(fragment, params);
         } else if self.names.placeholder(argument).is_some() {
             self.fill(&fragment.replace('@', &format!("{{{argument}}}")), params);

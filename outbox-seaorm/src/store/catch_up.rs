@@ -7,8 +7,8 @@ use super::{
     convert::{event_name, progress, store_error},
     deletions,
     deliveries::{hand_over, open_queues, reassign_reused_ids},
+    filter::has_header,
     jobs,
-    list::has_header,
     turns::{ids_by_key_index, keys_params},
 };
 use crate::{

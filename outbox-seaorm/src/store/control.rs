@@ -37,6 +37,8 @@ struct StoredAnnouncement {
     /// Whether the relay's version supports pausing events by header.
     #[serde(default)]
     header_pauses: bool,
+    /// The names of the relay's recurring events, if its version announces them.
+    schedules: Option<BTreeSet<String>>,
 }
 
 /// The prefix of the column `kind` in the rows of `outbox_control` that store pauses.
@@ -130,6 +132,7 @@ pub(super) async fn announce(store: &SeaOrmStore, announcement: &Announcement<'_
         "handlers": announcement.handlers,
         "publications": announcement.publications,
         "proceed": announcement.proceed,
+        "schedules": announcement.schedules,
         "deliveries": true,
         "header_pauses": true,
     });
@@ -236,6 +239,7 @@ fn add(control: &mut Control, row: ControlRow) -> Result<(), DbErr> {
             proceed,
             deliveries,
             header_pauses,
+            schedules,
         }) = announced
         {
             if kind == "program" {
@@ -243,6 +247,7 @@ fn add(control: &mut Control, row: ControlRow) -> Result<(), DbErr> {
             } else {
                 control.old_relays.extend((!deliveries).then(|| name.clone()));
                 control.ignore_headers.extend((!header_pauses).then(|| name.clone()));
+                control.schedules.extend(schedules.map(|schedules| (name.clone(), schedules)));
                 control.relays.push(LiveRelay { name, program, handlers, publications, proceed });
             }
         }

@@ -15,7 +15,7 @@ use outbox_core::{
     MessageId, RowId,
     spi::{
         HandlerState,
-        delivery::{queue_key, queue_name, split_queue_name},
+        delivery::{Table, queue_key, queue_name, split_queue_name},
     },
 };
 use sea_orm::{ConnectionTrait, DbErr};
@@ -30,7 +30,7 @@ const COPY: &str = "INSERT INTO {deliveries} (message_id, event_type, event_vers
         headers, payload, available_at, turn_at, give_up_at, operated_by, operator_reason)
     SELECT o.message_id, {queue_name o.event_type}, o.event_version, o.aggregate_type, o.aggregate_id,
            o.aggregate_version, {queue_key o.ordering_key}, o.ordered, o.correlation_id, o.causation_id, o.occurred_at, o.created_at,
-           o.payload_bytes, o.claims, o.headers, o.payload, :now, :now, :rest
+           o.payload_bytes, o.claims, {headers_with_due o.}, o.payload, :now, :now, :rest
       FROM {outbox} AS o{by_id} WHERE o.id {ids} ORDER BY o.id
     {unless_stored}";
 
@@ -40,11 +40,19 @@ const SET_UNCERTAIN: &str = "UPDATE {deliveries} SET handler_progress = {json :p
        AND status IN ('pending', 'claimed')";
 
 /// Selects the outbox rows that reuse the message id of a purged event whose deliveries (per-handler copies) still
-/// exist.
+/// exist, and those with a delivery that has succeeded.
 const REUSED: &str = "SELECT o.id, o.message_id, (
         SELECT e.handler_id FROM {effects} AS e WHERE e.message_id = o.message_id LIMIT 1) IS NOT NULL AS has_effects
       FROM {outbox} AS o{by_id} WHERE o.id {ids} AND (
-        SELECT{deliveries_by_message d} d.id FROM {deliveries} AS d WHERE d.message_id = o.message_id AND d.occurred_at <> o.occurred_at LIMIT 1) IS NOT NULL";
+        SELECT{deliveries_by_message d} d.id FROM {deliveries} AS d WHERE d.message_id = o.message_id
+           AND (d.occurred_at <> o.occurred_at OR d.status = 'dispatched') LIMIT 1) IS NOT NULL";
+
+/// Selects a handler's deliveries of the listed outbox rows that are kept after their success.
+const DELIVERED: &str = "SELECT{deliveries_by_message d} d.id FROM {outbox} AS o{by_id}
+      {ordered_join} {deliveries} AS d ON d.message_id = o.message_id AND d.event_type = {queue_name o.event_type}
+     WHERE o.id {ids} AND d.replay = 0 AND d.status = 'dispatched'";
+
+const DELETE: &str = "{delete outbox} FROM {with_ids outbox}";
 
 const RENAME: &str = "UPDATE {deliveries} SET message_id = :new
      WHERE message_id = :old AND occurred_at <> (SELECT occurred_at FROM {outbox} WHERE id = :id)";
@@ -88,22 +96,27 @@ pub(super) async fn open_queues(
 /// before creating deliveries of `rows`, or the leftovers would be mistaken for those. The records of at-most-once
 /// calls are copied to the new id. Any further such call needs an operator's consent, because both events may be the
 /// same request.
+///
+/// Returns whether any of the rows may have a delivery that has succeeded; see [`delete_delivered`].
 pub(super) async fn reassign_reused_ids(
     store: &SeaOrmStore,
     tx: &GuardedTransaction,
     rows: &[RowId],
-) -> Result<(), DbErr> {
+) -> Result<bool, DbErr> {
     if rows.is_empty() {
-        return Ok(());
+        return Ok(false);
     }
     let params = Params::default().with("ids", store.dialect.ids(rows.iter().map(|id| id.0)));
-    for row in tx.query_all_raw(store.statement(REUSED, &params)).await? {
+    let found = tx.query_all_raw(store.statement(REUSED, &params)).await?;
+    for row in &found {
         let new = MessageId::new();
         let params = Params::default()
             .with("id", row.try_get::<i64>("", "id")?)
             .with("old", row.try_get::<Uuid>("", "message_id")?)
             .with("new", new.as_uuid());
-        store.execute(tx, RENAME, &params).await?;
+        if store.execute(tx, RENAME, &params).await? == 0 {
+            continue;
+        }
         if row.try_get("", "has_effects")? {
             store.execute(tx, COPY_EFFECTS, &params).await?;
         }
@@ -113,6 +126,27 @@ pub(super) async fn reassign_reused_ids(
             handlers.extend(split_queue_name(&name).map(|(handler, _)| handler.to_owned()));
         }
         effects::forbid_calls(store, tx, new, handlers).await?;
+    }
+    Ok(!found.is_empty())
+}
+
+/// Deletes a handler's deliveries of `rows` that only record a late success. They would keep new ones from being stored.
+pub(super) async fn delete_delivered(
+    store: &SeaOrmStore,
+    tx: &GuardedTransaction,
+    handler: &str,
+    rows: &[RowId],
+) -> Result<(), DbErr> {
+    if rows.is_empty() {
+        return Ok(());
+    }
+    let ids = store.dialect.ids(rows.iter().map(|id| id.0));
+    let params = Params::default().with("ids", ids).with("queue", queue_name(handler, ""));
+    let found = tx.query_all_raw(store.statement(DELIVERED, &params)).await?;
+    let ids = found.iter().map(|row| row.try_get("", "id")).collect::<Result<Vec<i64>, _>>()?;
+    if !ids.is_empty() {
+        let params = Params::default().with("ids", store.dialect.ids(ids.into_iter()));
+        store.of(Table::Deliveries).execute(tx, DELETE, &params).await?;
     }
     Ok(())
 }

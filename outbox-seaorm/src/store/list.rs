@@ -1,24 +1,24 @@
 //! Lists and shows rows.
 
-use super::{SeaOrmStore, clock::clock};
+use super::{
+    SeaOrmStore,
+    clock::clock,
+    filter::{Condition, UNRESOLVED, of_filter, waiting_condition},
+};
 use crate::{
-    sql::{
-        ago,
-        template::{Param, Params},
-    },
+    sql::template::{Param, Params},
     store::convert::{RowReader, store_error},
 };
 use chrono::{DateTime, Utc};
 use outbox_core::{
     MessageId, RowId, Status, StoreError,
     operate::{
-        HeaderFilter, ListFilter, ListPage, ListRequest, ListedAttempt, ListedRow, OperateError, RowContents,
-        RowDetails, StateFilter, WaitsFor,
+        ListFilter, ListPage, ListRequest, ListedAttempt, ListedRow, OperateError, RowContents, RowDetails,
+        StateFilter,
     },
-    spi::{Ended, UnreadableRow, delivery::Table},
+    spi::{UnreadableRow, delivery::Table},
 };
-use sea_orm::{DbErr, QueryResult, Value};
-use std::collections::BTreeMap;
+use sea_orm::{DbErr, QueryResult};
 use uuid::Uuid;
 
 /// Maximum number of rows that a listing sorts. If a [`Section`] has more, the listing scans the table by id instead.
@@ -41,8 +41,6 @@ const LIST: &str = "SELECT o.id, o.message_id, o.event_type, o.event_version, o.
 
 const CONTENTS: &str = ", {text o.payload} AS payload, {text o.headers} AS headers";
 
-const UNRESOLVED: &str = "{unresolved o}";
-
 /// A subset of the outbox's rows that has its own index. A search reads as few sections as possible, so that it doesn't
 /// read all dispatched rows to find unfinished rows or dead letters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +54,7 @@ enum Section {
     Resolved,
 }
 
-fn sections(filter: &ListFilter) -> &'static [Section] {
+fn sections(filter: &ListFilter, table: Table) -> &'static [Section] {
     match filter.effective_state() {
         _ if filter.message_id.is_some() => &[Section::Message],
         StateFilter::Live | StateFilter::Status(Status::Pending | Status::Claimed) => &[Section::Live],
@@ -69,38 +67,15 @@ fn sections(filter: &ListFilter) -> &'static [Section] {
         }
         // Only live rows are claimed, and dispatched rows keep no error.
         _ if filter.claimed_by.is_some() => &[Section::Live],
-        _ if filter.failed || filter.class.is_some() => {
+        _ if filter.failed
+            || filter.class.is_some()
+            || filter.error.is_some()
+            || (filter.handler.is_some() && table == Table::Outbox) =>
+        {
             &[Section::Live, Section::Unresolved, Section::Resolved]
         }
         _ => &[Section::All],
     }
-}
-
-/// Returns the SQL condition for a filter that selects unfinished rows by what they wait for, or `None` for other
-/// filters. The conditions match the counts in `Signals`.
-fn waiting_condition(state: StateFilter) -> Option<&'static str> {
-    Some(match state {
-        StateFilter::Waiting => {
-            "o.finished_at IS NULL AND o.lease_token IS NULL AND (o.available_at <= :now OR o.error_class IS NULL)"
-        }
-        StateFilter::Ready => {
-            "o.finished_at IS NULL AND o.lease_token IS NULL AND o.available_at <= :now AND o.turn_at <= :now"
-        }
-        StateFilter::Blocked => {
-            "o.finished_at IS NULL AND o.lease_token IS NULL AND o.available_at <= :now AND o.turn_at > :now"
-        }
-        StateFilter::Retrying => {
-            "o.finished_at IS NULL AND o.lease_token IS NULL AND o.available_at > :now AND o.error_class IS NOT NULL"
-        }
-        StateFilter::Scheduled => {
-            "o.finished_at IS NULL AND o.lease_token IS NULL AND o.available_at > :now AND o.error_class IS NULL"
-        }
-        StateFilter::Backlog => {
-            "o.finished_at IS NULL AND (o.lease_token IS NOT NULL OR o.available_at <= :now OR o.error_class IS NOT NULL)"
-        }
-        StateFilter::Expired => "o.finished_at IS NULL AND o.lease_expires_at <= :now",
-        _ => return None,
-    })
 }
 
 pub(super) async fn list(store: &SeaOrmStore, request: &ListRequest<'_>) -> Result<ListPage, StoreError> {
@@ -112,7 +87,7 @@ pub(super) async fn list(store: &SeaOrmStore, request: &ListRequest<'_>) -> Resu
     let at = clock(store, request.now).await.map_err(failed)?;
     let mut found = Vec::new();
     let mut last_read = None;
-    let mut sections = sections(request.filter);
+    let mut sections = sections(request.filter, store.names.table);
     for section in sections {
         if is_large(store, request, *section).await.map_err(failed)? {
             sections = &[Section::All];
@@ -217,137 +192,17 @@ fn conditions(
     request: &ListRequest<'_>,
     section: Section,
     at: DateTime<Utc>,
-) -> Vec<(&'static str, Params)> {
-    let none = Params::default;
-    let mut all = vec![match section {
-        Section::All | Section::Message => ("1 = 1", none()),
-        Section::Live => ("o.finished_at IS NULL", none()),
-        Section::Unresolved => (UNRESOLVED, none()),
-        Section::Resolved => ("o.resolved_at IS NOT NULL", none()),
-    }];
-    let filter = request.filter;
-    all.extend(of_state(store, filter.effective_state(), at));
-    if filter.failed {
-        all.push(("o.error_class IS NOT NULL", none()));
-    }
-    let class = filter.class.map(|class| class.as_str().to_owned());
-    let not_class = filter.not_class.map(|class| class.as_str().to_owned());
-    let [first, last] =
-        filter.handler.as_ref().map(|id| Ended::all_of(id).names.map(Some)).unwrap_or_default();
-    // The key of a delivery begins with 18 characters for its handler.
-    let key = if store.names.table == Table::Outbox {
-        "{is_value o.ordering_key}"
-    } else {
-        "{is_value substr(o.ordering_key, 19)}"
+) -> Vec<Condition> {
+    let of_section = match section {
+        Section::All | Section::Message => "1 = 1",
+        Section::Live => "o.finished_at IS NULL",
+        Section::Unresolved => UNRESOLVED,
+        Section::Resolved => "o.resolved_at IS NOT NULL",
     };
-    for (condition, value) in [
-        ("{event_of o.event_type} = :v", &filter.event_type),
-        ("o.event_type >= :v", &first),
-        ("o.event_type <= :v", &last),
-        ("o.error_class = :v", &class),
-        ("COALESCE(o.error_class, '') <> :v", &not_class),
-        (key, &filter.ordering_key),
-        ("o.aggregate_type = :v", &filter.aggregate_type),
-        ("{is_value o.aggregate_id}", &filter.aggregate_id),
-        ("o.claimed_by = :v", &filter.claimed_by),
-    ] {
-        // No column contains NUL, and PostgreSQL rejects a comparison with it.
-        let compared = |value: &str| (condition, none().with("v", value));
-        let condition = |value: &str| if value.contains('\0') { ("1 = 0", none()) } else { compared(value) };
-        all.extend(value.as_deref().map(condition));
-    }
-    if let Some(version) = filter.event_version {
-        all.push(("o.event_version = :v", none().with("v", i32::from(version))));
-    }
-    all.extend(filter.waits_for.iter().map(|wanted| waits_for(store, wanted)));
-    all.extend(filter.header.as_ref().map(has_header));
-    all.extend(filter.correlation_id.as_deref().map(has_correlation_id));
-    if let Some(id) = filter.message_id {
-        all.push(("o.message_id = :v", none().with("v", id.as_uuid())));
-    }
-    let ago = |age| store.dialect.time(ago(at, age));
-    for (condition, age) in [
-        ("o.created_at < :v", filter.older_than),
-        ("o.created_at > :v", filter.newer_than),
-        ("o.failing_since <= :v", filter.failing_for),
-    ] {
-        all.extend(age.map(|age| (condition, none().with("v", ago(age)))));
-    }
-    let died = |time| none().with("v", store.dialect.time(time));
-    all.extend(filter.dead_before.map(|then| ("o.status = 'dead' AND o.finished_at < :v", died(then))));
-    all.extend(filter.dead_since.map(|then| ("o.status = 'dead' AND o.finished_at >= :v", died(then))));
+    let mut all = vec![(of_section, Params::default())];
+    all.extend(of_filter(store, request.filter, at));
     all.push(after(request));
     all
-}
-
-fn of_state(
-    store: &SeaOrmStore,
-    state: StateFilter,
-    at: DateTime<Utc>,
-) -> impl Iterator<Item = (&'static str, Params)> {
-    let none = Params::default;
-    let condition = match state {
-        StateFilter::Live => Some(("o.finished_at IS NULL", none())),
-        StateFilter::Status(status) => Some(("o.status = :status", none().with("status", status.as_str()))),
-        StateFilter::Unresolved | StateFilter::Replayable => Some((UNRESOLVED, none())),
-        StateFilter::Skipped => Some(("o.resolved_at IS NOT NULL AND o.operated_by IS NOT NULL", none())),
-        _ => waiting_condition(state).map(|waits| (waits, none().with("now", store.dialect.time(at)))),
-    };
-    // With `IS NULL`, PostgreSQL expects that hardly a row passes. It then sorts all dead letters to find the first few.
-    let has_no_replay = "COALESCE((SELECT{by_message r} 1 FROM {outbox} AS r WHERE {open_replay o}), 0) <> 1";
-    condition.into_iter().chain((state == StateFilter::Replayable).then(|| (has_no_replay, none())))
-}
-
-fn waits_for(store: &SeaOrmStore, wanted: &WaitsFor) -> (&'static str, Params) {
-    let params = Params::default();
-    match (wanted.mark(), store.names.table) {
-        _ if wanted.handler.contains('\0') => ("1 = 0", params),
-        (Some(mark), _) => ("{tenant_mark o.last_error} = :v", params.with("v", mark)),
-        (None, Table::Deliveries) => {
-            let [first, last] = Ended::all_of(&wanted.handler).names;
-            (
-                "o.event_type >= :first AND o.event_type <= :last",
-                params.with("first", first).with("last", last),
-            )
-        }
-        (None, Table::Outbox) if wanted.events.is_empty() => ("1 = 0", params),
-        (None, Table::Outbox) => {
-            let mut names: BTreeMap<u16, Vec<Value>> = BTreeMap::new();
-            for event in &wanted.events {
-                names.entry(event.version).or_default().push((&*event.name).into());
-            }
-            let of_version = |(version, names): (u16, Vec<Value>)| {
-                Params::default().with("version", i32::from(version)).with("names", Param::Values(names))
-            };
-            let each = "(o.event_version = :version AND o.event_type IN (:names))";
-            (
-                "TRUE IN (:each)",
-                params.with("each", Param::Each(each, names.into_iter().map(of_version).collect())),
-            )
-        }
-    }
-}
-
-/// Returns the SQL condition that a row has this header. The condition never evaluates to NULL.
-pub(super) fn has_header(header: &HeaderFilter) -> (&'static str, Params) {
-    if header.as_str().contains('\0') {
-        return ("1 = 0", Params::default());
-    }
-    let name = header.name();
-    let value = header.value();
-    let object = serde_json::json!({ name: value }).to_string();
-    ("{has_header headers}", Params::default().with("name", name).with("value", value).with("object", object))
-}
-
-/// Returns the SQL condition that a row has this correlation id. It also matches the message id, because the first
-/// message of a chain may have no correlation id.
-fn has_correlation_id(id: &str) -> (&'static str, Params) {
-    let params = Params::default().with("v", id);
-    match id.parse::<Uuid>() {
-        Ok(first) => ("(o.correlation_id = :v OR o.message_id = :first)", params.with("first", first)),
-        Err(_) if id.contains('\0') => ("1 = 0", Params::default()),
-        Err(_) => ("o.correlation_id = :v", params),
-    }
 }
 
 fn read(reader: &RowReader<'_>, contents: bool) -> Result<ListedRow, StoreError> {

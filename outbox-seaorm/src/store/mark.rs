@@ -8,7 +8,7 @@
 use super::{
     SeaOrmStore,
     conflict::retry_conflicts,
-    deliveries::{hand_over, open_queues, reassign_reused_ids, set_uncertain},
+    deliveries::{delete_delivered, hand_over, open_queues, reassign_reused_ids, set_uncertain},
     history::record,
     turns::try_lock_rows,
     with_own_plan,
@@ -45,7 +45,15 @@ pub(crate) const DISPATCHED: &str = "UPDATE {outbox}{by_id}
            error_class = NULL, last_error = NULL, failing_since = NULL
      WHERE id {ids} AND lease_token = :token{and_wait_briefly}";
 
-const DELETED: &str = "{delete outbox} FROM {with_ids outbox} AND lease_token = :token{and_wait_briefly}";
+const DELETED: &str =
+    "{delete outbox} FROM {with_ids outbox} AND lease_token = :token{and_without_history}{and_wait_briefly}";
+
+/// Finishes the deliveries that [`DELETED`] has left, so that operators see their failures and their late success.
+/// Release 0.1.4 takes every stored delivery that isn't resolved for an open one.
+const KEPT: &str = "UPDATE {outbox}{by_id}
+       SET status = 'dispatched', finished_at = :now, resolved_at = :now, claimed_by = NULL, lease_token = NULL,
+           lease_expires_at = NULL, error_class = NULL, last_error = NULL, failing_since = NULL
+     WHERE id {ids} AND lease_token = :token{and_wait_briefly}";
 
 const RELEASED: &str = "UPDATE {outbox}{by_id}
        SET status = 'pending', attempts = CASE WHEN attempts > 0 THEN attempts - 1 ELSE 0 END, claimed_by = NULL,
@@ -208,8 +216,8 @@ async fn mark_all(store: &SeaOrmStore, marks: &[Mark], remaining: &mut Remaining
     Ok(())
 }
 
-/// Marks all rows as dispatched, or deletes them, with one statement. Changes nothing if any row has lost its lease.
-/// Returns the number of changed rows.
+/// Marks all rows as dispatched, or deletes them, with one statement. Changes nothing if any row has lost its lease,
+/// or is a delivery that has to be kept. Returns the number of changed rows.
 async fn finish_all(store: &SeaOrmStore, marks: &[&Mark]) -> Result<u64, DbErr> {
     let sql = if marks[0].transition == Transition::Deleted { DELETED } else { DISPATCHED };
     let params = params_of(store, marks).with("rows", i64::try_from(marks.len()).unwrap_or(i64::MAX));
@@ -235,6 +243,7 @@ async fn mark_replay(store: &SeaOrmStore, mark: &Mark) -> Result<u64, DbErr> {
         if let Some((mark, sql)) =
             writable.first().and_then(|mark| Some((mark, statement_of(&mark.transition)?)))
         {
+            let sql = if sql == DELETED && store.names.table == Table::Deliveries { KEPT } else { sql };
             let params = params_of(store, &[mark]);
             if lost == 0 {
                 is_marked = store.resolve(&tx, sql, &params, &message).await?;
@@ -289,8 +298,13 @@ async fn write_locked(store: &SeaOrmStore, marks: &[&Mark]) -> Result<u64, DbErr
     let (writable, lost) = lock_and_hand_over(store, &tx, marks).await?;
     for sql in [DISPATCHED, DELETED, RELEASED] {
         let marks = with_statement(&writable, sql);
-        if !marks.is_empty() {
-            store.execute(&tx, &with_own_plan(sql), &params_of(store, &marks)).await?;
+        if marks.is_empty() {
+            continue;
+        }
+        let params = params_of(store, &marks);
+        let changed = store.execute(&tx, &with_own_plan(sql), &params).await?;
+        if sql == DELETED && changed < marks.len() as u64 {
+            store.execute(&tx, &with_own_plan(KEPT), &params).await?;
         }
     }
     let failed: Vec<_> = writable.iter().filter(|mark| statement_of(&mark.transition).is_none()).collect();
@@ -336,7 +350,7 @@ async fn lock_and_hand_over(
     };
     let (writable, lost) = writable_marks(marks, row, &queues);
     let handed = writable.iter().filter(|mark| !mark.transition.handed_over().is_empty());
-    reassign_reused_ids(store, tx, &handed.map(|mark| mark.id).collect::<Vec<_>>()).await?;
+    let has_earlier = reassign_reused_ids(store, tx, &handed.map(|mark| mark.id).collect::<Vec<_>>()).await?;
     for handler in &queues {
         // A first try can have committed after the relay gave it up.
         let is_owed = |mark: &&Mark| {
@@ -344,7 +358,11 @@ async fn lock_and_hand_over(
                 && leased[&mark.id].get(handler) != Some(&HandlerState::Done)
         };
         let owed: Vec<_> = writable.iter().filter(is_owed).collect();
-        hand_over(store, tx, handler, &owed.iter().map(|mark| mark.id).collect::<Vec<_>>(), None).await?;
+        let rows: Vec<_> = owed.iter().map(|mark| mark.id).collect();
+        if has_earlier {
+            delete_delivered(store, tx, handler, &rows).await?;
+        }
+        hand_over(store, tx, handler, &rows, None).await?;
         for (row, error) in
             owed.iter().filter_map(|mark| Some((mark.id, mark.transition.uncertain(handler)?)))
         {

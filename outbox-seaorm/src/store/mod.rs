@@ -19,6 +19,7 @@ mod deletions;
 mod deliveries;
 mod effects;
 mod erase;
+mod filter;
 mod history;
 mod inbound;
 mod jobs;

@@ -107,13 +107,13 @@ const EVENT: &str = "SELECT {bigint :n} AS n,
 
 /// Counts dead letters that still need an operator's attention and haven't been replayed.
 const DEAD_LETTERS: &str =
-    "SELECT event_type, event_version, error_class, COUNT(*) AS n, MIN(finished_at) AS since,
+    "SELECT event_type, event_version, error_class, progress, COUNT(*) AS n, MIN(finished_at) AS since,
         MAX(finished_at) AS latest
-      FROM (SELECT d.event_type, d.event_version, d.error_class, d.finished_at
+      FROM (SELECT d.event_type, d.event_version, d.error_class, d.finished_at, {text d.handler_progress} AS progress
               FROM {outbox} AS d
              WHERE {unresolved d} AND (SELECT{by_message r} 1 FROM {outbox} AS r WHERE {open_replay d}) IS NULL
              ORDER BY d.ordering_key, d.id LIMIT :limit) AS dead
-     GROUP BY event_type, event_version, error_class";
+     GROUP BY event_type, event_version, error_class, progress";
 
 /// Counts the rows of each event type that have been failing since `:before` or earlier.
 const FAILING: &str = "SELECT event_type, event_version, COUNT(*) AS n, MIN(failing_since) AS since
@@ -136,7 +136,7 @@ const FAILURES: &str =
         {event_of o.event_type} AS event_type, o.event_version
       FROM (SELECT outbox_id, handler_id, error_class, error, first_failed_at, failed_at
               FROM {attempts}
-             WHERE failed_at > :since AND handler_id IS NOT NULL
+             WHERE failed_at > :since AND handler_id IS NOT NULL AND error_class <> 'unavailable'
              ORDER BY failed_at DESC
              LIMIT :limit) AS a
       {ordered_join} {outbox} AS o
@@ -283,7 +283,9 @@ async fn add_dead_letters(store: &SeaOrmStore, control: &Control, all: &mut ByEv
         let class: String = row.try_get("", "error_class")?;
         // Unknown classes come from a newer version.
         let class = class.parse().unwrap_or(ErrorClass::Unreadable);
-        *signals.dead.entry(class).or_default() += count(&row, "n")?;
+        let progress: Option<String> = row.try_get("", "progress")?;
+        let progress = progress.and_then(|json| serde_json::from_str(&json).ok()).unwrap_or_default();
+        signals.add_dead(class, &progress, count(&row, "n")?);
         let since: Option<DateTime<Utc>> = row.try_get("", "since")?;
         signals.dead_since = signals.dead_since.into_iter().chain(since).min();
         signals.last_dead = signals.last_dead.max(row.try_get("", "latest")?);

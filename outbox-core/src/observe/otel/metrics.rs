@@ -2,7 +2,7 @@
 
 use super::names::{self, MetricInfo};
 use crate::{
-    observe::{AttemptResult, Observed, written_events},
+    observe::{AttemptResult, Observed, time_since, written_events},
     operate::{EventSignals, HandlerSignals, Signals},
     row::ErrorClass,
 };
@@ -28,6 +28,7 @@ struct Instruments {
     claim_duration: Histogram<f64>,
     attempts: Counter<u64>,
     handler_duration: Histogram<f64>,
+    handler_latency: Histogram<f64>,
     ended: Counter<u64>,
     old_ended: Counter<u64>,
     delivery_duration: Histogram<f64>,
@@ -77,9 +78,17 @@ fn seconds(meter: &Meter, info: MetricInfo) -> Gauge<f64> {
     meter.f64_gauge(info.name).with_unit(info.unit).with_description(info.meaning).build()
 }
 
+/// The bucket boundaries of all durations, in seconds.
+const SHORT: [f64; 16] =
+    [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0];
+/// The further boundaries of latencies, which include outages.
+const LONG: [f64; 5] = [900.0, 3_600.0, 14_400.0, 86_400.0, 604_800.0];
+
 fn durations(meter: &Meter, info: MetricInfo) -> Histogram<f64> {
-    let bounds =
-        vec![0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0];
+    histogram(meter, info, SHORT.to_vec())
+}
+
+fn histogram(meter: &Meter, info: MetricInfo, bounds: Vec<f64>) -> Histogram<f64> {
     let histogram = meter.f64_histogram(info.name).with_unit(info.unit).with_description(info.meaning);
     histogram.with_boundaries(bounds).build()
 }
@@ -99,6 +108,7 @@ impl Metrics {
             claim_duration: durations(meter, names::CLAIM_DURATION),
             attempts: counter(meter, names::ATTEMPTS),
             handler_duration: durations(meter, names::HANDLER_DURATION),
+            handler_latency: histogram(meter, names::HANDLER_LATENCY, [&SHORT[..], &LONG].concat()),
             ended: counter(meter, names::ENDED),
             old_ended: counter(meter, names::OLD_ENDED),
             delivery_duration: durations(meter, names::DELIVERY_DURATION),
@@ -158,6 +168,9 @@ impl Instruments {
                 ];
                 self.attempts.add(1, &labels);
                 self.handler_duration.record(took.as_secs_f64(), &labels);
+                if result.is_ok() {
+                    self.handler_latency.record(time_since(row.due_at()).as_secs_f64(), &labels[..2]);
+                }
             }
             Observed::Ended(end) => self.ended(end),
             Observed::LeasesLost { rows } => self.leases_lost.add(rows, &[]),

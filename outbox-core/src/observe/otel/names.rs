@@ -33,6 +33,7 @@ metrics! {
     CLAIM_DURATION = "outbox.claim.duration", "s", [], "duration of a claim";
     ATTEMPTS = "outbox.handler.calls", "{attempt}", ["event", "handler", "outcome"], "handler calls by outcome: done, or the class of the error";
     HANDLER_DURATION = "outbox.handler.duration", "s", ["event", "handler", "outcome"], "duration of a handler call";
+    HANDLER_LATENCY = "outbox.handler.latency", "s", ["event", "handler"], "time from when an event was due to the success of a handler, with all retries";
     ENDED = "outbox.attempts", "{row}", ["event", "result", "class"], "finished attempts by result: dispatched, retried, waiting, dead, released";
     DELIVERY_DURATION = "outbox.delivery.duration", "s", ["event"], "time from raising an event to its dispatch, by the clocks of the applications";
     LEASES_LOST = "outbox.leases.lost", "{lease}", [], "leases that were lost before their rows could be marked";
@@ -51,7 +52,7 @@ metrics! {
     BLOCKED_FOLLOWERS = "outbox.blocked_rows", "{row}", ["tables"], "rows that wait behind blocked keys";
     HANDLER_BACKLOG = "outbox.handler.backlog", "{row}", ["tables", "handler"], "unfinished rows of a handler's events, and its unfinished deliveries";
     HANDLER_LAG = "outbox.handler.lag", "s", ["tables", "handler"], "how long the oldest due row of that backlog has waited";
-    HANDLER_DEAD = "outbox.handler.dead_letters", "{row}", ["tables", "handler"], "dead deliveries of a handler; unless it is independent, also the dead letters of its events";
+    HANDLER_DEAD = "outbox.handler.dead_letters", "{row}", ["tables", "handler"], "dead letters that a handler hasn't finished";
     HANDLER_UNROUTABLE = "outbox.handler.unroutable", "{row}", ["tables", "handler"], "events that wait for a handler which no live relay has for them";
     HANDLER_RUNNING = "outbox.handler.running", "{handler}", ["tables", "handler"], "1 if a live relay has the handler, otherwise 0";
     RELAYS = "outbox.relays", "{relay}", ["tables"], "live relays";

@@ -273,7 +273,7 @@ impl InFlight {
         let RowTask { claimed: row, token, delivery_of, hand_over, .. } = task;
         log_transition(row, &transition);
         let is_dispatched = transition == Transition::Dispatched;
-        // A delivery is only a copy, so its success is neither observed nor kept.
+        // A delivery is only a copy, so its success isn't observed as a dispatch. The store keeps it if it has failed.
         let is_copy = is_dispatched && delivery_of.is_some();
         let is_observed = !self.shared.observers.is_empty() && !is_copy;
         let mut result = is_observed.then(|| AttemptResult::of(row, &transition));

@@ -92,6 +92,8 @@ impl Peers {
     pub(super) async fn announce(&self) -> Result<(), StoreError> {
         let handlers = self.shared.router.handler_sets();
         let publications: Vec<_> = self.shared.router.publication_entries().map(|(id, _)| id).collect();
+        let schedules: Vec<_> =
+            self.shared.router.recurring().iter().map(|schedule| &*schedule.name).collect();
         let announced = self.cache().announced;
         let announcement = Announcement {
             relay: &self.shared.name,
@@ -99,6 +101,7 @@ impl Peers {
             handlers: &handlers,
             publications: &publications,
             proceed: self.shared.router.proceed(),
+            schedules: &schedules,
             lasts: HEARTBEAT_EXPIRY,
             // Other relays have dropped an expired announcement from their plans.
             is_new: announced.is_none_or(|at| at.elapsed() + HEARTBEAT_INTERVAL >= HEARTBEAT_EXPIRY),

@@ -4,10 +4,11 @@
 //! The maintenance runs outside the relay's main loop, so that leases are renewed even if a claim hangs.
 
 mod clock;
+mod next_occurrence;
 mod schedules;
 mod unhandled;
 
-pub(super) use schedules::store_occurrences;
+pub(super) use schedules::Schedules;
 
 use super::{
     config::Retention,
@@ -245,12 +246,12 @@ impl Upkeep {
     }
 
     async fn follow_schedules(&self, mut stop: watch::Receiver<bool>) {
-        let started = Instant::now();
+        let mut schedules = Schedules::new(Some(Instant::now()));
         let mut delay = Duration::ZERO;
         while !self.shared.router.recurring().is_empty() && sleep_unless_stopped(delay, &mut stop).await {
             delay = CONTROL_INTERVAL;
             if self.shared.outage.may_try() {
-                let (until_next, result) = Box::pin(store_occurrences(&self.peers, started.elapsed())).await;
+                let (until_next, result) = Box::pin(schedules.store_occurrences(&self.peers)).await;
                 self.shared.record("store recurring events", result);
                 delay = until_next;
             }

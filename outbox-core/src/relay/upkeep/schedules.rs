@@ -1,115 +1,224 @@
 //! Keeps the next occurrence of each recurring event stored. All relays try, and a compare-and-set on the cursor lets one succeed.
 //!
-//! A relay whose schedule disagrees with the stored occurrence replaces it, but only after the relay that stored it has stopped.
-//! Otherwise old and new relays would undo each other's work throughout a deploy.
+//! A relay whose schedule or function disagrees with the stored occurrence replaces it, but only after the relay that stored it has
+//! stopped. Otherwise old and new relays would undo each other's work throughout a deploy.
 
+use super::next_occurrence::{MAX_COUNTED, Next, corrected, first_after, following};
 use crate::{
+    event::MessageId,
+    raise::Envelope,
     relay::{peers::Peers, shared::RelayShared},
     router::recurring::Recurring,
     store::{
-        Control, OutboxStore, STORE_TIMEOUT, ScheduleAdvance, StoreError, StoreErrorKind, with_time_limit,
+        Control, Cursor, OutboxStore, STORE_TIMEOUT, ScheduleAdvance, StoreError, StoreErrorKind,
+        with_time_limit,
     },
     tuning::HEARTBEAT_INTERVAL,
+    wake::wake_local_relays_of,
 };
 use chrono::{DateTime, TimeDelta, Utc};
-use serde::{Deserialize, Serialize};
-use std::time::Duration;
-
-/// The maximum age at which a missed occurrence of a recurring event is still stored. A restart then skips no
-/// occurrence, and long downtime causes no flood.
-const GRACE_PERIOD: TimeDelta = TimeDelta::minutes(1);
+use std::{collections::BTreeMap, time::Duration};
+use tokio::time::Instant;
 
 /// The longest time between two checks for recurring events that need their next occurrence.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The stored state of a schedule.
-#[derive(Debug, Serialize, Deserialize)]
-struct Cursor {
-    /// The time of the last stored occurrence.
-    due: DateTime<Utc>,
-    /// The time up to which all occurrences were stored or skipped. They aren't stored again, even if the clock is set
-    /// back.
-    after: DateTime<Utc>,
-    /// The relay that stored the occurrence.
-    relay: String,
+/// The time before it is due from which an occurrence keeps its payload. The new one has the same id, so it would be
+/// delivered too if the old one were delivered and deleted during the replacement.
+const LAST_REPLACEMENT: TimeDelta = TimeDelta::seconds(10);
+
+/// What a relay remembers about its recurring events.
+pub(in crate::relay) struct Schedules {
+    /// When the relay started. `None` for a single pass, which logs no schedules.
+    started: Option<Instant>,
+    is_logged: bool,
+    /// For each schedule, the last occurrence of another relay whose payload was compared with this build's.
+    compared: BTreeMap<String, MessageId>,
 }
 
-/// Stores the next occurrence of each recurring event, if it is missing. Returns the delay until the next check, and
-/// the last error. A failing schedule doesn't delay the others.
-pub(in crate::relay) async fn store_occurrences(
-    peers: &Peers,
-    uptime: Duration,
-) -> (Duration, Result<(), StoreError>) {
-    let shared = peers.shared();
-    let mut delay = CHECK_INTERVAL;
-    let store_all = async {
-        if shared.router.recurring().is_empty() {
-            return Ok(());
+/// What to do about the stored occurrence of a schedule.
+enum Step {
+    /// Nothing until it is due.
+    Keep(DateTime<Utc>),
+    /// Store the next one.
+    Advance(Next),
+    /// Store another one in its place.
+    Replace(Next),
+}
+
+impl Schedules {
+    pub(in crate::relay) fn new(started: Option<Instant>) -> Self {
+        Self { started, is_logged: started.is_none(), compared: BTreeMap::new() }
+    }
+
+    /// Stores the next occurrence of each recurring event, if it is missing. Returns the delay until the next check, and
+    /// the last error. A failing schedule doesn't delay the others.
+    pub(in crate::relay) async fn store_occurrences(
+        &mut self,
+        peers: &Peers,
+    ) -> (Duration, Result<(), StoreError>) {
+        let shared = peers.shared();
+        let mut delay = CHECK_INTERVAL;
+        let store_all = async {
+            if shared.router.recurring().is_empty() {
+                return Ok(());
+            }
+            // The cursors are read first, so that the relays which they name are announced in `control`.
+            let mut cursors = with_time_limit(STORE_TIMEOUT, shared.store.schedule_cursors()).await?;
+            let control = peers.control().await?;
+            let is_logged = std::mem::replace(&mut self.is_logged, true);
+            let mut result = Ok(());
+            for schedule in shared.router.recurring() {
+                if !is_logged {
+                    schedule.timetable.log(&schedule.name, control.at);
+                }
+                match self.advance(shared, schedule, cursors.remove(&schedule.name), &control).await {
+                    Ok(due) => delay = delay.min((due - control.at).to_std().unwrap_or_default()),
+                    Err(error) => result = Err(error),
+                }
+            }
+            result
+        };
+        let result = store_all.await;
+        (if result.is_ok() { delay } else { delay.min(HEARTBEAT_INTERVAL) }, result)
+    }
+
+    /// Stores occurrences of a recurring event until one is in the future. Returns when to check the schedule again.
+    async fn advance(
+        &mut self,
+        shared: &RelayShared,
+        schedule: &Recurring,
+        mut stored: Option<String>,
+        control: &Control,
+    ) -> Result<DateTime<Utc>, StoreError> {
+        let now = control.at;
+        loop {
+            let cursor = stored.as_deref().map(serde_json::from_str::<Cursor>).transpose();
+            let cursor = cursor.map_err(|error| {
+                failed(schedule, &format!("its entry in `outbox_control` is damaged ({error}); delete it"))
+            })?;
+            let last = cursor.as_ref().map(|cursor| schedule.message_id(cursor.due));
+            let (next, replaces, follows) =
+                match self.step(shared, schedule, cursor.as_ref(), control).await? {
+                    Step::Keep(due) => return Ok(due),
+                    Step::Advance(next) => (next, None, last.filter(|_| !schedule.may_overlap)),
+                    Step::Replace(next) => (next, last, None),
+                };
+            let declaration = Some(schedule.timetable.declaration());
+            let to = Cursor { due: next.due, after: next.after, relay: shared.name.clone(), declaration };
+            let to = serde_json::json!(to).to_string();
+            let event = &occurrence(shared, schedule, next.due, now)?;
+            let request = ScheduleAdvance {
+                name: &schedule.name,
+                from: stored.as_deref(),
+                to: &to,
+                replaces,
+                follows,
+                event,
+            };
+            if !with_time_limit(STORE_TIMEOUT, shared.store.advance_schedule(&request)).await? {
+                // Another relay was faster, or the last occurrence still runs. The checks become rarer while it does.
+                let running_for = cursor.map_or(TimeDelta::zero(), |cursor| now - cursor.due);
+                let soon = now + running_for.max(TimeDelta::seconds(1));
+                return Ok(schedule.timetable.next_after(now).map_or(soon, |next| next.min(soon)));
+            }
+            log_stored(schedule, &next, replaces.is_some());
+            if next.due <= now {
+                wake_local_relays_of(shared.store.outbox_name().as_ref());
+            }
+            stored = Some(to);
         }
-        // The cursors are read first, so that the relays which they name are announced in `control`.
-        let mut cursors = with_time_limit(STORE_TIMEOUT, shared.store.schedule_cursors()).await?;
-        let control = peers.control().await?;
-        let mut result = Ok(());
-        for schedule in shared.router.recurring() {
-            match advance(shared, schedule, cursors.remove(&schedule.name), &control, uptime).await {
-                Ok(due) => delay = delay.min((due - control.at).to_std().unwrap_or_default()),
-                Err(error) => result = Err(error),
+    }
+
+    async fn step(
+        &mut self,
+        shared: &RelayShared,
+        schedule: &Recurring,
+        cursor: Option<&Cursor>,
+        control: &Control,
+    ) -> Result<Step, StoreError> {
+        let now = control.at;
+        let ended = || failed(schedule, &format!("it never fires after {now}"));
+        let Some(cursor) = cursor else {
+            return first_after(schedule, now).map(Step::Advance).ok_or_else(ended);
+        };
+        if cursor.due <= now {
+            return following(schedule, cursor, now).map(Step::Advance).ok_or_else(ended);
+        }
+        let is_owner_live =
+            cursor.relay == shared.name || control.relays.iter().any(|relay| relay.name == cursor.relay);
+        // A relay of 0.1.4 doesn't undo a correction while this relay is live, and would otherwise repeat the occurrence.
+        if let Some(next) =
+            corrected(schedule, cursor).filter(|_| !is_owner_live || cursor.declaration.is_none())
+        {
+            return Ok(Step::Replace(next));
+        }
+        if is_owner_live {
+            return Ok(Step::Keep(cursor.due));
+        }
+        // A changed schedule counts from the relay's start, because it may have fired during the deploy.
+        let uptime = self.started.map_or(Duration::ZERO, |started| started.elapsed());
+        let next = first_after(schedule, cursor.after.max(now - uptime)).ok_or_else(ended)?;
+        let is_outdated = next.due != cursor.due
+            || (cursor.due - now > LAST_REPLACEMENT
+                && self.has_other_payload(shared, schedule, cursor.due).await?);
+        Ok(if is_outdated { Step::Replace(next) } else { Step::Keep(cursor.due) })
+    }
+
+    /// Whether the stored occurrence waits for its time, and this build would store something else.
+    async fn has_other_payload(
+        &mut self,
+        shared: &RelayShared,
+        schedule: &Recurring,
+        due: DateTime<Utc>,
+    ) -> Result<bool, StoreError> {
+        let id = schedule.message_id(due);
+        if self.compared.get(&schedule.name) == Some(&id) {
+            return Ok(false);
+        }
+        let stored = with_time_limit(STORE_TIMEOUT, shared.store.find(id)).await?;
+        if let Some(row) =
+            stored.filter(|row| row.claims == 0 && row.finished_at.is_none() && row.available_at >= due)
+        {
+            let own = schedule.occurrence(due).map_err(|reason| failed(schedule, &reason))?;
+            let contents = |event: &Envelope| (event.event_name(), event.occurred_at, event.payload.clone());
+            if contents(&row.envelope) != contents(&own) {
+                return Ok(true);
             }
         }
-        result
-    };
-    let result = store_all.await;
-    (if result.is_ok() { delay } else { delay.min(HEARTBEAT_INTERVAL) }, result)
+        self.compared.insert(schedule.name.clone(), id);
+        Ok(false)
+    }
 }
 
-/// Stores occurrences of a recurring event until one is in the future. Returns when to store the next occurrence.
-async fn advance(
+/// Builds the event of an occurrence. A store counts its `give_up_after` from when it is stored, if that is after its time.
+fn occurrence(
     shared: &RelayShared,
     schedule: &Recurring,
-    mut stored: Option<String>,
-    control: &Control,
-    uptime: Duration,
-) -> Result<DateTime<Utc>, StoreError> {
-    let failed = |reason: String| {
-        StoreError::new(
-            StoreErrorKind::Other,
-            format!("cannot store the recurring event {:?}: {reason}", schedule.name),
-        )
-    };
-    let now = control.at;
-    loop {
-        let cursor = stored.as_deref().map(serde_json::from_str::<Cursor>).transpose();
-        let cursor = cursor.map_err(|error| {
-            failed(format!("its entry in `outbox_control` is damaged ({error}); delete it"))
-        })?;
-        let (after, upcoming) = match cursor {
-            None => (now, None),
-            Some(cursor) if cursor.due <= now => (cursor.due.max(now - GRACE_PERIOD), None),
-            // A changed schedule counts from the relay's start, because it may have fired during the deploy.
-            Some(cursor) => (cursor.after.max(now - uptime), Some(cursor)),
-        };
-        let due =
-            (schedule.next_after)(after).ok_or_else(|| failed(format!("it never fires after {after}")))?;
-        if let Some(upcoming) = &upcoming
-            && (upcoming.due == due || control.relays.iter().any(|relay| relay.name == upcoming.relay))
-        {
-            return Ok(upcoming.due);
-        }
-        let next = serde_json::json!(Cursor { due, after, relay: shared.name.clone() }).to_string();
-        let request = ScheduleAdvance {
-            name: &schedule.name,
-            from: stored.as_deref(),
-            to: &next,
-            replaces: upcoming.map(|upcoming| schedule.message_id(upcoming.due)),
-            event: &schedule.occurrence(due).map_err(failed)?,
-        };
-        if !with_time_limit(STORE_TIMEOUT, shared.store.advance_schedule(&request)).await? {
-            // Another relay was faster.
-            return Ok(due);
-        }
-        if request.replaces.is_some() {
-            tracing::info!(schedule = schedule.name, %due, "the schedule has changed, so its next occurrence was replaced");
-        }
-        stored = Some(next);
+    due: DateTime<Utc>,
+    now: DateTime<Utc>,
+) -> Result<Envelope, StoreError> {
+    let event = schedule.occurrence(due).map_err(|reason| failed(schedule, &reason))?;
+    // The clock of a test doesn't apply to the insert.
+    let late = (now - due).to_std().ok().filter(|_| shared.now.is_none()).unwrap_or_default();
+    Ok(event.with_time_left(schedule.give_up_after.map(|limit| limit.saturating_sub(late))))
+}
+
+fn failed(schedule: &Recurring, reason: &str) -> StoreError {
+    StoreError::new(
+        StoreErrorKind::Other,
+        format!("cannot store the recurring event {:?}: {reason}", schedule.name),
+    )
+}
+
+fn log_stored(recurring: &Recurring, Next { due, skipped, .. }: &Next, is_replacement: bool) {
+    let schedule = &recurring.name;
+    let at_least = (*skipped == MAX_COUNTED).then_some(true);
+    if is_replacement {
+        tracing::info!(schedule, %due, "the schedule, its function or the rules of its zone have changed, so its next occurrence was replaced");
+    } else if *skipped > 0 && recurring.may_overlap {
+        tracing::warn!(schedule, skipped, at_least, next = %due, "occurrences were skipped, because no relay with the schedule was running");
+    } else if *skipped > 0 {
+        tracing::warn!(schedule, skipped, at_least, next = %due, "occurrences were skipped, because an earlier one was unfinished");
     }
 }

@@ -1,8 +1,10 @@
-//! Logs the events and handlers that no running relay has. A forgotten or deleted handler would otherwise go unnoticed.
+//! Logs the events, handlers and schedules that no running relay has. A forgotten or deleted handler would otherwise go unnoticed.
 
 use crate::{
     event::EventName,
+    operate::{UndeclaredOccurrence, stored_cursors, undeclared_occurrences},
     relay::peers::Peers,
+    row::RowId,
     store::{
         Control, OutboxStore, RegisteredHandler, STORE_TIMEOUT, StoreError, delivery::split_queue_name,
         with_time_limit,
@@ -19,14 +21,42 @@ pub(super) struct Unhandled {
     events: BTreeSet<EventName>,
     /// When each missing handler was last logged. The warning is repeated every ten minutes.
     handlers: BTreeMap<String, Instant>,
+    /// The occurrences of undeclared schedules that were logged. Each is logged once.
+    occurrences: BTreeSet<RowId>,
 }
 
 impl Unhandled {
     pub(super) async fn report(&mut self, peers: &Peers) -> Result<(), StoreError> {
+        self.report_events(peers).await?;
+        with_time_limit(STORE_TIMEOUT, self.report_schedules(peers)).await
+    }
+
+    async fn report_schedules(&mut self, peers: &Peers) -> Result<(), StoreError> {
+        let shared = peers.shared();
+        let mut cursors = stored_cursors(&shared.store).await?;
+        cursors.retain(|name, _| shared.router.recurring().iter().all(|own| own.name != *name));
+        if cursors.is_empty() {
+            return Ok(());
+        }
+        let found = undeclared_occurrences(&shared.store, cursors, &peers.control().await?).await?;
+        for UndeclaredOccurrence { schedule, row, due } in &found {
+            if self.occurrences.insert(*row) {
+                tracing::warn!(
+                    schedule,
+                    %due,
+                    "no running relay declares this schedule, but its next occurrence is stored and will be delivered; if you removed or renamed the schedule, run `outbox skip {row}`"
+                );
+            }
+        }
+        Ok(())
+    }
+
+    async fn report_events(&mut self, peers: &Peers) -> Result<(), StoreError> {
         let mut waiting = with_time_limit(STORE_TIMEOUT, peers.shared().store.unfinished_events()).await?;
         waiting.retain(|event| !peers.shared().router.routes().contains(event));
         if waiting.is_empty() && peers.plan().needed.is_empty() {
-            *self = Self::default();
+            self.events.clear();
+            self.handlers.clear();
             return Ok(());
         }
         let control = peers.control().await?;

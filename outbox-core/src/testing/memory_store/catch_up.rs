@@ -46,7 +46,9 @@ impl MemoryStore {
         let to_copy = if step.dry_run { &[][..] } else { &chosen[..] };
         for id in to_copy {
             let row = OutboxRow { give_up_at: None, ..outbox.rows[id].clone() };
-            deliveries.rows.retain(|_, copy| !is_copy(copy, &row));
+            let replaced = deliveries.rows.values().filter(|copy| is_copy(copy, &row));
+            let replaced: Vec<_> = replaced.map(|copy| copy.id).collect();
+            deliveries.delete_with_history(&replaced);
             if let Some(new_id) = deliveries.reassign_colliding_id(&row) {
                 outbox.copy_effects(row.envelope.message_id, new_id, now);
             }

@@ -3,12 +3,12 @@
 use super::{MemoryStore, Tables};
 use crate::{
     event::MessageId,
-    row::{OperatorAction, OutboxRow, RowId},
+    row::{OperatorAction, OutboxRow},
     store::{
         Ended, RegistryUpdate,
         delivery::{Table, queue_name, split_queue_name},
     },
-    whole_rows::{forbidden_call, is_expired, is_open, new_delivery, set_uncertain},
+    whole_rows::{forbidden_call, is_expired, is_open, is_replaceable, new_delivery, set_uncertain},
 };
 use chrono::{DateTime, Utc};
 
@@ -92,6 +92,8 @@ impl Tables {
         now: DateTime<Utc>,
     ) {
         let delivery = new_delivery(handler, row, operated, now);
+        let delivered = self.of_message(&delivery.envelope).find(|old| is_replaceable(old)).map(|old| old.id);
+        self.delete_with_history(delivered.as_slice());
         if self.of_message(&delivery.envelope).next().is_none() {
             self.insert(delivery);
         }
@@ -110,14 +112,14 @@ impl Tables {
     }
 
     fn delete_ended(&mut self, ended: &[Ended], now: DateTime<Utc>) -> u64 {
-        let has_ended = |_: &RowId, row: &mut OutboxRow| {
+        let has_ended = |row: &&OutboxRow| {
             is_open(row)
                 && (row.lease.is_none() || is_expired(row, now))
                 && ended.iter().any(|ended| ended.contains(&row.envelope.event_name()))
         };
-        let deleted: Vec<_> =
-            self.rows.extract_if(.., has_ended).take(RegistryUpdate::MAX_DELETED as usize).collect();
-        for key in deleted.iter().flat_map(|(_, row)| &row.envelope.ordering_key) {
+        let rows = self.rows.values().filter(has_ended).take(RegistryUpdate::MAX_DELETED as usize);
+        let deleted = self.delete_with_history(&rows.map(|row| row.id).collect::<Vec<_>>());
+        for key in deleted.iter().flat_map(|row| &row.envelope.ordering_key) {
             self.give_turn(key, now);
         }
         deleted.len() as u64

@@ -7,7 +7,7 @@ use crate::{
         Mark, MarkReport,
         delivery::{MarkedRow, Table, writable_marks},
     },
-    whole_rows::{apply, owed_deliveries},
+    whole_rows::{apply, is_deleted_by, owed_deliveries},
 };
 use chrono::{DateTime, Utc};
 use std::collections::BTreeMap;
@@ -40,6 +40,7 @@ impl MemoryStore {
                         deliveries.set_uncertain(handler, row, error);
                     }
                 }
+                let is_deleted = is_deleted_by(row, &transition);
                 let failed = apply(row, &transition, now);
                 if let Some(new_id) = new_id {
                     tables.copy_effects(message, new_id, now);
@@ -47,7 +48,7 @@ impl MemoryStore {
                 if matches!(transition.of_row(), Transition::Dispatched | Transition::Deleted) && is_replay {
                     tables.resolve_earlier(id, now);
                 }
-                if *transition.of_row() == Transition::Deleted {
+                if is_deleted {
                     tables.rows.remove(&id);
                     tables.deleted_until = tables.deleted_until.max(Some(now));
                 }

@@ -60,6 +60,8 @@ struct Tables {
     history: Vec<HistoryEntry>,
     pauses: BTreeMap<Pause, PauseEntry>,
     relays: BTreeMap<String, (LiveRelay, DateTime<Utc>)>,
+    /// The recurring events of each relay that was ever announced.
+    declared: BTreeMap<String, BTreeSet<String>>,
     relays_version: u64,
     /// The deduplication records of received events, or `None` if they are disabled. They are never purged.
     records: Option<BTreeSet<MessageId>>,
@@ -237,6 +239,8 @@ impl OutboxStore for MemoryStore {
         if announcement.is_new && !relay.program.is_empty() {
             tables.programs.insert(relay.program.clone(), relay.handlers.clone());
         }
+        let schedules = announcement.schedules.iter().map(|name| (*name).to_owned());
+        tables.declared.insert(relay.name.clone(), schedules.collect());
         tables.relays.insert(relay.name.clone(), (relay, until));
         Ok(())
     }
@@ -301,7 +305,11 @@ impl OutboxStore for MemoryStore {
 
     async fn advance_schedule(&self, advance: &ScheduleAdvance<'_>) -> Result<bool, StoreError> {
         let mut tables = self.lock();
-        if tables.schedules.get(advance.name).map(String::as_str) != advance.from {
+        let is_running =
+            |row: &OutboxRow| Some(row.envelope.message_id) == advance.follows && row.finished_at.is_none();
+        if tables.schedules.get(advance.name).map(String::as_str) != advance.from
+            || tables.rows.values().chain(self.table(Table::Deliveries).rows.values()).any(is_running)
+        {
             return Ok(false);
         }
         tables.schedules.insert(advance.name.to_owned(), advance.to.to_owned());
@@ -338,6 +346,8 @@ impl Tables {
         let mut control = Control::default();
         control.pauses = self.pauses.values().cloned().collect();
         control.relays = live.map(|(relay, _)| relay.clone()).collect();
+        control.schedules = self.declared.clone();
+        control.schedules.retain(|name, _| control.relays.iter().any(|relay| relay.name == *name));
         control.version = self.relays_version.to_string();
         control.at = now;
         control.registry = self.registry.clone();

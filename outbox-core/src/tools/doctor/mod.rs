@@ -10,6 +10,7 @@ mod leases;
 mod problems;
 mod queue;
 mod relays;
+mod schedules;
 mod text;
 
 pub use finding::{Diagnosis, DoctorOptions, Finding, Severity, SkippedCheck, Subject};
@@ -57,6 +58,7 @@ pub struct Context<'a, S> {
 pub async fn check_delivery(cx: &Context<'_, impl OutboxTools>, diagnosis: &mut Diagnosis) {
     relays::check(cx, diagnosis).await;
     delivery::check(cx, diagnosis).await;
+    diagnosis.add("schedules", schedules::undeclared(cx).await);
 }
 
 /// Reports catch-ups (jobs that deliver past events to one handler) that are stalled, or that wait for ordering keys

@@ -2,11 +2,11 @@
 
 use crate::{
     db::{Db, Name, Result, Time},
-    rows::{Stored, binary, ids, of_messages},
+    rows::{Stored, binary, of_messages},
     setup::index,
-    store::{leases::lock_expired, turns},
+    store::{history, leases::lock_expired, turns},
 };
-use mongodb::bson::{Document, doc};
+use mongodb::bson::doc;
 use outbox_core::{
     MessageId,
     operate::Erase,
@@ -36,9 +36,7 @@ pub(super) async fn erase(tx: Db, request: &Erase<'_>, messages: &[MessageId], n
     for (table, mut rows) in tables {
         rows.retain(|stored| !held.contains(&stored.row.envelope.message_id));
         erased.extend(rows.iter().map(|stored| stored.row.envelope.message_id));
-        let own = ids(rows.iter().map(Stored::id));
-        delete_where(&tx, Name::Attempts(table), index::ROW, doc! { "row": { "$in": &own } }).await?;
-        tx.delete(Name::Rows(table), own, doc! {}).await?;
+        history::delete_with_rows(&tx, table, &rows).await?;
         turns::pass_on(
             &tx,
             table,
@@ -48,10 +46,7 @@ pub(super) async fn erase(tx: Db, request: &Erase<'_>, messages: &[MessageId], n
         .await?;
     }
     let messages: Vec<_> = erased.iter().map(|id| binary(id.as_uuid())).collect();
-    delete_where(&tx, Name::Effects, index::MESSAGE, doc! { "message_id": { "$in": messages } }).await?;
+    let effects = tx.query(Name::Effects, doc! { "message_id": { "$in": messages } }).index(index::MESSAGE);
+    tx.delete(Name::Effects, effects.ids().await?, doc! {}).await?;
     Ok(erased.len() as u64)
-}
-
-async fn delete_where(tx: &Db, name: Name, index: &'static str, filter: Document) -> Result<()> {
-    tx.delete(name, tx.query(name, filter).index(index).ids().await?, doc! {}).await.map(drop)
 }

@@ -112,7 +112,7 @@ async fn choose_index(
     let is_wanted = |event: EventName| {
         let handler = split_queue_name(&event.name).map(|(handler, _)| handler);
         filter.event_type.as_deref().is_none_or(|name| name == event_type_of(&event.name))
-            && filter.handler.as_deref().is_none_or(|wanted| handler == Some(wanted))
+            && filter.handler.as_deref().is_none_or(|wanted| handler.is_none_or(|own| own == wanted))
     };
     let mut queues = live_queues(db, table).await?;
     queues.retain(|queue| queued_event(queue).is_some_and(is_wanted));
@@ -138,7 +138,8 @@ fn field_conditions(table: Table, filter: &ListFilter, now: Time) -> Vec<Documen
         ("aggregate_type", filter.aggregate_type.clone().map(Bson::from)),
         ("aggregate_id", filter.aggregate_id.clone().map(Bson::from)),
         ("lease.relay", filter.claimed_by.clone().map(Bson::from)),
-        ("error", filter.failed.then(|| doc! { "$exists": true }.into())),
+        ("error", (filter.failed || filter.error.is_some()).then(|| doc! { "$exists": true }.into())),
+        ("status", of_outbox(&filter.handler).map(|_| doc! { "$ne": Status::Dispatched.as_str() }.into())),
         ("error.class", filter.class.map(|class| class.as_str().into())),
         ("headers", header.map(Bson::from)),
         ("created_at", range("$lte", ago(filter.older_than))),

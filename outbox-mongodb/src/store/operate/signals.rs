@@ -198,7 +198,11 @@ async fn count_dead_letters(db: &Db, table: Table, events: &mut Events<'_>) -> R
 }
 
 async fn handler_failures(db: &Db, table: Table, now: Time) -> Result<Vec<HandlerFailures>> {
-    let recent = doc! { "failed_at": { "$gt": date(before(now, HandlerFailures::RECENT)) }, "handler": { "$ne": null } };
+    let recent = doc! {
+        "failed_at": { "$gt": date(before(now, HandlerFailures::RECENT)) },
+        "handler": { "$ne": null },
+        "class": { "$ne": "unavailable" },
+    };
     let query = db.query(Name::Attempts(table), recent).index(index::TIME).sort(doc! { "failed_at": -1 });
     let entries = history::read(query.limit(HandlerFailures::MAX_READ)).await?;
     let rows =
