@@ -5,8 +5,8 @@ use outbox_core::doctor::Diagnosis;
 use outbox_core::{
     RowId,
     operate::{
-        BlockCause, BlockedKey, CatchUpReport, EventSignals, HandlerSignals, ListPage, ListedAttempt,
-        ListedRow, Pause, PauseEntry, RowDetails, Signals,
+        BlockCause, BlockedKey, CatchUpReport, EventSignals, HandlerHistory, HandlerSignals, ListPage,
+        ListedAttempt, ListedRow, Pause, PauseEntry, RowDetails, Signals,
     },
 };
 use serde_json::{Map, Value, json};
@@ -79,8 +79,16 @@ pub(crate) fn page(page: &ListPage) -> Value {
     })
 }
 
-pub(crate) fn details(details: &RowDetails, deliveries: &[ListedRow]) -> Value {
+pub(crate) fn details(details: &RowDetails, handlers: &[HandlerHistory], deliveries: &[ListedRow]) -> Value {
     json!({
+        "handlers": handlers.iter().map(|history| json!({
+            "handler": history.handler,
+            "state": history.outcome.as_str(),
+            "row": history.row.to_string(),
+            "failures": history.failure_count(),
+            "attempts": history.failures.iter().map(attempt).collect::<Vec<_>>(),
+            "succeeded_at": optional_time(history.succeeded_at()),
+        })).collect::<Vec<_>>(),
         "deliveries": rows(deliveries),
         "row": row(&details.row),
         "attempts": details.attempts.iter().map(attempt).collect::<Vec<_>>(),

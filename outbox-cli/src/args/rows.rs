@@ -14,7 +14,7 @@ pub(crate) struct Filter {
     /// Event name, with or without version: orders.order-placed or orders.order-placed.v2
     #[arg(long, value_name = "NAME")]
     pub(crate) event: Option<String>,
-    /// Only the deliveries of this handler
+    /// The deliveries of this handler, and the rows of its events that it hasn't finished
     #[arg(long, value_name = "ID")]
     pub(crate) handler: Option<String>,
     /// Only rows whose last attempt failed
@@ -23,6 +23,9 @@ pub(crate) struct Filter {
     /// Class of the last error
     #[arg(long, value_name = "CLASS", value_parser = error_class())]
     pub(crate) class: Option<String>,
+    /// A part of the last error, as plain text; it is case-sensitive
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    pub(crate) error: Option<String>,
     /// Ordering key, as printed by `outbox show`
     #[arg(long, value_name = "KEY")]
     pub(crate) key: Option<String>,
@@ -44,6 +47,21 @@ pub(crate) struct Filter {
     /// Stored within this time span
     #[arg(long, value_name = "DURATION")]
     pub(crate) newer_than: Option<String>,
+    /// Dead since this time: 2h, '2026-12-01 08:00'
+    #[arg(long, value_name = "TIME")]
+    pub(crate) dead_since: Option<String>,
+    /// Failing for this long, or longer
+    #[arg(long, value_name = "DURATION")]
+    pub(crate) failing_for: Option<String>,
+    /// Relay that claimed the row
+    #[arg(long, value_name = "RELAY")]
+    pub(crate) claimed_by: Option<String>,
+    /// Only the backlog of this handler: its deliveries, and the rows of its events
+    #[arg(long, value_name = "ID")]
+    pub(crate) waits_for: Option<String>,
+    /// Only the rows that have failed for this tenant or webhook endpoint; needs --waits-for
+    #[arg(long, value_name = "NAME")]
+    pub(crate) tenant: Option<String>,
 }
 
 #[derive(Debug, Args)]
@@ -63,15 +81,6 @@ pub(crate) struct List {
     /// Only rows that an operator skipped or processed again as a new event, with the operator and the reason
     #[arg(long, group = "state", help_heading = FILTERS)]
     pub(crate) skipped: bool,
-    /// Relay that claimed the row
-    #[arg(long, value_name = "RELAY", help_heading = FILTERS)]
-    pub(crate) claimed_by: Option<String>,
-    /// Only the backlog of this handler: its deliveries, and the rows of its events
-    #[arg(long, value_name = "ID", group = "state", help_heading = FILTERS)]
-    pub(crate) waits_for: Option<String>,
-    /// Only the rows that have failed for this tenant or webhook endpoint; needs --waits-for
-    #[arg(long, value_name = "NAME", help_heading = FILTERS)]
-    pub(crate) tenant: Option<String>,
     /// List the oldest rows first
     #[arg(long)]
     pub(crate) oldest_first: bool,
@@ -130,13 +139,19 @@ pub(crate) struct Replay {
 
 #[derive(Debug, Args)]
 pub(crate) struct Skip {
-    /// Row IDs; --handler or --header selects up to 1000 dead letters instead
+    /// Row IDs; filters select up to 1000 dead letters instead
     #[arg(value_name = "ID", allow_negative_numbers = true)]
-    #[arg(required = true, conflicts_with_all = ["Filter", "live"])]
+    #[arg(required = true, conflicts_with_all = ["Filter", "live", "shared"])]
     pub(crate) ids: Vec<i64>,
-    /// With --handler or --header: the pending rows instead of the dead ones
+    /// With filters: the unfinished rows instead of the dead ones
     #[arg(long)]
     pub(crate) live: bool,
+    /// With --handler or --waits-for: also the rows that the handler shares, which no other handler then gets either
+    #[arg(long)]
+    pub(crate) shared: bool,
+    /// List the rows without skipping them
+    #[arg(long)]
+    pub(crate) dry_run: bool,
     #[command(flatten)]
     pub(crate) operator: Operator,
     /// Skip the confirmation prompt
@@ -160,12 +175,17 @@ pub(crate) struct ProcessAgain {
 
 #[derive(Debug, Args)]
 pub(crate) struct RetryNow {
-    /// Row IDs
-    #[arg(required = true, value_name = "ID", allow_negative_numbers = true)]
+    /// Row IDs; filters select up to 1000 rows that wait for a retry instead
+    #[arg(value_name = "ID", allow_negative_numbers = true, required = true, conflicts_with = "Filter")]
     pub(crate) ids: Vec<i64>,
-    /// Deprecated: this command has no prompt
-    #[arg(long = "yes", hide = true)]
-    _yes: bool,
+    /// List the rows without making them due
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Skip the confirmation prompt, which appears only with filters
+    #[arg(long)]
+    pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) filter: Filter,
 }
 
 #[derive(Debug, Args)]

@@ -5,10 +5,11 @@ use crate::{
     args::Filter,
     failure::Failure,
     table::{Table, cell, optional, short, time},
+    values::Moment,
 };
 use outbox_core::{
-    OutboxStore, Status,
-    operate::{ListFilter, ListedRow},
+    OutboxOperator, OutboxStore, Status,
+    operate::{ListFilter, ListedRow, TIME_HINT},
 };
 
 pub(super) fn parse(args: &Filter) -> Result<ListFilter, Failure> {
@@ -18,6 +19,7 @@ pub(super) fn parse(args: &Filter) -> Result<ListFilter, Failure> {
         ("event", &args.event),
         ("handler", &args.handler),
         ("class", &args.class),
+        ("error", &args.error),
         ("key", &args.key),
         ("aggregate", &args.aggregate),
         ("message", &args.message),
@@ -25,29 +27,52 @@ pub(super) fn parse(args: &Filter) -> Result<ListFilter, Failure> {
         ("header", &args.header),
         ("older-than", &args.older_than),
         ("newer-than", &args.newer_than),
+        ("failing-for", &args.failing_for),
+        ("claimed-by", &args.claimed_by),
     ] {
         if let Some(value) = value {
             filter.set(name, value).map_err(|problem| Failure::usage(format!("--{name} {problem}")))?;
         }
     }
-    Ok(filter)
-}
-
-/// Parses the filter arguments, and resolves `--handler` to the handler's stored id.
-pub(super) async fn resolve(context: &Context<'_>, args: &Filter) -> Result<ListFilter, Failure> {
-    let mut filter = parse(args)?;
-    if let Some(id) = &args.handler {
-        filter.handler = Some(context.target.store.control(None).await?.handler(id)?.to_owned());
+    if let Some(time) = &args.dead_since {
+        let Moment(since) = time.parse().map_err(|_| Failure::usage(format!("--dead-since {TIME_HINT}")))?;
+        filter.dead_since = Some(since);
+    }
+    if args.tenant.is_some() && args.waits_for.is_none() {
+        return Err(Failure::usage("--tenant needs --waits-for with its handler"));
     }
     Ok(filter)
 }
 
-/// Prints hints on why a filter matched no rows. For example, `--handler` selects only rows in the handler's own queue,
-/// although `outbox handlers` also counts outbox rows.
+/// Parses the filter arguments, and returns whether there are any.
+pub(super) fn is_given(args: &Filter) -> Result<bool, Failure> {
+    Ok(parse(args)?.has_conditions() || args.waits_for.is_some())
+}
+
+/// Parses the filter arguments, and looks up the stored ids and the events of their handlers.
+pub(super) async fn resolve(context: &Context<'_>, args: &Filter) -> Result<ListFilter, Failure> {
+    let mut filter = parse(args)?;
+    let store = &context.target.store;
+    if let Some(id) = &args.handler {
+        let control = store.control(None).await?;
+        let id = control.handler(id)?;
+        filter.handler_events = control.events_of(id);
+        filter.handler = Some(id.to_owned());
+    }
+    if let Some(id) = &args.waits_for {
+        let id = store.control(None).await?.handler(id)?.to_owned();
+        let backlog = store.signals().await?.backlog_filter(&id, args.tenant.as_deref());
+        filter.state = backlog.state;
+        filter.waits_for = backlog.waits_for;
+    }
+    Ok(filter)
+}
+
+/// Prints hints on why a filter matched no rows.
 pub(super) fn explain_empty_result(context: &mut Context<'_>, filter: &ListFilter) {
-    if filter.handler.is_some() {
+    if filter.error.is_some() {
         context.console.print_error(
-            "--handler selects only deliveries; for the rows that a handler shares with others, use `outbox list --event NAME`",
+            "--error must be a part of a row's last error, in the same case and without the class",
         );
     }
     if filter.aggregate_type.is_some() {
@@ -82,6 +107,7 @@ pub(super) fn state(row: &ListedRow) -> String {
     let is_delayed =
         row.available_at > row.created_at && (row.handler.is_none() || row.error_class.is_some());
     let suffix = match (row.resolved_at, row.replayed_as) {
+        _ if row.known_status() == Some(Status::Dispatched) => String::new(),
         (Some(_), _) => ", resolved".to_owned(),
         (None, Some(id)) => format!(", replayed as {id}"),
         (None, None) if row.known_status() == Some(Status::Pending) && is_delayed => {

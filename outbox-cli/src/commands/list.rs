@@ -8,7 +8,7 @@ use crate::{
     table::{Table, cell, optional, optional_time},
 };
 use outbox_core::{
-    OutboxOperator, OutboxStore, RowId,
+    OutboxOperator, RowId,
     operate::{ListPage, ListRequest, ListedRow, StateFilter},
 };
 
@@ -23,18 +23,8 @@ pub(super) async fn run(context: &mut Context<'_>, args: &List) -> Result<Exit, 
         None if args.unresolved => StateFilter::Unresolved,
         None if args.replayable => StateFilter::Replayable,
         None if args.skipped => StateFilter::Skipped,
-        None => StateFilter::Any,
+        None => filter.state,
     };
-    if let Some(id) = &args.waits_for {
-        let store = &context.target.store;
-        let id = store.control(None).await?.handler(id)?.to_owned();
-        let backlog = store.signals().await?.backlog_filter(&id, args.tenant.as_deref());
-        filter.state = backlog.state;
-        filter.waits_for = backlog.waits_for;
-    } else if args.tenant.is_some() {
-        return Err(Failure::usage("--tenant needs --waits-for with its handler"));
-    }
-    filter.claimed_by.clone_from(&args.claimed_by);
     let request = ListRequest {
         newest_first: !args.oldest_first,
         after: args.after.map(RowId),

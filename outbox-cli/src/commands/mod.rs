@@ -14,6 +14,7 @@ mod purge;
 mod replay;
 mod retire;
 mod rows;
+mod selection;
 mod show;
 mod status;
 #[cfg(feature = "web")]
@@ -51,6 +52,7 @@ pub(crate) async fn run(cli: &Cli, console: &mut Console) -> Result<Exit, Failur
     match &cli.command {
         Command::Replay(args) => replay::check(args)?,
         Command::List(args) => drop(filter::parse(&args.filter)?),
+        Command::RetryNow(args) => drop(filter::parse(&args.filter)?),
         Command::Erase(args) => drop(erase::aggregate(args)?),
         Command::Skip(args) => rows::check_skip(args)?,
         Command::Migrate(Migrate { action: MigrateAction::Sql { backend, from } }) => {

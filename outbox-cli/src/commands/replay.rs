@@ -3,6 +3,7 @@
 use super::{
     Context, filter, operator_name,
     rows::{RowResult, for_each_row, report},
+    selection,
 };
 use crate::{
     args,
@@ -12,19 +13,16 @@ use crate::{
 };
 use outbox_core::{
     ErrorClass, OutboxOperator,
-    operate::{ListFilter, OperateError, ReplayPlan},
+    operate::{ListFilter, OperateError, ReplayPlan, RowState},
 };
 use serde_json::json;
 
 /// Requires exactly one of ids, filters and `--all`, so that nobody replays everything by accident.
 pub(super) fn check(args: &args::Replay) -> Result<(), Failure> {
-    let has_filters = filter::parse(&args.filter)?.has_conditions();
+    let has_filters = filter::is_given(&args.filter)?;
     match (!args.ids.is_empty(), has_filters, args.all) {
         (false, false, false) => Err(Failure::usage(
             "nothing to replay; pass the ids of dead letters, filters such as --event, or --all",
-        )),
-        (true, false, false) if args.dry_run => Err(Failure::usage(
-            "--dry-run needs filters or --all; use `outbox show ID` to inspect a single row",
         )),
         (true, false, false) | (false, true, false) | (false, false, true) => Ok(()),
         _ => Err(Failure::usage("ids, filters and --all cannot be combined; pass only one of them")),
@@ -37,6 +35,9 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::Replay) -> Resul
     OperateError::check_texts(&by, reason)?;
     if args.ids.is_empty() {
         return replay_matching(context, args, &by).await;
+    }
+    if args.dry_run {
+        return selection::of_ids(context, &args.ids, RowState::replay).await?.print(context, "be replayed");
     }
     let store = &context.target.store;
     let by = &*by;

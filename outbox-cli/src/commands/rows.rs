@@ -1,13 +1,17 @@
 //! Commands that take row ids: `outbox process-again`, `outbox skip`, `outbox retry-now` and `outbox release`.
 
-use super::{Context, filter, operator_name};
+use super::{
+    Context, filter, operator_name,
+    selection::{self, Selection},
+};
 use crate::{
     args::{ProcessAgain, Release, RetryNow, Skip},
     failure::{Exit, Failure},
+    table::count,
 };
 use outbox_core::{
     EventName, OutboxOperator, OutboxStore, RowId, Status,
-    operate::{ListRequest, ListedRow, OperateError, RowDetails, StateFilter},
+    operate::{ListedRow, OperateError, RowDetails, RowState, StateFilter},
     spi::delivery::queue_name,
 };
 use serde_json::json;
@@ -97,14 +101,10 @@ pub(super) async fn process_again(context: &mut Context<'_>, args: &ProcessAgain
     report(context, "processed again", results).await
 }
 
-/// Checks that `outbox skip` has ids, `--handler` or `--header`. Other filters alone could select the events of all
-/// handlers and customers.
+/// Checks that `outbox skip` has ids or a filter, so that nobody skips everything by accident.
 pub(super) fn check_skip(args: &Skip) -> Result<(), Failure> {
-    let filter = filter::parse(&args.filter)?;
-    if filter.handler.is_none() && filter.header.is_none() && args.ids.is_empty() {
-        return Err(Failure::usage(
-            "ids, --handler or --header are required; other filters only narrow them down",
-        ));
+    if !filter::is_given(&args.filter)? && args.ids.is_empty() {
+        return Err(Failure::usage("nothing to skip; pass the ids of rows, or filters such as --handler"));
     }
     Ok(())
 }
@@ -113,7 +113,16 @@ pub(super) async fn skip(context: &mut Context<'_>, args: &Skip) -> Result<Exit,
     let by = operator_name(args.operator.by.as_deref())?;
     let reason = args.operator.reason.as_deref();
     OperateError::check_texts(&by, reason)?;
-    let ids = if args.ids.is_empty() { matching(context, args).await? } else { args.ids.clone() };
+    let selected = match (&args.ids[..], args.dry_run) {
+        ([], _) => Some(to_skip(context, args).await?),
+        (ids, true) => Some(selection::of_ids(context, ids, RowState::skip).await?),
+        (_, false) => None,
+    };
+    let ids = match selected {
+        Some(selected) if args.dry_run => return selected.print(context, "be skipped"),
+        Some(selected) => selected.ids(context),
+        None => args.ids.clone(),
+    };
     if !args.yes && !ids.is_empty() {
         confirm(context, &ids, "resolved without being delivered").await?;
     }
@@ -124,23 +133,56 @@ pub(super) async fn skip(context: &mut Context<'_>, args: &Skip) -> Result<Exit,
     report(context, "skipped", results).await
 }
 
-/// The oldest rows that match the filters of `outbox skip`.
-async fn matching(context: &mut Context<'_>, args: &Skip) -> Result<Vec<i64>, Failure> {
+/// The oldest rows that match the filters of `outbox skip`. Skipping a row of the outbox ends it for all its handlers, so
+/// a filter for one handler selects such rows only with `--shared`.
+async fn to_skip(context: &mut Context<'_>, args: &Skip) -> Result<Selection, Failure> {
     let mut filter = filter::resolve(context, &args.filter).await?;
     filter.state = if args.live { StateFilter::Live } else { StateFilter::Replayable };
-    let request = ListRequest { limit: ListRequest::MAX_LIMIT, ..ListRequest::new(&filter) };
-    let page = context.target.store.list(&request).await?;
-    if page.rows.is_empty() {
-        filter::explain_empty_result(context, &filter);
-    } else if page.next.is_some() {
-        context.console.print_error("more rows may match; repeat the command for them");
+    let handler = filter.handler.clone().or_else(|| Some(filter.waits_for.as_ref()?.handler.clone()));
+    if let Some(handler) = handler.filter(|_| !args.shared) {
+        let mut shared = filter.clone();
+        shared.without_deliveries = true;
+        let shared = selection::of_filter(context, &shared).await?;
+        if !shared.rows.is_empty() {
+            context.console.print_error(&format!(
+                "{}{} left out: skipping them would end them for all handlers of their events; add --shared for that",
+                if shared.has_more { "at least " } else { "" },
+                count(shared.rows.len() as u64, "shared row")
+            ));
+        }
+        filter.handler = Some(handler);
+        filter.handler_events.clear();
     }
-    Ok(page.rows.iter().map(|row| row.id.0).collect())
+    let selected = selection::of_filter(context, &filter).await?;
+    if selected.rows.is_empty() {
+        filter::explain_empty_result(context, &filter);
+    }
+    Ok(selected)
 }
 
 pub(super) async fn retry_now(context: &mut Context<'_>, args: &RetryNow) -> Result<Exit, Failure> {
+    const ACTION: &str = "be retried now";
+    let mut ids = args.ids.clone();
+    if ids.is_empty() {
+        let mut filter = filter::resolve(context, &args.filter).await?;
+        // Scheduled events are pending too, but a filter must not deliver them early.
+        filter.state = StateFilter::Retrying;
+        let selected = selection::of_filter(context, &filter).await?;
+        if selected.rows.is_empty() {
+            filter::explain_empty_result(context, &filter);
+        }
+        if args.dry_run {
+            return selected.print(context, ACTION);
+        }
+        ids = selected.ids(context);
+        if !args.yes && !ids.is_empty() {
+            confirm(context, &ids, "retried now").await?;
+        }
+    } else if args.dry_run {
+        return selection::of_ids(context, &ids, RowState::retry_now).await?.print(context, ACTION);
+    }
     let store = &context.target.store;
-    let results = for_each_row(&args.ids, |id| async move { store.retry_now(id).await.map(|()| None) }).await;
+    let results = for_each_row(&ids, |id| async move { store.retry_now(id).await.map(|()| None) }).await;
     report(context, "due now", results).await
 }
 

@@ -8,8 +8,8 @@ use crate::{
     table::{Table, cell, optional, optional_time, time},
 };
 use outbox_core::{
-    MessageId, OutboxOperator, RowId,
-    operate::{ListFilter, ListPage, ListRequest, ListedRow, RowDetails},
+    MessageId, OutboxOperator, RowId, Status,
+    operate::{HandlerHistory, ListFilter, ListPage, ListRequest, ListedAttempt, ListedRow, RowDetails},
 };
 
 pub(super) async fn run(context: &mut Context<'_>, args: &Show) -> Result<Exit, Failure> {
@@ -23,7 +23,9 @@ pub(super) async fn run(context: &mut Context<'_>, args: &Show) -> Result<Exit, 
         deliveries = rows_of(context, details.row.message_id).await?.rows;
         deliveries.retain(|row| row.id.is_delivery() && row.resolved_at.is_none());
     }
-    context.print(|| text(&details, &deliveries), || json::details(&details, &deliveries));
+    let handlers = HandlerHistory::read(&context.target.store, &details).await?;
+    context
+        .print(|| text(&details, &handlers, &deliveries), || json::details(&details, &handlers, &deliveries));
     Ok(Exit::Success)
 }
 
@@ -44,11 +46,14 @@ async fn find(context: &Context<'_>, message: uuid::Uuid) -> Result<RowId, Failu
     })
 }
 
-fn text(details: &RowDetails, deliveries: &[ListedRow]) -> String {
+fn text(details: &RowDetails, handlers: &[HandlerHistory], deliveries: &[ListedRow]) -> String {
     let mut lines = vec![row(&details.row)];
     if details.replay_chain.len() > 1 {
         let chain: Vec<_> = details.replay_chain.iter().map(ToString::to_string).collect();
         lines.push(format!("replays      {}", chain.join(" -> ")));
+    }
+    if !handlers.is_empty() {
+        lines.extend([String::new(), outcomes(handlers).text()]);
     }
     if !details.effects.is_empty() {
         let mut table = Table::new(&["HANDLER", "EFFECT", "CALLED (UTC)", "RECEIPT"]);
@@ -59,36 +64,51 @@ fn text(details: &RowDetails, deliveries: &[ListedRow]) -> String {
         }
         lines.extend([String::new(), table.text()]);
     }
-    if !details.attempts.is_empty() {
-        let mut table = Table::new(&[
-            "ATTEMPT",
-            "TIMES",
-            "FIRST (UTC)",
-            "LAST (UTC)",
-            "CLASS",
-            "HANDLER",
-            "RELAY",
-            "ERROR",
-        ]);
-        for attempt in &details.attempts {
-            table.add(vec![
-                attempt.attempt.to_string(),
-                attempt.times.to_string(),
-                time(attempt.first_failed_at),
-                time(attempt.failed_at),
-                cell(&attempt.class),
-                optional(attempt.handler.as_deref()),
-                cell(&attempt.relay),
-                cell(&attempt.error),
-            ]);
-        }
-        lines.extend([String::new(), table.text()]);
+    let mut attempts: Vec<_> = details.attempts.iter().collect();
+    let of_other_rows = handlers.iter().flat_map(|handler| &handler.failures);
+    attempts.extend(of_other_rows.filter(|failure| !details.attempts.contains(failure)));
+    attempts.sort_by_key(|attempt| attempt.first_failed_at);
+    if !attempts.is_empty() {
+        lines.extend([String::new(), failures(&attempts).text()]);
     }
     if !deliveries.is_empty() {
         let title = "It was handed over to these handlers, which haven't finished it:";
         lines.extend([String::new(), title.to_owned(), filter::table(deliveries).text()]);
     }
     lines.join("\n")
+}
+
+fn outcomes(handlers: &[HandlerHistory]) -> Table {
+    let mut table = Table::new(&["HANDLER", "STATE", "FAILURES", "ROW", "DETAILS (UTC)"]);
+    for history in handlers {
+        let at = history.at.map(|at| format!(" {}", time(at))).unwrap_or_default();
+        table.add(vec![
+            cell(&history.handler),
+            history.outcome.as_str().to_owned(),
+            history.failure_count().to_string(),
+            history.row.to_string(),
+            format!("{}{at}", history.remark),
+        ]);
+    }
+    table
+}
+
+fn failures(attempts: &[&ListedAttempt]) -> Table {
+    let mut table =
+        Table::new(&["ATTEMPT", "TIMES", "FIRST (UTC)", "LAST (UTC)", "CLASS", "HANDLER", "RELAY", "ERROR"]);
+    for attempt in attempts {
+        table.add(vec![
+            attempt.attempt.to_string(),
+            attempt.times.to_string(),
+            time(attempt.first_failed_at),
+            time(attempt.failed_at),
+            cell(&attempt.class),
+            optional(attempt.handler.as_deref()),
+            cell(&attempt.relay),
+            cell(&attempt.error),
+        ]);
+    }
+    table
 }
 
 fn row(row: &ListedRow) -> String {
@@ -126,7 +146,7 @@ fn row(row: &ListedRow) -> String {
         ("stored", Some(time(row.created_at))),
         ("due", row.finished_at.is_none().then(|| time(row.available_at))),
         ("finished", row.finished_at.map(time)),
-        ("resolved", row.resolved_at.map(time)),
+        ("resolved", row.resolved_at.filter(|_| row.known_status() != Some(Status::Dispatched)).map(time)),
         ("failing", row.failing_since.map(|since| format!("since {}", time(since)))),
         ("error", error),
         ("handlers", row.handler_progress.clone()),
