@@ -12,7 +12,6 @@ use crate::{
 use axum::{
     Router,
     middleware::{from_fn, from_fn_with_state},
-    response::Redirect,
     routing::get,
 };
 use outbox_core::{AnyStore, OutboxTools, operate::Signals, spi::without_login};
@@ -129,8 +128,7 @@ fn routes(shared: Arc<Shared>) -> Router {
     let actions = Router::new()
         .route("/replay", get(actions::replay::check).post(actions::replay::run))
         .route("/skip", get(actions::skip::check).post(actions::skip::run))
-        // Only POST is needed, but a browser can reopen the response's URL with GET.
-        .route("/retry", get(async || Redirect::to("events")).post(actions::retry::run))
+        .route("/retry", get(actions::retry::check).post(actions::retry::run))
         .route("/release", get(actions::release::check).post(actions::release::run))
         .route("/catch-up", get(actions::catch_up::check).post(actions::catch_up::run))
         .route("/pause", get(actions::pause::check).post(actions::pause::run))

@@ -91,7 +91,7 @@ impl From<OperateError> for Failure {
             OperateError::NotFound(id) if id.is_delivery() => Self::new(
                 StatusCode::NOT_FOUND,
                 format!("Delivery {id} does not exist"),
-                "A delivery is deleted as soon as its handler has succeeded, or is retired.",
+                "A delivery is deleted when its handler succeeds at the first attempt, or is retired. Others are purged later.",
             ),
             OperateError::NotFound(id) => Self::new(
                 StatusCode::NOT_FOUND,

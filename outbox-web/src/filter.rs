@@ -37,13 +37,15 @@ const fn state(name: &'static str, title: &'static str, filter: StateFilter) -> 
 
 pub(crate) const DEAD: State = state("replayable", "Dead letters", StateFilter::Replayable);
 
+pub(crate) const RETRYING: State = state("retrying", "Retrying", StateFilter::Retrying);
+
 pub(crate) const SKIPPED: State = state("skipped", "Skipped", StateFilter::Skipped);
 
 pub(crate) const UNFINISHED: State = state("unfinished", "Unfinished", StateFilter::Live);
 
 const STATES: [State; 13] = [
     DEAD,
-    state("retrying", "Retrying", StateFilter::Retrying),
+    RETRYING,
     state("waiting", "Waiting", StateFilter::Waiting),
     state("ready", "Ready", StateFilter::Ready),
     state("blocked", "Blocked", StateFilter::Blocked),
@@ -80,11 +82,13 @@ pub(crate) fn breadcrumb(row: &ListedRow, now: DateTime<Utc>, base: &str) -> Mar
     html! { a href=(link(&path, (state != &DEAD).then_some(("state", state.name)))) { (title) } }
 }
 
-/// The names of the filter parameters other than `state`. Text values must match exactly.
-const FIELDS: [&str; 16] = [
+/// The names of the filter parameters other than `state`. Text values must match exactly, except `error`.
+const FIELDS: [&str; 18] = [
     "event",
     "handler",
     "class",
+    "error",
+    "failed",
     "key",
     "aggregate",
     "message",
@@ -169,6 +173,19 @@ impl Filter {
                     filter.list.without_deliveries = true;
                     (value == "no").then_some(()).ok_or("must be no")
                 }
+                "failed" => {
+                    filter.list.failed = true;
+                    (value == "yes").then_some(()).ok_or("must be yes")
+                }
+                "handler" => {
+                    let known = signals
+                        .handlers
+                        .iter()
+                        .find(|handler| handler.name() == value || handler.id == *value);
+                    filter.list.handler_events =
+                        known.map(|handler| handler.versions.clone()).unwrap_or_default();
+                    filter.list.set(name, known.map_or(&**value, |handler| &handler.id))
+                }
                 "waits-for" => {
                     let known = signals.handlers.iter().find(|handler| handler.name() == value);
                     let id = known.map_or(&**value, |handler| &handler.id);
@@ -208,11 +225,9 @@ impl Filter {
         link("events", state.into_iter().chain(self.with(others)))
     }
 
-    /// Whether all matches can be skipped in one action. This requires a header condition, because the matches could
-    /// otherwise be the events of all customers.
+    /// Whether all matches can be skipped in one action. This requires a condition, so that nobody skips everything.
     pub(crate) fn is_skippable(&self) -> bool {
-        let is_finished = matches!(self.state.name, "dispatched" | "skipped" | "all");
-        self.list.header.is_some() && !is_finished
+        !self.fields.is_empty() && !matches!(self.state.name, "dispatched" | "skipped" | "all")
     }
 
     /// Whether the cached outbox status has the number of dead letters that match this filter. It has if the filter

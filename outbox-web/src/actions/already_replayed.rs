@@ -25,6 +25,10 @@ pub(super) async fn by_operator(
     dead.state = StateFilter::Status(Status::Dead);
     copies.state = StateFilter::Any;
     copies.class = None;
+    copies.error = None;
+    copies.failed = false;
+    // The replay of a shared row has left that handler's filter once it is dispatched.
+    copies.handler = None;
     copies.not_class = None;
     copies.dead_before = None;
     copies.dead_since = None;

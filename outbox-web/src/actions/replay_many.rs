@@ -295,7 +295,8 @@ fn results(cx: &Context, fields: &Params, progress: &Progress) -> Markup {
     let Progress { done, refusals, gone, gone_by, .. } = progress;
     let has_no_relay = cx.snapshot().is_ok_and(|snapshot| snapshot.signals.relays.is_empty());
     // Replayed events have another state, age and class than the dead letters.
-    let others = |since| [("class", ""), ("older-than", ""), ("newer-than", ""), ("dead-since", since)];
+    let others =
+        |since| [("class", ""), ("error", ""), ("older-than", ""), ("newer-than", ""), ("dead-since", since)];
     let filter = cx.snapshot().and_then(|snapshot| filter(cx, snapshot.now())).ok();
     let since = fields.get("before").unwrap_or_default();
     let lists = [

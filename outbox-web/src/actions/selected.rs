@@ -3,7 +3,7 @@
 use crate::{
     context::Context,
     failure::Failure,
-    filter::breadcrumb,
+    filter::{Filter, breadcrumb, invalid},
     layout::{Page, Tab},
     parts::{ago, class, clock, event_name, hidden, reason_field, recipient, state},
     text::plural,
@@ -15,7 +15,7 @@ use axum::{
 use maud::{Markup, html};
 use outbox_core::{
     OutboxOperator, RowId,
-    operate::{ListedRow, RowDetails},
+    operate::{ListRequest, ListedRow, RowDetails},
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -51,6 +51,28 @@ pub(super) async fn read(cx: &Context, ids: &BTreeSet<RowId>) -> Result<Vec<RowD
         ));
     }
     Ok(found)
+}
+
+/// Parses the filter of an action on all matches. Rejects empty values, for example in the link of an alert, because
+/// they would select everything.
+pub(super) fn filter(cx: &Context) -> Result<Filter, Failure> {
+    let snapshot = cx.snapshot()?;
+    let filter = Filter::parse(&cx.params, &[], &snapshot.signals, snapshot.now())?;
+    let empty = cx.params.0.iter().find(|(_, value)| value.trim().is_empty());
+    empty.map_or(Ok(filter), |(name, value)| Err(invalid(name, value)))
+}
+
+/// Loads the oldest events that match a filter, with a notice if there may be more. The confirmation page holds their
+/// ids, so the action leaves out events that arrive later.
+pub(super) async fn matches(cx: &Context, filter: &Filter) -> Result<(Vec<RowDetails>, Markup), Failure> {
+    let request = ListRequest { limit: ListRequest::MAX_LIMIT, ..ListRequest::new(&filter.list) };
+    let page = cx.shared.list(&request).await?;
+    if page.rows.is_empty() {
+        return Err(Failure::new(StatusCode::NOT_FOUND, "No event matches", "There is nothing to do."));
+    }
+    let more =
+        html! { @if page.next.is_some() { p.problem { "More events may match. Repeat this for them." } } };
+    Ok((page.rows.into_iter().map(|row| RowDetails::new(row, Vec::new(), Vec::new())).collect(), more))
 }
 
 /// Renders the confirmation page for an action on `events`. `problem` is a validation error for the reason field.
@@ -175,7 +197,7 @@ pub(super) fn outcome(cx: &Context, done: &str, mut outcomes: Vec<Outcome>) -> R
     if outcomes.len() == 1
         && let Some((id, result)) = outcomes.pop()
     {
-        // The replay of a delivery is deleted when it has succeeded, and its dead letter stays.
+        // Relays of 0.1.4 delete the replay of a delivery when it has succeeded, and its dead letter stays.
         let shown = result.map(|new| if id.is_delivery() { id } else { new });
         return shown.map(|id| Redirect::to(&format!("events/{id}")).into_response());
     }

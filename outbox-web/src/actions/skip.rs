@@ -8,42 +8,38 @@ use crate::{
     access::Permission,
     context::{Context, Cx},
     failure::Failure,
-    filter::Filter,
     params::Params,
+    text::plural,
 };
-use axum::{Extension, Form, http::StatusCode, response::Response};
+use axum::{Extension, Form, response::Response};
 use maud::{Markup, html};
-use outbox_core::{
-    OutboxOperator, RowId,
-    operate::{ListRequest, RowDetails},
-};
+use outbox_core::{OutboxOperator, RowId, operate::RowDetails};
 use std::sync::Arc;
 
 pub(crate) async fn check(Extension(cx): Cx) -> Result<Response, Failure> {
     cx.require(Permission::Act)?;
-    if cx.params.get("header").is_some() {
+    if cx.params.0.iter().any(|(name, _)| name != "id" && name != "reason") && cx.params.get("id").is_none() {
         return confirm_matches(&cx).await;
     }
     confirmation_page(&cx, &selected::read(&cx, &cx.params.ids()?).await?, html! {}, None)
 }
 
-/// Renders the confirmation page for the oldest events that match the filter. The form holds their ids, so events that
-/// arrive later aren't skipped.
+/// Renders the confirmation page for the oldest events that match the filter.
 async fn confirm_matches(cx: &Context) -> Result<Response, Failure> {
-    let snapshot = cx.snapshot()?;
-    let filter = Filter::parse(&cx.params, &[], &snapshot.signals, snapshot.now())?;
+    let filter = selected::filter(cx)?;
     if !filter.is_skippable() {
-        return Err(Failure::bad_request("Only dead letters and unfinished events can be skipped."));
+        return Err(Failure::bad_request(
+            "Only dead letters and unfinished events that match a filter can be skipped.",
+        ));
     }
-    let request = ListRequest { limit: ListRequest::MAX_LIMIT, ..ListRequest::new(&filter.list) };
-    let page = cx.shared.list(&request).await?;
-    if page.rows.is_empty() {
-        return Err(Failure::new(StatusCode::NOT_FOUND, "No event matches", "There is nothing to skip."));
-    }
-    let facts =
-        html! { @if page.next.is_some() { p.problem { "More events may match. Repeat this for them." } } };
-    let events: Vec<_> =
-        page.rows.into_iter().map(|row| RowDetails::new(row, Vec::new(), Vec::new())).collect();
+    let (events, more) = selected::matches(cx, &filter).await?;
+    let shared = events.iter().filter(|event| !event.row.id.is_delivery()).count() as u64;
+    let facts = html! {
+        (more)
+        @if shared > 0 && (filter.list.handler.is_some() || filter.list.waits_for.is_some()) {
+            p.problem { "The handler shares " (plural(shared, "event")) " with the other handlers of that event. None of them will get it." }
+        }
+    };
     confirmation_page(cx, &events, facts, None)
 }
 

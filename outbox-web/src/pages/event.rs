@@ -1,6 +1,6 @@
 //! The detail page of one event: its history, handlers, payload and actions.
 
-use super::timeline::timeline;
+use super::{event_handlers::handlers, timeline::timeline};
 use crate::{
     access::Permission,
     assets::icons::{EYE, REPLAY, SKIP, icon},
@@ -9,7 +9,7 @@ use crate::{
     filter::breadcrumb,
     layout::{Page, Tab},
     params::link,
-    parts::{Tone, ago, badge, clock, command, date, event_name, hidden, state},
+    parts::{ago, clock, command, date, event_name, hidden, state},
     shared::Snapshot,
     text::{counted, indented, plural},
 };
@@ -18,9 +18,8 @@ use chrono::{DateTime, Utc};
 use maud::{Markup, html};
 use outbox_core::{
     OutboxOperator, OutboxTools, RowId, Status,
-    operate::{ListedRow, RowDetails, RowState, parse_time},
+    operate::{HandlerHistory, ListedRow, RowDetails, RowState, parse_time},
 };
-use std::collections::{BTreeMap, BTreeSet};
 
 /// The most bytes of a payload that the page shows. The download has the whole payload.
 const MAX_PAYLOAD_BYTES: usize = 64 * 1_024;
@@ -32,7 +31,11 @@ pub(crate) async fn show(Extension(cx): Cx, Path(id): Path<String>) -> Result<Ma
     if with_payload {
         super::payload::permit(&cx, id)?;
     }
-    let details = cx.shared.query(|store| async move { store.show(id, with_payload).await }).await?;
+    let read = cx.shared.query(|store| async move {
+        let details = store.show(id, with_payload).await?;
+        HandlerHistory::read(&store, &details).await.map(|histories| (details, histories))
+    });
+    let (details, histories) = read.await?;
     let cause = cause(&cx, &details.row).await?;
     let row = &details.row;
     let relatives = cx.shared.rows_of(row.message_id).await?;
@@ -46,7 +49,7 @@ pub(crate) async fn show(Extension(cx): Cx, Path(id): Path<String>) -> Result<Ma
             div.columns {
                 div {
                     (timeline(&details, cause.as_ref(), snapshot))
-                    (handlers(&details, &relatives, snapshot))
+                    (handlers(&details.row, &histories, snapshot))
                     (effects(&details))
                     (payload(&cx, row))
                 }
@@ -70,19 +73,9 @@ async fn cause(cx: &Context, row: &ListedRow) -> Result<Option<ListedRow>, Failu
     Ok(cx.shared.rows_of(message).await?.into_iter().next())
 }
 
-/// Returns the state that determines which actions a row allows; `None` for a status that only a newer version defines.
-fn state_of(row: &ListedRow, now: DateTime<Utc>) -> Option<RowState> {
-    Some(RowState {
-        status: row.known_status()?,
-        resolved: row.resolved_at.is_some(),
-        replayed: row.replayed_as.is_some(),
-        lease_expired: row.lease_expires_at.is_some_and(|at| at <= now),
-    })
-}
-
 fn heading(cx: &Context, row: &ListedRow, now: DateTime<Utc>) -> Markup {
     let id = row.id.to_string();
-    let row_state = if cx.may(Permission::Act) { state_of(row, now) } else { None };
+    let row_state = if cx.may(Permission::Act) { RowState::of(row, now) } else { None };
     let allows =
         |rule: fn(RowState) -> Result<(), &'static str>| row_state.is_some_and(|state| rule(state).is_ok());
     let is_waiting = row.known_status() == Some(Status::Pending) && row.available_at > now;
@@ -113,72 +106,10 @@ fn summary(row: &ListedRow, now: DateTime<Utc>) -> String {
         Some(at) if row.known_status() == Some(Status::Dead) => {
             format!("became a dead letter {}", ago(at, now))
         }
+        // Its deliveries can still wait.
+        Some(at) if !row.id.is_delivery() => format!("was dispatched {}", ago(at, now)),
         Some(at) => format!("was finished {}", ago(at, now)),
         None => format!("was stored {}", ago(row.created_at, now)),
-    }
-}
-
-/// Renders the table of the event's handlers and their progress. `relatives` are all rows with the same message id.
-fn handlers(details: &RowDetails, relatives: &[ListedRow], snapshot: &Snapshot) -> Markup {
-    let row = &details.row;
-    let relays = &snapshot.signals.relays;
-    let sets = relays.iter().flat_map(|relay| &relay.handlers);
-    let of_event = sets
-        .filter(|(event, _)| event.name == row.event_type && i32::from(event.version) == row.event_version);
-    let mut live: BTreeSet<&str> = of_event.flat_map(|(_, ids)| ids).map(String::as_str).collect();
-    live.retain(|id| row.handler.as_ref().is_none_or(|own| own == id));
-    // The oldest come first, so a replay replaces its dead letter.
-    let others = if row.id.is_delivery() { &[] } else { relatives };
-    let deliveries: BTreeMap<_, _> =
-        others.iter().rev().filter_map(|other| Some((other.handler.as_deref()?, other))).collect();
-    let progress = row.handler_progress.as_deref().and_then(|json| serde_json::from_str(json).ok());
-    let progress: BTreeMap<String, String> = progress.unwrap_or_default();
-    let mut ids = live.clone();
-    ids.extend(progress.keys().map(String::as_str));
-    ids.extend(details.attempts.iter().filter_map(|attempt| attempt.handler.as_deref()));
-    ids.extend(row.handler.as_deref().into_iter().chain(deliveries.keys().copied()));
-    let is_done = row.known_status() == Some(Status::Dispatched);
-    let next = if row.known_status() == Some(Status::Dead) { "On replay" } else { "Next attempt" };
-    html! {
-        section.card {
-            div.head { h2 { "Handlers" } span.muted { (live.len()) " in the live relays" } }
-            @if ids.is_empty() { p.empty { "No live relay handles this event." } }
-            @else {
-                table.cards {
-                    thead { tr { th { "Handler" } th { "State" } @if !is_done { th { (next) } } } }
-                    tbody { @for id in ids {
-                        @let state = progress.get(id).map(String::as_str);
-                        tr {
-                            th scope="row" { code { (id) } }
-                            td data-title="State" {
-                                @if let Some(delivery) = deliveries.get(id) {
-                                    "handed over as " a.id href=(delivery.id) { (delivery.id) } " " (crate::parts::state(delivery, snapshot.now()))
-                                } @else { (handler_state(details, id, if is_done { Some("done") } else { state })) }
-                            }
-                            @if !is_done {
-                                td data-title=(next) {
-                                    @if state == Some("done") { span.muted { "won’t run" } }
-                                    @else if live.contains(id) { "will run" }
-                                    @else { span.muted { "no live relay has it" } }
-                                }
-                            }
-                        }
-                    } }
-                }
-            }
-        }
-    }
-}
-
-fn handler_state(details: &RowDetails, id: &str, state: Option<&str>) -> Markup {
-    use crate::assets::icons::{CHECK, CROSS};
-    let failed = details.attempts.iter().filter(|attempt| attempt.handler.as_deref() == Some(id));
-    let failed: u64 = failed.map(|attempt| u64::from(attempt.times.unsigned_abs())).sum();
-    match (state, failed) {
-        (Some("done"), _) => badge(Tone::Good, Some(CHECK), "done"),
-        (Some(other), _) => badge(Tone::Bad, Some(CROSS), other),
-        (None, 0) => badge(Tone::Plain, None, "not finished"),
-        (None, n) => badge(Tone::Bad, Some(CROSS), &format!("failed {}", plural(n, "time"))),
     }
 }
 
@@ -235,6 +166,7 @@ fn truncate(payload: &str) -> (&str, bool) {
 
 fn facts(row: &ListedRow, relatives: &[ListedRow]) -> Markup {
     let status = match (row.resolved_at, row.replayed_as) {
+        _ if row.known_status() == Some(Status::Dispatched) => row.status.clone(),
         (Some(_), _) => format!("{}, resolved", row.status),
         (None, Some(_)) => format!("{}, replayed", row.status),
         (None, None) if row.known_status() == Some(Status::Dead) => "dead, not replayed".to_owned(),
@@ -267,7 +199,7 @@ fn facts(row: &ListedRow, relatives: &[ListedRow]) -> Markup {
                 }
                 dt { "Raised" } dd { (date(row.occurred_at)) }
                 @if let Some(at) = row.finished_at {
-                    dt { @if row.known_status() == Some(Status::Dead) { "Dead since" } @else { "Finished" } } dd { (date(at)) }
+                    dt { @if row.known_status() == Some(Status::Dead) { "Dead since" } @else if row.id.is_delivery() { "Finished" } @else { "Dispatched" } } dd { (date(at)) }
                 } @else { dt { "Due" } dd { (date(row.available_at)) } }
             }
         }
@@ -300,7 +232,7 @@ fn same_cause(row: &ListedRow, snapshot: &Snapshot) -> Markup {
 }
 
 fn on_the_command_line(cx: &Context, row: &ListedRow, now: DateTime<Utc>) -> Markup {
-    let verb = match state_of(row, now) {
+    let verb = match RowState::of(row, now) {
         Some(state) if state.replay().is_ok() => "replay",
         Some(state) if state.release().is_ok() => "release",
         _ => "show",

@@ -1,12 +1,15 @@
 //! The event list page, with its state tabs, filter form and bulk actions.
 
-use super::events_table::{is_selectable, table};
+use super::{
+    dead_groups,
+    events_table::{is_selectable, table},
+};
 use crate::{
     access::Permission,
     assets::icons::{REPLAY, icon},
     context::{Context, Cx},
     failure::Failure,
-    filter::{DEAD, Filter, SKIPPED},
+    filter::{DEAD, Filter, RETRYING, SKIPPED},
     layout::{Page, Tab},
     params::link,
     parts::hidden,
@@ -51,6 +54,11 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
         ..ListRequest::new(&filter.list)
     };
     let page = cx.shared.list(&request).await?;
+    let groups = if filter.state == &DEAD && after.is_none() && page.rows.len() > 1 {
+        dead_groups::card(&cx, snapshot, &filter).await?
+    } else {
+        html! {}
+    };
     let main = html! {
         h1 { "Events" }
         (tabs(snapshot, &filter))
@@ -58,10 +66,12 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
             p.lead { "All unfinished events that match" @if filter.state.name == "backlog" { ", except scheduled ones" } "." }
         }
         (form(snapshot, &filter))
+        (groups)
         form method="get" action="replay" {
             section.card {
                 (header_actions(&cx, snapshot, &filter))
                 (toolbar(&cx, snapshot, &filter))
+                @if !page.rows.is_empty() { (actions_on_matches(&cx, &filter)) }
                 div #later data-live {}
                 (table(&cx, snapshot, &filter, &page))
             }
@@ -157,7 +167,8 @@ fn form(snapshot: &Snapshot, filter: &Filter) -> Markup {
     let instant = dead_since.map(|at| at.format("%Y-%m-%d %H:%M:%S UTC").to_string());
     let exact = exact.map(|value| (value, instant.as_deref().unwrap_or(value)));
     let others = [
-        ("handler", "Deliveries of handler", "mail.send"),
+        ("handler", "Handler", "mail.send"),
+        ("error", "Error contains", "550"),
         ("aggregate", "Aggregate", "order/48112"),
         ("correlation", "Conversation", ""),
         ("header", "Header", "webhook-endpoint=17"),
@@ -176,7 +187,7 @@ fn form(snapshot: &Snapshot, filter: &Filter) -> Markup {
         // On a phone the fields are folded. The style sheet opens them elsewhere.
         details.folded { summary { "Filter: " (chosen) } form.filter action="events" {
             input type="hidden" name="state" value=(filter.state.name);
-            (hidden(filter.get("deliveries").map(|value| ("deliveries", value))))
+            (hidden(["deliveries", "failed"].into_iter().filter_map(|name| Some((name, filter.get(name)?)))))
             (select(filter, "event", "Event", "Any", events))
             (select(filter, "class", "Error class", "Any", classes))
             (text(filter, "key", "Ordering key", "order/48112"))
@@ -220,7 +231,7 @@ fn text(filter: &Filter, name: &str, label: &str, example: &str) -> Markup {
     }
 }
 
-/// Renders the buttons that pause, resend or skip the events with the filter's header, such as those of one customer.
+/// Renders the buttons that pause or resend the events with the filter's header, such as those of one customer.
 fn header_actions(cx: &Context, snapshot: &Snapshot, filter: &Filter) -> Markup {
     if !cx.may(Permission::Act) {
         return html! {};
@@ -234,8 +245,18 @@ fn header_actions(cx: &Context, snapshot: &Snapshot, filter: &Filter) -> Markup 
             span.muted { "Events with " code { (header) } }
             a.button href=(link(path, only)) { (verb) }
             a.button href=(link("catch-up", only)) { "Send again…" }
-            @if filter.is_skippable() {
-                a.button href=(link("skip", filter.with(&[("state", filter.state.name)]))) { "Skip all matches…" }
+        }
+    }
+}
+
+/// Renders the buttons that retry or skip all events that match the filter.
+fn actions_on_matches(cx: &Context, filter: &Filter) -> Markup {
+    let state = [("state", filter.state.name)];
+    html! {
+        @if cx.may(Permission::Act) && (filter.is_skippable() || filter.state == &RETRYING) {
+            div.toolbar {
+                @if filter.state == &RETRYING { a.button href=(link("retry", filter.with(&state))) { "Retry all matches now…" } }
+                @if filter.is_skippable() { a.button href=(link("skip", filter.with(&state))) { "Skip all matches…" } }
             }
         }
     }

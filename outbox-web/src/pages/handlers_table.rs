@@ -50,7 +50,9 @@ fn row(cx: &Context, signals: &Signals, handler: &HandlerSignals) -> Markup {
             td data-title="State" { (state) }
             td.number.zero[backlog == 0] data-title="Backlog" { (at_least(backlog, handler.is_complete())) }
             td.number data-title="Lag" { (span(signals.age(handler.ready_since()))) }
-            td.number.zero[dead == 0] data-title="Dead letters" { (number(dead)) }
+            td.number.zero[dead == 0] data-title="Dead letters" {
+                @if dead > 0 { a href=(link("events", [("handler", &*handler.id)])) { (number(dead)) } } @else { "0" }
+            }
             td { (trend(handler, &of_handler(cx, signals, handler))) }
             td data-title="Last seen" {
                 @if let Some(at) = handler.seen_at { (when(at.min(signals.at), signals.at)) }

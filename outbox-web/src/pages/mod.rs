@@ -1,7 +1,9 @@
 //! The pages that don't change the outbox.
 
+mod dead_groups;
 pub(crate) mod doctor;
 pub(crate) mod event;
+mod event_handlers;
 pub(crate) mod events;
 mod events_table;
 pub(crate) mod find;

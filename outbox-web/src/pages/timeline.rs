@@ -4,7 +4,7 @@ use crate::{
     params::link,
     parts::{ago, class, clock, since},
     shared::Snapshot,
-    text::counted,
+    text::{counted, plural},
 };
 use chrono::{DateTime, Utc};
 use maud::{Markup, html};
@@ -29,7 +29,7 @@ pub(super) fn timeline(details: &RowDetails, cause: Option<&ListedRow>, snapshot
                 @if let Some(new) = row.replayed_as {
                     li { div { h3 { "Replayed as event " a.id href=(new) { (new) } } p { "Its page says who did it, and how it went." } } }
                 }
-                @if let Some(at) = row.resolved_at { (resolved(row, at, now)) }
+                @if let (Some(Status::Dead), Some(at)) = (row.known_status(), row.resolved_at) { (resolved(row, at, now)) }
             }
         }
     }
@@ -43,8 +43,8 @@ fn origin(row: &ListedRow, cause: Option<&ListedRow>) -> Markup {
     html! {
         @if row.replay > 0 {
             "Replay " (row.replay) " of this message"
-            // Once the row is resolved, these columns name who resolved it instead.
-            @if row.resolved_at.is_none() {
+            // Once a dead letter is resolved, these columns name who resolved it instead.
+            @if row.resolved_at.is_none() || row.known_status() == Some(Status::Dispatched) {
                 ", by " (row.operated_by.as_deref().unwrap_or("an operator"))
                 @if let Some(reason) = &row.operator_reason { ": “" (reason) "”" }
             }
@@ -64,7 +64,8 @@ fn failed(attempt: &ListedAttempt, now: DateTime<Utc>) -> Markup {
         li.failed {
             div {
                 h3 {
-                    @if attempt.times > 1 { (attempt.times) " attempts failed with the same error" }
+                    @if attempt.class == ErrorClass::Unavailable.as_str() { (plural(attempt.times.unsigned_abs().into(), "call")) " failed" }
+                    @else if attempt.times > 1 { (attempt.times) " attempts failed with the same error" }
                     @else { "Attempt " (attempt.attempt) " failed" }
                     " " (class(&attempt.class))
                 }
@@ -86,6 +87,9 @@ fn end(row: &ListedRow, snapshot: &Snapshot) -> Markup {
     let now = snapshot.now();
     match row.known_status() {
         Some(Status::Dead) => dead(row, snapshot),
+        Some(Status::Dispatched) if row.id.is_delivery() => html! {
+            li.good { div { h3 { "Succeeded" } } @if let Some(at) = row.finished_at { (time(at, now)) } }
+        },
         Some(Status::Dispatched) => html! {
             li.good { div { h3 { "Dispatched" } p { "Each handler has succeeded, or has a delivery." } } @if let Some(at) = row.finished_at { (time(at, now)) } }
         },
