@@ -16,7 +16,7 @@ manifest() { # RELEASE
   local source=$services/$1/source core features='' cron=''
   core=$(sed -n '1,3s/^name = "\(.*\)"/\1/p' "$source/outbox-core/Cargo.toml")
   [ ! -d "$source/outbox-seaorm/src/migration/sql/effects" ] || features='"deliveries"'
-  [ ! -e "$source/outbox-core/src/router/cron.rs" ] || features+=', "cron"' cron=', "cron"'
+  ! grep -q '^cron = ' "$source/outbox-core/Cargo.toml" || features+=', "cron"' cron=', "cron"'
   cat <<EOF
 [package]
 name = "service-$1"

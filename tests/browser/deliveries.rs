@@ -1,12 +1,13 @@
 use super::{Service, ann, browser::Browser, console, database};
-use outbox_core::{OutboxOperator, RowId};
+use outbox_core::{HandlerError, OutboxOperator, Router, RowId};
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
     database::TestDatabase,
-    events::placed,
+    events::{OrderPlaced, placed},
     handed_over::{deliveries, handed_over, pass_until, relay, shop},
     subject::{Sql, Subject},
 };
+use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_missing_handler_leads_to_its_deliveries() {
@@ -61,12 +62,15 @@ async fn dead_deliveries_are_replayed_for_their_handler_alone() {
     browser.sees("Replayed 1 dead letter").await;
     let replay = deliveries(&database, "mail.old").await.remove(2);
     let fixed = relay(&database, "shop", shop(true));
-    pass_until(&database, &fixed, "outbox_deliveries WHERE resolved_at IS NOT NULL", 2).await;
+    pass_until(&database, &fixed, "outbox_deliveries WHERE status = 'dispatched'", 2).await;
     browser.goto(&service.url(&format!("events/{mail}"))).await;
     browser.sees("Resolved").await;
     browser.lacks("Skipped by").await;
     browser.goto(&service.url(&format!("events/{replay}"))).await;
-    browser.sees("deleted as soon as its handler has succeeded").await;
+    browser.sees("Succeeded").await;
+    browser.sees("Replay 1 of this message, by ann").await;
+    browser.goto(&service.url("events/-99")).await;
+    browser.sees("succeeds at the first attempt").await;
     browser.close().await;
     database.drop().await;
 }
@@ -99,15 +103,57 @@ async fn a_receipt_is_shown_as_text() {
     let database = database("web::receipt").await;
     let subject = Sql::new(&database);
     subject.append(&[placed(1)]).await;
-    let charge = async |_: outbox_tests::events::OrderPlaced, once: outbox_core::AtMostOnce| {
+    let charge = async |_: OrderPlaced, once: outbox_core::AtMostOnce| {
         once.receipt("ch_1 <b>paid</b>");
-        Ok::<_, outbox_core::HandlerError>(())
+        Ok::<_, HandlerError>(())
     };
-    let router = outbox_core::Router::builder().on("payments.charge", charge).build().unwrap();
+    let router = Router::builder().on("payments.charge", charge).build().unwrap();
     outbox_core::Relay::new(subject.store().clone(), router).pass().await.unwrap();
     let (service, browser) = (Service::start(console(&database), Some(ann())).await, Browser::open().await);
     browser.goto(&service.url("events/1")).await;
     browser.sees("ch_1 <b>paid</b>").await;
+    browser.close().await;
+    database.drop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_group_of_dead_letters_links_to_as_many_rows_as_it_counts() {
+    let database = database("web::dead_groups").await;
+    handed_over(&database).await;
+    let ledger = async |order: OrderPlaced| {
+        Err::<(), _>(match order.order_id {
+            4 => HandlerError::terminal("<b>closed</b> & 100% done"),
+            5 => HandlerError::terminal("<b>closed</b> & 100% done for good"),
+            _ => HandlerError::transient("locked").retry_after(Duration::from_hours(1)),
+        })
+    };
+    Sql::new(&database).append(&[4, 5, 6, 7].map(placed)).await;
+    let failing = relay(&database, "shop", Router::builder().on("ledger.book", ledger));
+    pass_until(&database, &failing, "outbox WHERE error_class IS NOT NULL", 4).await;
+    let (service, browser) = (Service::start(console(&database), Some(ann())).await, Browser::open().await);
+    browser.goto(&service.url("events")).await;
+    let script = "return [...document.querySelectorAll('#groups tbody tr')].map(row => [row.cells[0].innerText, row.querySelector('a').innerText, row.querySelector('a').href])";
+    let groups: Vec<[String; 3]> = serde_json::from_value(browser.run(script).await).unwrap();
+    let counts: Vec<_> = groups.iter().map(|[handler, count, _]| format!("{handler} {count}")).collect();
+    assert_eq!(counts, ["mail.send 2", "ledger.book 2", "ledger.book 1"]);
+    browser.sees("<b>closed</b> & 100% done").await;
+    for [_, count, link] in &groups {
+        browser.goto(link).await;
+        assert_eq!(
+            browser.run("return document.querySelectorAll('table.events tbody tr').length").await.to_string(),
+            *count
+        );
+    }
+    browser.click("Skip all matches…").await;
+    browser.sees("None of them will get it").await;
+
+    browser.goto(&service.url("events?state=retrying&handler=ledger.book&error=locked")).await;
+    browser.click("Retry all matches now…").await;
+    browser.click("Retry 2 events").await;
+    browser.sees("2 events due now").await;
+    browser.goto(&service.url("skip?state=replayable&error=")).await;
+    browser.sees("is not a valid error").await;
+    assert_eq!(database.count("outbox WHERE resolved_at IS NOT NULL").await, 0);
     browser.close().await;
     database.drop().await;
 }

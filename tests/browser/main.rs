@@ -183,6 +183,7 @@ async fn announce(store: &SeaOrmStore, relay: &str) {
     let publications = &["kafka.billing-events"][..];
     let handlers = &handlers;
     let announcement = Announcement {
+        schedules: &[],
         program: "tests",
         relay,
         handlers,

@@ -15,6 +15,9 @@ mod outage;
 /// What relays log.
 mod relay;
 
+/// What relays log about recurring events.
+mod schedules;
+
 /// What `start` adds to the application's log.
 mod start;
 

@@ -14,6 +14,7 @@ mod plans;
 mod races;
 mod relay;
 mod save;
+mod schedules;
 mod setups;
 mod simulation;
 mod tools;

@@ -7,6 +7,7 @@ use outbox_tests::{database::TestDatabase, for_each_empty_database};
 
 for_each_empty_database! {
     the_committed_data_of_a_schedule_is_delivered_once_and_continued,
+    relays_of_a_release_and_of_this_code_deliver_each_occurrence_once_side_by_side,
 }
 
 const FOLDER: &str = "data/schedules";
@@ -64,5 +65,36 @@ async fn the_committed_data_of_a_schedule_is_delivered_once_and_continued(databa
         site.execute(&format!("DELETE FROM {} WHERE kind = 'schedule'", site.table("outbox_control"))).await;
         site.pass(CURRENT, "01T00:30:00").await;
         assert_eq!(site.occurrences().await, ["pending 01"]);
+    }
+}
+
+/// The builds disagree about the last two zones, in opposite directions. At each time either of them comes first, and then the
+/// other one, as when both run.
+async fn relays_of_a_release_and_of_this_code_deliver_each_occurrence_once_side_by_side(
+    database: &TestDatabase,
+) {
+    let release = releases().last().unwrap();
+    for (zone, hours) in
+        [("Europe/Berlin", [1, 2]), ("America/Vancouver", [9, 10]), ("Africa/Casablanca", [1, 2])]
+    {
+        let site =
+            Site::new(database, &format!("{}_", zone.rsplit('/').next().unwrap().to_lowercase())).await;
+        site.migrate().await;
+        let pass = async |build, day, hour: u32| {
+            site.run(build, &format!("schedules-at-2090-01-0{day}T{hour:02}:00:00Z in {zone}"))
+                .await
+                .success();
+        };
+        pass(release, 1, 0).await;
+        for (day, builds) in (1..).zip([[release, CURRENT], [CURRENT, release], [release, CURRENT]]) {
+            for hour in hours {
+                for build in builds {
+                    pass(build, day, hour).await;
+                }
+            }
+        }
+        let mut calls = site.calls().await;
+        calls.sort();
+        assert_eq!(calls, [1, 2, 3].map(|day| format!("note nightly/2090-01-0{day}")), "{zone}");
     }
 }

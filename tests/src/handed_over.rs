@@ -48,6 +48,7 @@ pub async fn announce(database: &TestDatabase, relay: &str, ids: &[&str]) {
     let handlers: HandlerSets =
         [(route::<OrderPlaced>(), ids.iter().map(|id| (*id).to_owned()).collect())].into();
     let announcement = Announcement {
+        schedules: &[],
         relay,
         program: "shop",
         handlers: &handlers,

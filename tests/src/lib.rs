@@ -24,6 +24,7 @@ pub mod proxy;
 pub mod receiving;
 pub mod runner;
 pub mod running;
+pub mod schedules;
 pub mod seeds;
 pub mod statements;
 pub mod subject;

@@ -75,6 +75,7 @@ pub async fn outages(database: &TestDatabase) {
     ];
     let handlers: HandlerSets = events.map(|(event, id)| (event, [id.to_owned()].into())).into();
     let announcement = Announcement {
+        schedules: &[],
         relay: "shop-1",
         program: "shop",
         handlers: &handlers,

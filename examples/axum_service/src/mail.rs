@@ -17,6 +17,9 @@ pub enum Mailer {
     /// Passes each mail to a test.
     #[cfg(test)]
     Channel(std::sync::mpsc::Sender<Mail>),
+    /// Lets a test decide whether each mail is sent.
+    #[cfg(test)]
+    Function(std::sync::Arc<dyn Fn(Mail) -> std::io::Result<()> + Send + Sync>),
 }
 
 impl Mailer {
@@ -26,6 +29,8 @@ impl Mailer {
             Self::Log => tracing::info!(id = %mail.id, to = mail.to, text = mail.text, "mail"),
             #[cfg(test)]
             Self::Channel(sent) => sent.send(mail).map_err(std::io::Error::other)?,
+            #[cfg(test)]
+            Self::Function(send) => send(mail)?,
         }
         Ok(())
     }

@@ -58,13 +58,22 @@ async fn the_filters_for_a_customer_cover_its_waiting_requests(database: &TestDa
 #[tokio::test]
 async fn the_headers_of_an_event_neither_change_its_request_nor_make_it_too_large() {
     let server = Server::start(|_, _| status(200)).await;
-    let names =
-        ["tenant", "webhook-endpoint", "ce_partitionkey", "ce_type", "content-type", "outbox-headers"];
+    let names = [
+        "baggage",
+        "tenant",
+        "webhook-endpoint",
+        "ce_partitionkey",
+        "ce_type",
+        "content-type",
+        "outbox-headers",
+    ];
     let event = names.iter().fold(numbered(1), |event, name| event.with_header(*name, "b"));
-    let store = stored(&[event.with_header("large", "x".repeat(MAX_HEADERS_BYTES - 150))]);
+    let store = stored(&[event.with_header("large", "x".repeat(MAX_HEADERS_BYTES - 170))]);
     let row = &try_once(&store, local(&store, server.table(&["a"]))).await["a"];
     assert!(names.iter().all(|name| row.envelope.headers.contains_key(*name)));
     assert_eq!(row.envelope.ordering_key.as_deref(), Some(r#"webhook="a"/order/1"#));
     assert_eq!(row.status, Status::Dispatched);
-    assert_eq!(server.of("a")[0].headers["content-type"], "application/json");
+    let request = &server.of("a")[0];
+    assert_eq!(request.headers["content-type"], "application/json");
+    assert!(!request.headers.contains_key("baggage") && !request.body.contains("baggage"));
 }

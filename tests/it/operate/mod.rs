@@ -9,6 +9,9 @@ mod doctor;
 /// Observers of relays, and the monitor.
 mod observe;
 
+/// The latency of each kind of handler.
+mod latency;
+
 /// OpenTelemetry metrics and traces, and the alerts in the docs.
 mod otel;
 mod repairs;

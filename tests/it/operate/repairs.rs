@@ -185,6 +185,7 @@ async fn a_catch_up_that_leaves_out_an_event_names_it_and_fails(database: &TestD
     let store = SeaOrmStore::new(database.db.clone());
     let handlers = [(<OrderPlaced as outbox_core::OutboxEvent>::NAME, ["fax.send".to_owned()].into())].into();
     let announcement = outbox_core::spi::Announcement {
+        schedules: &[],
         relay: "office-1",
         program: "office",
         handlers: &handlers,

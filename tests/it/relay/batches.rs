@@ -71,7 +71,13 @@ async fn a_batch_has_one_transaction_and_commits_once_through_a_crash(database: 
     relay.crash_at(FaultPoint::AfterHandler);
     assert_eq!(relay.drain().await.crashes, 1);
     assert_eq!(calls.all(), [(0..100).collect::<Vec<_>>()]);
-    assert_eq!((database.count("booked").await, database.count("outbox_deliveries").await), (100, 0));
+    assert_eq!(
+        (
+            database.count("booked").await,
+            database.count("outbox_deliveries WHERE status <> 'dispatched'").await
+        ),
+        (100, 0)
+    );
     // On a server it isn't prepared, and so isn't heard.
     let progress = statements.take().iter().filter(|sql| sql.contains("SET handler_progress")).count();
     assert_eq!(progress, usize::from(database.backend == Backend::Sqlite));

@@ -45,7 +45,8 @@ async fn an_unavailable_handler_uses_no_attempts_and_only_probes_are_claimed() {
         rows.iter()
             .any(|row| row.last_error.as_ref().is_some_and(|(class, _)| *class == ErrorClass::Unavailable))
     );
-    assert_eq!(store.history(), [], "attempts that don't count leave no history");
+    let recorded: u32 = store.history().iter().map(|entry| entry.times).sum();
+    assert_eq!(recorded as usize, called, "calls are recorded, and waits without a call aren't");
     down.store(false, SeqCst);
     until("all are dispatched", || async { store.rows().iter().all(|row| row.status == Status::Dispatched) })
         .await;

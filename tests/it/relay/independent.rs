@@ -44,7 +44,10 @@ async fn a_handler_that_is_down_holds_up_no_other_if_it_is_independent(database:
         (signals_of(subject.store(), "mail.send").await, signals_of(subject.store(), "search.index").await);
     assert_eq!((mail.backlog(), mail.is_independent, search.backlog()), (300, true, 0));
     log.set("mail.send", Behaviour::Succeed);
-    until("no delivery is left", async || database.count("outbox_deliveries").await == 0).await;
+    until("no delivery is open", async || {
+        database.count("outbox_deliveries WHERE status <> 'dispatched'").await == 0
+    })
+    .await;
     relay.stop().await;
     log.assert_in_order("mail.send", 0..300, 100);
 }

@@ -96,5 +96,8 @@ mod wakeups;
 /// What an idle relay asks its store.
 mod idle;
 
+/// Claims under a steady load, and under a light one.
+mod steady_load;
+
 /// Events on a cron schedule.
 mod recurring;

@@ -2,12 +2,20 @@ use super::builds::{relay, run};
 use chrono::{DateTime, FixedOffset, TimeDelta, Utc};
 use outbox_core::{
     HandlerError, OutboxStore, RelayConfig, Retention, Router, RouterBuilder, Status,
-    testing::{MemoryStore, TestRelay},
+    publish::Publication,
+    testing::{MemoryBroker, MemoryStore, TestRelay},
 };
 use outbox_seaorm::{SeaOrmStore, start_with};
 use outbox_tests::{
-    command::outbox, database::TestDatabase, events::NoteTaken, for_each_database, for_each_server,
-    process::Process, running::Running, wait::until,
+    command::outbox,
+    database::TestDatabase,
+    events::NoteTaken,
+    for_each_database, for_each_server,
+    process::Process,
+    running::Running,
+    schedules::{self, NAME},
+    subject::Sql,
+    wait::until,
 };
 use sea_orm::ConnectionTrait;
 use std::{
@@ -16,10 +24,32 @@ use std::{
 };
 use tokio::time::sleep;
 
-for_each_database!(the_next_occurrence_is_listed_as_a_scheduled_event);
+for_each_database!(the_next_occurrence_is_listed_as_a_scheduled_event, doctor_reports_an_undeclared_schedule);
 for_each_server!(three_processes_store_each_occurrence_once_through_kills_and_changes_of_the_time_zone);
 
-const NAME: &str = "reports.regular";
+macro_rules! on_sql {
+    ($($name:ident,)+) => { $(
+        for_each_database!($name);
+
+        async fn $name(database: &TestDatabase) {
+            schedules::$name(&Sql::new(database)).await;
+        }
+    )+ };
+}
+
+on_sql! {
+    an_occurrence_of_outdated_zone_rules_is_replaced_and_not_doubled,
+    a_corrected_function_replaces_the_stored_payload_but_revives_no_skipped_one,
+    after_downtime_the_newest_occurrence_runs_if_the_stored_one_has_expired,
+    without_overlap_one_occurrence_is_unfinished_and_a_dead_letter_ends_nothing,
+}
+
+async fn doctor_reports_an_undeclared_schedule(database: &TestDatabase) {
+    schedules::doctor_reports_an_occurrence_that_no_live_relay_declares(&SeaOrmStore::new(
+        database.db.clone(),
+    ))
+    .await;
+}
 
 fn note(at: DateTime<FixedOffset>) -> NoteTaken {
     NoteTaken { text: at.to_rfc3339() }
@@ -60,7 +90,10 @@ fn mistakes_are_errors_of_the_router() {
         ("a.b", "", "UTC", "is invalid"),
         ("a.b", "0 0 0 1 1 * 2020", "UTC", "is invalid"),
         ("a.b", "0 0 30 2 *", "UTC", "never fires"),
-        ("a.b", "@daily", "europe/berlin", "such as \"Europe/Berlin\""),
+        ("a.b", "@daily", "Berlin", "did you mean \"Europe/Berlin\"?"),
+        ("a.b", "@daily", "America/New York", "did you mean \"America/New_York\"?"),
+        ("a.b", "@daily", "CEST", "use an IANA name"),
+        ("a.b", "@daily", "UTC+1", "use an IANA name"),
         ("Nightly", "@daily", "UTC", "its name is invalid"),
         (NAME, "@daily", "UTC", "the same name"),
     ] {
@@ -74,6 +107,64 @@ fn mistakes_are_errors_of_the_router() {
             "{text}"
         );
     }
+}
+
+#[test]
+fn without_overlap_needs_its_schedule() {
+    let errors =
+        Received::default().router("@daily", "UTC").without_overlap("reports.other").build().unwrap_err();
+    assert!(errors.to_string().contains("\"reports.other\" at tests/it/relay/recurring.rs"), "{errors}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_published_occurrence_has_its_own_time_by_the_current_rules_of_its_zone() {
+    for (expression, zone, first) in [
+        ("0 9 * * *", "America/Vancouver", "01 16:00"),
+        ("0 9 * * *", "America/Edmonton", "01 15:00"),
+        ("0 9 * * *", "Africa/Casablanca", "01 09:00"),
+        ("0 9 * * *", "europe/berlin", "01 08:00"),
+        ("0 0/5 * * * ?", "utc", "01 00:05"),
+    ] {
+        let broker = MemoryBroker::default();
+        let publication = Publication::new("broker.notes", broker.clone()).event::<NoteTaken>();
+        let relay = relay(
+            &MemoryStore::default(),
+            "shop",
+            Router::builder().recurring(NAME, expression, zone, note).publish(publication),
+        );
+        for at in ["01 00:00", first] {
+            relay.pass_at(Some(schedules::time(at))).await.unwrap();
+        }
+        let times: Vec<_> =
+            broker.messages().iter().map(|message| message.attributes["time"].parse().ok()).collect();
+        assert_eq!(times, [Some(schedules::time(first))], "{zone}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_overlap_slow_runs_follow_each_other_in_three_relays() {
+    let store = MemoryStore::default();
+    let runs = Arc::new(Mutex::new(Vec::new()));
+    let router = || {
+        let runs = runs.clone();
+        Router::builder().recurring(NAME, "*/10 * * * * *", "UTC", note).without_overlap(NAME).on(
+            "reports.send",
+            move |_: NoteTaken| {
+                runs.lock().unwrap().push(tokio::time::Instant::now());
+                async {
+                    sleep(Duration::from_secs(25)).await;
+                    Ok::<_, HandlerError>(())
+                }
+            },
+        )
+    };
+    let relays = [(); 3].map(|()| Running::start(relay(&store, "shop", router())));
+    sleep(Duration::from_mins(5)).await;
+    for relay in relays {
+        relay.stop().await;
+    }
+    let gaps: Vec<_> = runs.lock().unwrap().windows(2).map(|pair| (pair[1] - pair[0]).as_secs()).collect();
+    assert!(gaps.len() >= 8 && gaps.iter().all(|gap| (25..=36).contains(gap)), "{gaps:?}");
 }
 
 #[tokio::test(start_paused = true)]

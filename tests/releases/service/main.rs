@@ -109,7 +109,7 @@ impl Service {
     fn relay_with(
         &self,
         mode: Mail,
-        extend: fn(RouterBuilder) -> RouterBuilder,
+        extend: impl FnOnce(RouterBuilder) -> RouterBuilder,
     ) -> Result<Relay<SeaOrmStore>, Failure> {
         let router = Router::builder()
             .state(Self { mail: mode, ..self.clone() })

@@ -2,14 +2,16 @@
 
 use crate::{Failure, Mail, Note, Service};
 
-/// The start of the command. The rest is a time.
+/// The start of the command. The rest is a time, optionally followed by ` in ` and another zone.
 pub(crate) const COMMAND: &str = "schedules-at-";
 
 /// Stores and delivers all that is due at the time of the command.
 pub(crate) async fn pass(service: &Service, command: &str) -> Result<(), Failure> {
-    let now = command[COMMAND.len()..].parse()?;
+    let (now, zone) =
+        command[COMMAND.len()..].split_once(" in ").unwrap_or((&command[COMMAND.len()..], "Europe/Berlin"));
+    let now = now.parse()?;
     let relay = service.relay_with(Mail::Send, |router| {
-        router.recurring("shop.nightly", "0 2 * * *", "Europe/Berlin", |at| Note {
+        router.recurring("shop.nightly", "0 2 * * *", zone, |at| Note {
             label: format!("nightly/{}", at.date_naive()),
         })
     })?;

@@ -272,8 +272,17 @@ impl<D: Database> OutboxStore for FaultyStore<D> {
             async move {
                 let (relay, program, handlers, proceed) = &owned;
                 let publications: &Vec<_> = &publications.iter().map(String::as_str).collect();
-                let late =
-                    Announcement { relay, program, handlers, publications, proceed, lasts, is_new, now };
+                let late = Announcement {
+                    relay,
+                    program,
+                    handlers,
+                    publications,
+                    proceed,
+                    schedules: &[],
+                    lasts,
+                    is_new,
+                    now,
+                };
                 tables.announce(&late).await
             }
         })?;

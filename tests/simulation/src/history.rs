@@ -57,8 +57,21 @@ pub(crate) enum Entry {
         began: usize,
         events: Vec<usize>,
     },
+    /// At the end, an operator is shown this about a handler of an event.
+    Shown(Shown),
     /// For readers of the history. The checker ignores it.
     Note(String),
+}
+
+/// What `outbox show` reports for a handler of an event.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Shown {
+    pub(crate) side: Side,
+    pub(crate) event: usize,
+    pub(crate) handler: Handler,
+    pub(crate) state: &'static str,
+    /// The failures that are attributed to calls, unlike those after a crash.
+    pub(crate) failed_calls: u64,
 }
 
 /// A row that an operator sees as unfinished, or as an unresolved dead letter.
@@ -135,6 +148,12 @@ impl fmt::Display for Entry {
             Self::RepeatBegins(side, handler) => write!(f, "{side:?}: a catch-up of {handler:?} begins"),
             Self::RepeatEnds { side, handler, events, .. } => {
                 write!(f, "{side:?}: a catch-up of {handler:?} ends, and promises events {events:?}")
+            }
+            Self::Shown(Shown { side, event, handler, state, failed_calls }) => {
+                write!(
+                    f,
+                    "{side:?}: event {event} is shown as {state} for {handler:?}, after {failed_calls} failures"
+                )
             }
             Self::Failed(text) | Self::Note(text) => f.write_str(text),
         }

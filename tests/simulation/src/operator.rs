@@ -3,14 +3,17 @@
 use crate::{
     database::Database,
     events,
-    history::{Entry, OpenRow, Process},
+    history::{Entry, OpenRow, Process, Shown},
     scenario::{Command, Handler, Paused},
     tables::Tables,
 };
 use chrono::DateTime;
 use outbox_core::{
     OutboxOperator, RowId, Status,
-    operate::{CatchUp, ListFilter, ListRequest, ListedRow, OperateError, Pause, PublishAgain, StateFilter},
+    operate::{
+        CatchUp, HandlerHistory, ListFilter, ListRequest, ListedAttempt, ListedRow, OperateError, Pause,
+        PublishAgain, StateFilter,
+    },
 };
 use tokio::time::timeout;
 
@@ -156,6 +159,31 @@ impl<D: Database> Tables<D> {
         self.replay(row.id, BY, None).await?;
         self.stage.record(Entry::Replayed(self.open_row(row)));
         Ok(())
+    }
+
+    /// Records what an operator is shown about each handler of each event that is still stored.
+    pub(crate) async fn show_all(&self) {
+        for row in
+            self.rows(&[StateFilter::Any]).await.iter().filter(|row| row.handler.is_none() && row.replay == 0)
+        {
+            // A purge can have deleted it since.
+            let Ok(details) = self.show(row.id, false).await else { continue };
+            for history in
+                HandlerHistory::read(self, &details).await.expect("the operator's store has no faults")
+            {
+                let is_of_call = |failure: &&ListedAttempt| {
+                    failure.handler.is_some() && !["lease-expired", "uncertain"].contains(&&*failure.class)
+                };
+                let failures = history.failures.iter().filter(is_of_call);
+                self.stage.record(Entry::Shown(Shown {
+                    side: self.side,
+                    event: event(row),
+                    handler: Handler::of(&history.handler),
+                    state: history.outcome.as_str(),
+                    failed_calls: failures.map(|failure| u64::from(failure.times.unsigned_abs())).sum(),
+                }));
+            }
+        }
     }
 
     /// The rows that are unfinished, or unresolved dead letters.

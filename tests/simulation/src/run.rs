@@ -98,7 +98,11 @@ impl<D: Database> Run<D> {
             self.settle(replays, |run, _| run.checker.check_healthy(run.stage.elapsed())).await?;
         }
         self.calm().await?;
-        self.finish().await
+        self.finish().await?;
+        for tables in &self.tables {
+            tables.show_all().await;
+        }
+        self.checker.read(&self.stage.state().history)
     }
 
     async fn step(&mut self, step: &Step, builds: &[Build]) {

@@ -30,19 +30,23 @@ fn options() -> StartOptions {
     processes::options(&Settings::default(), Mailer::Log)
 }
 
-struct Web {
-    address: SocketAddr,
-    stop: oneshot::Sender<()>,
-    task: JoinHandle<Result<(), BoxError>>,
+pub struct Web {
+    pub address: SocketAddr,
+    pub stop: oneshot::Sender<()>,
+    pub task: JoinHandle<Result<(), BoxError>>,
 }
 
 impl Web {
     async fn start(database: &TestDatabase, options: StartOptions) -> Self {
+        Self::start_for(None, database, options).await
+    }
+
+    pub async fn start_for(operator: Option<&str>, database: &TestDatabase, options: StartOptions) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let db = database::open(Some(&database.url)).await.unwrap();
         let (stop, stopped) = oneshot::channel::<()>();
-        let routes = api::routes(db.clone(), None);
+        let routes = api::routes(db.clone(), operator.map(str::to_owned));
         let web = processes::web(options, db, listener, routes, async { drop(stopped.await) });
         Self { address, stop, task: tokio::spawn(web) }
     }
@@ -58,7 +62,7 @@ impl Web {
         stream
     }
 
-    async fn send(&self, request: &str, body: &str) -> (u16, String) {
+    pub async fn send(&self, request: &str, body: &str) -> (u16, String) {
         finish(self.begin(request, body.len()).await, body).await
     }
 }

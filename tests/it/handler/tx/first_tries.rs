@@ -83,7 +83,7 @@ async fn deliver_on(
     until("all are dispatched", async || database.count("outbox WHERE status <> 'dispatched'").await == 0)
         .await;
     let is_over = async || {
-        database.count("outbox_deliveries").await == 0
+        database.count("outbox_deliveries WHERE status <> 'dispatched'").await == 0
             || database.count("outbox_deliveries WHERE status = 'dead'").await > 0
     };
     until("the deliveries have ended", is_over).await;

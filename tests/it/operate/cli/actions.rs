@@ -190,6 +190,7 @@ async fn pausing_an_unknown_name_prints_a_warning(database: &TestDatabase) {
         [(outbox_core::EventName::new("orders.order-placed", 1), ["mail.confirm".to_owned()].into())].into();
     let lasts = Duration::from_hours(1);
     let announcement = outbox_core::spi::Announcement {
+        schedules: &[],
         program: "tests",
         relay: "one",
         handlers: &handlers,

@@ -34,9 +34,11 @@ async fn deliveries_are_listed_and_shown_with_their_handlers(database: &TestData
     let message = event["row"]["message_id"].as_str().unwrap();
     let text = outbox(database, &["show", "--message", message]).await.success().out;
     assert!(text.starts_with("row          1\n") && text.contains("handed over to these handlers"), "{text}");
-    outbox(database, &["show", "-999"]).await.failed(1, "deleted as soon as its handler has succeeded");
+    outbox(database, &["show", "-999"])
+        .await
+        .failed(1, "deleted if its handler succeeds at the first attempt");
     let nothing = outbox(database, &["list", "--handler", "ledger.book"]).await.success();
-    assert!(nothing.err.contains("selects only deliveries"), "{nothing:?}");
+    assert_eq!(nothing.out, "no rows\n", "it has finished all its events");
 }
 
 async fn a_list_is_continued_through_both_tables(database: &TestDatabase) {
@@ -71,7 +73,8 @@ async fn dead_deliveries_are_replayed_by_id_and_in_bulk(database: &TestDatabase)
         outbox(database, &["replay", "--handler", "mail.send", "--yes", "--json"]).await.success().json();
     assert_eq!(texts(&rest["results"], "id"), mails[1..]);
     let fixed = relay(database, "shop", shop(true));
-    pass_until(database, &fixed, "outbox_deliveries WHERE resolved_at IS NOT NULL", 2).await;
+    pass_until(database, &fixed, "outbox_deliveries WHERE status = 'dead' AND resolved_at IS NOT NULL", 2)
+        .await;
     assert_eq!(database.count("outbox").await, 3, "no other handler runs again");
 }
 
@@ -79,7 +82,7 @@ async fn the_deliveries_of_a_handler_are_skipped(database: &TestDatabase) {
     const SKIPPED: &str = "outbox_deliveries WHERE resolved_at IS NOT NULL";
     handed_over(database).await;
     let faxes = deliveries(database, "fax.send").await;
-    outbox(database, &["skip", "--event", "orders.order-placed", "--yes"]).await.failed(2, "required");
+    outbox(database, &["skip", "--live", "--yes"]).await.failed(2, "required");
     outbox(database, &["skip", &faxes[0], "--handler", "fax.send"]).await.failed(2, "cannot be used with");
     outbox(database, &["retry-now", &faxes[0]]).await.success();
     outbox(database, &["release", &faxes[0], "--yes"]).await.failed(1, "");

@@ -35,6 +35,7 @@ async fn fixture(database: &TestDatabase) -> (String, String, Envelope) {
     .into();
     let lasts = Duration::from_hours(1);
     let announcement = Announcement {
+        schedules: &[],
         program: "tests",
         relay: "one",
         handlers: &handlers,

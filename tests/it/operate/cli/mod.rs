@@ -2,8 +2,10 @@ mod actions;
 mod causes;
 mod connection;
 mod deliveries;
+mod filters;
 mod handlers;
 mod headers;
+mod history;
 mod inspect;
 mod large_ids;
 mod replay;
@@ -47,6 +49,7 @@ async fn delivered_order(subject: &Sql) {
     let ids = ["broker.orders", "mail.confirm-order"].map(str::to_owned);
     let handlers: HandlerSets = [(outbox_core::EventName::new("orders.order-placed", 1), ids.into())].into();
     let announcement = Announcement {
+        schedules: &[],
         program: "tests",
         relay: "shop-1",
         handlers: &handlers,

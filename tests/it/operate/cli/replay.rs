@@ -46,7 +46,7 @@ async fn a_bulk_replay_never_happens_by_accident(database: &TestDatabase) {
         (&["replay", "1", "--event", event, "--yes"], 2, "cannot be combined"),
         (&["replay", "1", "--all", "--yes"], 2, "cannot be combined"),
         (&["replay", "--all", "--event", event, "--yes"], 2, "cannot be combined"),
-        (&["replay", "1", "--dry-run"], 2, "--dry-run needs filters"),
+        (&["replay", "1", "--dry-run"], 0, "1 row would be replayed"),
         (&["replay", "--event", event], 1, "nothing was changed"),
         (&["replay", "--all"], 1, "This replays 3 dead letters in "),
         (&["replay", "--all", "--dry-run", "--yes"], 0, "3 dead letters would be replayed"),

@@ -67,6 +67,7 @@ async fn announce(database: &TestDatabase, relay: &str, handlers: &[&str], proce
     let handlers = [(outbox_core::EventName::new("orders.order-placed", 1), ids)].into();
     let lasts = Duration::from_hours(24 * 365);
     let announcement = Announcement {
+        schedules: &[],
         program: "tests",
         relay,
         handlers: &handlers,

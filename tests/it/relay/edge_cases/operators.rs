@@ -185,6 +185,7 @@ async fn the_same_difference_between_many_relays_is_reported_once(database: &Tes
         .into();
         let proceed: &[&str] = if is_new { &["orders.customer-moved"] } else { &[] };
         let announcement = Announcement {
+            schedules: &[],
             program: "tests",
             relay: &relay,
             handlers: &handlers,
@@ -219,6 +220,7 @@ async fn rows_of_a_paused_handler_are_not_late(database: &TestDatabase) {
         let handlers = [(OrderPlaced::NAME, ids)].into();
         let lasts = Duration::from_hours(24);
         let announcement = Announcement {
+            schedules: &[],
             program: "tests",
             relay: "one",
             handlers: &handlers,

@@ -5,6 +5,7 @@ mod fencing;
 mod guards;
 mod ledger;
 mod progress;
+mod reports;
 mod subscriptions;
 mod times;
 
@@ -18,6 +19,7 @@ use fairness::{Fairness, Trouble};
 use fencing::Fencing;
 use guards::Guards;
 use ledger::{Effect, Ledger};
+use reports::Reports;
 use std::{collections::BTreeMap, fmt, time::Duration};
 use subscriptions::{Scope, rules};
 use times::Times;
@@ -57,6 +59,8 @@ pub enum Broken {
     WaitsForOthers,
     /// A row is still open after all faults have stopped.
     LeftOpen,
+    /// An operator is shown a success or a failure that didn't happen, or isn't shown one that did.
+    Misreported,
     /// A relay panics, doesn't start or doesn't stop, or a command fails.
     Fails,
 }
@@ -81,6 +85,7 @@ pub(crate) struct Checker {
     builds: BTreeMap<Process, Build>,
     ledgers: [Ledger; 2],
     guards: Guards,
+    reports: Reports,
     times: Times,
     fencing: Fencing,
     /// When a token last revealed a late effect for a key. The same call can have had later events of that key.
@@ -95,6 +100,7 @@ impl Checker {
         Self {
             settings,
             guards: Guards::new(settings),
+            reports: Reports::new(settings),
             times: Times::default(),
             fencing: Fencing::default(),
             rejected_at: BTreeMap::new(),
@@ -112,6 +118,7 @@ impl Checker {
         while let Some((time, entry)) = history.get(self.read) {
             self.check_rate(*time, entry)?;
             self.guards.apply(entry)?;
+            self.reports.apply(entry, &self.builds)?;
             self.times.apply(*time, entry)?;
             self.apply(*time, entry)?;
             self.check_wait(*time, entry)?;
@@ -223,6 +230,7 @@ impl Checker {
             | Entry::RetriedNow(..)
             | Entry::Claimed(..)
             | Entry::Troubled(..)
+            | Entry::Shown(_)
             | Entry::Note(_) => {}
         }
         Ok(())

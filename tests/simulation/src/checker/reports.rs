@@ -1,0 +1,89 @@
+//! Compares what an operator is shown with the calls that really happened.
+
+use super::{Broken, Violation};
+use crate::{
+    history::{Entry, Process, Shown},
+    scenario::{Build, Guard, Handler, Mode, Outcome, Settings, Side},
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The calls of one handler with one event.
+#[derive(Clone, Copy, Debug, Default)]
+struct Calls {
+    begun: u64,
+    /// The errors that calls outside of batches have returned.
+    errors: u64,
+    has_effect: bool,
+}
+
+pub(super) struct Reports {
+    settings: Settings,
+    calls: BTreeMap<(Side, Handler, usize), Calls>,
+    /// The tables in which a result can have been lost.
+    disturbed: BTreeSet<Side>,
+    /// The handlers whose deliveries an operator or a rule can have deleted, together with their history.
+    restarted: BTreeSet<(Side, Handler)>,
+}
+
+impl Reports {
+    pub(super) fn new(settings: Settings) -> Self {
+        Self { settings, calls: BTreeMap::new(), disturbed: BTreeSet::new(), restarted: BTreeSet::new() }
+    }
+
+    fn of(&mut self, process: Process, handler: Handler, event: usize) -> &mut Calls {
+        self.calls.entry((process.program.side(), handler, event)).or_default()
+    }
+
+    pub(super) fn apply(
+        &mut self,
+        entry: &Entry,
+        builds: &BTreeMap<Process, Build>,
+    ) -> Result<(), Violation> {
+        match *entry {
+            Entry::Called(process, handler, ref events) => {
+                for event in events {
+                    self.of(process, handler, *event).begun += 1;
+                }
+            }
+            Entry::Returned(process, handler, event, outcome) => {
+                let guard = self.settings.guard(handler);
+                let is_batch = matches!(builds[&process].modes.get(&handler), Some(Mode::Batch(_)));
+                // With `AtMostOnce`, an error can be reported as an uncertain effect instead.
+                let is_counted = !is_batch && guard != Some(Guard::AtMostOnce);
+                let is_error = matches!(
+                    outcome,
+                    Outcome::Transient | Outcome::Delayed(_) | Outcome::Terminal | Outcome::Unavailable
+                );
+                let calls = self.of(process, handler, event);
+                calls.errors += u64::from(is_error && is_counted);
+                calls.has_effect |= outcome.takes_effect() && guard != Some(Guard::Tx);
+            }
+            Entry::Committed(process, handler, event) => self.of(process, handler, event).has_effect = true,
+            Entry::Crashed(process) | Entry::Disturbed(process, ..) | Entry::Outlived(process, ..) => {
+                self.disturbed.insert(process.program.side());
+            }
+            Entry::RepeatBegins(side, handler) | Entry::Retired(side, handler) => {
+                self.restarted.insert((side, handler));
+            }
+            Entry::Shown(ref shown) => return self.check(shown),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn check(&self, &Shown { side, event, handler, state, failed_calls }: &Shown) -> Result<(), Violation> {
+        let calls = self.calls.get(&(side, handler, event)).copied().unwrap_or_default();
+        let claims_success = ["succeeded", "finished"].contains(&state);
+        let is_complete = !self.disturbed.contains(&side) && !self.restarted.contains(&(side, handler));
+        if (claims_success && !calls.has_effect)
+            || failed_calls > calls.begun
+            || (claims_success && is_complete && failed_calls < calls.errors)
+        {
+            let text = format!(
+                "{handler:?} of {side:?} is shown as {state} with {failed_calls} failures of event {event}, after {calls:?}"
+            );
+            return Err(Violation::new(Broken::Misreported, text));
+        }
+        Ok(())
+    }
+}

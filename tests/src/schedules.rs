@@ -1,0 +1,169 @@
+//! Tests of recurring events whose result depends on the store. They pin the relay's clock to days in 2090.
+#![allow(missing_docs, clippy::missing_panics_doc)] // The names describe the tests.
+
+use crate::{events::NoteTaken, running::Running, subject::Subject, wait::until};
+use chrono::{DateTime, FixedOffset, Utc};
+use outbox_core::{
+    Envelope, HandlerError, MessageContext, MessageId, OutboxEvent, OutboxOperator, OutboxStore, OutboxTools,
+    Relay, Router, RouterBuilder, Scheduled, State, doctor::DoctorOptions, spi::ScheduleAdvance,
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+pub const NAME: &str = "reports.regular";
+
+#[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
+#[outbox(name = "reports.sample-due", version = 1, ordering = none, give_up_after = "30m")]
+pub struct SampleDue {
+    pub text: String,
+}
+
+/// The texts of the handled occurrences.
+type Handled = Arc<Mutex<Vec<String>>>;
+
+/// Parses a day in January 2090 and a time in UTC: `01 09:00`.
+pub fn time(text: &str) -> DateTime<Utc> {
+    format!("2090-01-{}:00Z", text.replace(' ', "T")).parse().unwrap()
+}
+
+fn note(at: DateTime<FixedOffset>) -> NoteTaken {
+    NoteTaken { text: at.format("%d %H:%M").to_string() }
+}
+
+/// Delivers all that is due at each of the times, and returns the texts of the handled occurrences.
+async fn passes(store: &(impl OutboxStore + Clone), router: RouterBuilder, times: &[&str]) -> Vec<String> {
+    let handled = Handled::default();
+    let record = async |cx: MessageContext, State(handled): State<Handled>| {
+        let payload: serde_json::Value = serde_json::from_str(cx.payload()).unwrap();
+        handled.lock().unwrap().push(payload["text"].as_str().unwrap().to_owned());
+        Ok::<_, HandlerError>(())
+    };
+    let router = router
+        .state(handled.clone())
+        .on("reports.note", move |_: NoteTaken, cx, handled| record(cx, handled))
+        .on("reports.sample", move |_: SampleDue, cx, handled| record(cx, handled));
+    let relay = Relay::new(store.clone(), router.build().unwrap());
+    for at in times {
+        while relay.pass_at(Some(time(at))).await.unwrap().claimed > 0 {}
+    }
+    handled.lock().unwrap().clone()
+}
+
+/// Stores an occurrence and its cursor as release 0.1.4 does.
+async fn store_as_released(store: &impl OutboxStore, after: &str, due: &str) {
+    let due = time(due);
+    let id = MessageId::from_name(&format!("outbox-schedule {NAME} {}", due.timestamp()));
+    let event =
+        &Envelope::with_id(id, &Scheduled::at(due, NoteTaken { text: "by old rules".to_owned() })).unwrap();
+    let to = &serde_json::json!({ "due": due, "after": time(after), "relay": "old" }).to_string();
+    let from = store.schedule_cursors().await.unwrap().remove(NAME);
+    let advance =
+        ScheduleAdvance { name: NAME, from: from.as_deref(), to, replaces: None, follows: None, event };
+    assert!(store.advance_schedule(&advance).await.unwrap());
+}
+
+/// In January, 09:00 in Vancouver is 16:00 UTC, and was 17:00 by the rules of 2025. In Casablanca it has become an hour later.
+pub async fn an_occurrence_of_outdated_zone_rules_is_replaced_and_not_doubled(subject: &impl Subject) {
+    let store = subject.store();
+    let daily = |zone| Router::builder().recurring(NAME, "0 9 * * *", zone, note);
+    let vancouver = || daily("America/Vancouver");
+    store_as_released(store, "01 00:00", "01 17:00").await;
+    assert_eq!(passes(store, vancouver(), &["01 12:00", "01 15:59"]).await, [""; 0]);
+    assert_eq!(passes(store, vancouver(), &["01 16:00", "01 17:00"]).await, ["01 09:00"]);
+    // The upgrade comes between the right time and the stored one.
+    store_as_released(store, "01 17:00", "02 17:00").await;
+    assert_eq!(passes(store, vancouver(), &["02 16:30", "02 17:00"]).await, ["02 09:00"]);
+    // A relay of the release follows an occurrence that fired at its right time with the same one.
+    assert_eq!(passes(store, vancouver(), &["03 16:00"]).await, ["03 09:00"]);
+    store_as_released(store, "03 16:00", "03 17:00").await;
+    assert_eq!(passes(store, vancouver(), &["03 16:01", "03 17:00", "04 16:00"]).await, ["04 09:00"]);
+    // The stored one fires an hour early, before it can be replaced.
+    store_as_released(store, "04 08:00", "05 08:00").await;
+    assert_eq!(passes(store, daily("Africa/Casablanca"), &["05 08:00", "05 09:00"]).await, ["by old rules"]);
+}
+
+pub async fn a_corrected_function_replaces_the_stored_payload_but_revives_no_skipped_one(
+    subject: &impl Subject,
+) {
+    let store = subject.store();
+    let saying = |text: &'static str| {
+        Router::builder().recurring(NAME, "0 9 * * *", "utc", move |_| NoteTaken { text: text.to_owned() })
+    };
+    passes(store, saying("wrong"), &["01 00:00"]).await;
+    passes(store, saying("right"), &["01 01:00"]).await;
+    let replaced = subject.rows().await;
+    assert_eq!(passes(store, saying("right"), &["01 02:00", "01 09:00"]).await, ["right"]);
+    let rows = subject.rows().await;
+    assert_eq!((rows[0].id, rows[0].envelope.occurred_at), (replaced[0].id, time("01 09:00")));
+    store.skip(rows[1].id, "ann", None).await.unwrap();
+    assert_eq!(passes(store, saying("better"), &["01 10:00", "02 09:00", "03 09:00"]).await, ["better"]);
+}
+
+pub async fn after_downtime_the_newest_occurrence_runs_if_the_stored_one_has_expired(subject: &impl Subject) {
+    let store = subject.store();
+    let hourly =
+        || Router::builder().recurring(NAME, "0 * * * *", "UTC", |at| SampleDue { text: note(at).text });
+    assert_eq!(passes(store, hourly(), &["01 09:50", "01 11:05"]).await, ["01 11:00"]);
+    assert_eq!(passes(store, hourly(), &["01 12:20"]).await, ["01 12:00"], "the stored one hasn't expired");
+    assert_eq!(passes(store, hourly(), &["01 17:30", "01 17:59"]).await, [""; 0], "all have expired");
+    assert_eq!(passes(store, hourly(), &["01 18:00"]).await, ["01 18:00"]);
+}
+
+pub async fn without_overlap_one_occurrence_is_unfinished_and_a_dead_letter_ends_nothing(
+    subject: &impl Subject,
+) {
+    let store = subject.store();
+    let calls = Handled::default();
+    let send = async |note: NoteTaken, State(calls): State<Handled>| {
+        let mut calls = calls.lock().unwrap();
+        calls.push(note.text);
+        match calls.len() {
+            1 => Err(HandlerError::transient("it takes long").retry_after(Duration::from_mins(30))),
+            2 => Err(HandlerError::terminal("it has failed")),
+            _ => Ok(()),
+        }
+    };
+    let router = Router::builder()
+        .state(calls.clone())
+        .recurring(NAME, "*/10 * * * *", "UTC", note)
+        .without_overlap(NAME);
+    let router = router.on("reports.send", send).independent("reports.send").build().unwrap();
+    let relays = [(); 2].map(|()| Relay::new(store.clone(), router.clone()));
+    for at in ["08:55", "09:00", "09:10", "09:20", "09:35", "09:36", "09:40", "09:50"] {
+        for relay in &relays {
+            relay.pass_at(Some(time(&format!("01 {at}")))).await.unwrap();
+        }
+    }
+    assert_eq!(*calls.lock().unwrap(), ["01 09:00", "01 09:00", "01 09:40", "01 09:50"]);
+}
+
+pub async fn doctor_reports_an_occurrence_that_no_live_relay_declares(store: &impl OutboxTools) {
+    let start = async |name: &str| {
+        let router = Router::builder().recurring(name, "0 0 29 2 *", "UTC", note).ignore::<NoteTaken>();
+        let running = Running::start(Relay::new(store.clone(), router.build().unwrap()));
+        until("it is stored", async || store.schedule_cursors().await.unwrap().contains_key(name)).await;
+        running
+    };
+    let findings = async || {
+        let findings = store.examine(&DoctorOptions::default()).await.unwrap().findings;
+        findings.into_iter().filter(|finding| finding.code == "schedule-undeclared").collect::<Vec<_>>()
+    };
+    let old = start("reports.old").await;
+    let new = start("reports.new").await;
+    assert_eq!(findings().await, []);
+    old.stop().await;
+    let [finding] = &findings().await[..] else { panic!("one finding") };
+    let row = finding.subject.rows[0];
+    assert!(
+        finding.what.contains("reports.old") && finding.fix.contains(&format!("skip {row}")),
+        "{finding:?}"
+    );
+    store.skip(row, "ann", None).await.unwrap();
+    assert_eq!(findings().await, []);
+    new.stop().await;
+    assert_eq!(findings().await, [], "without a live relay, nothing is known");
+}
