@@ -17,7 +17,7 @@
 #   mongodb     the store on MongoDB
 #   upgrade     the upgrade from table format 1
 #
-# ROUNDS is 3, or 1 for the part "sustained". PERCENT is 100, and scales the work of most parts.
+# ROUNDS is 3. PERCENT is 100, and scales the work of most parts.
 # PEERS selects the other libraries; the default is gears,hexeract,river.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -41,9 +41,9 @@ with() {
 # on_postgres PART [ARGUMENT]
 on_postgres() { measure "$1" "$OUTBOX_TEST_POSTGRES_URL" "${@:2}"; }
 
-sustained() { ROUNDS=${ROUNDS:-1} with postgres on_postgres compare sustained; }
+sustained() { with postgres on_postgres compare sustained; }
 usual() { with postgres on_postgres compare usual@1,one@2; }
-others() { with postgres on_postgres compare save,order,latency,latency@10,failing,crash; }
+others() { with postgres on_postgres compare save,insert@1,order,latency,latency@10,failing,crash; }
 order() { with postgres on_postgres order; }
 ageing() { benches/ageing.sh; }
 mongodb() { benches/mongodb/run.sh rates "${ROUNDS:-3}" $((200 * ${PERCENT:-100})); }

@@ -123,15 +123,18 @@ async fn save(db: Db, outbox: Arc<Outbox>, number: u64, command: Command) {
     transaction.await.expect("a commit");
 }
 
-/// Starts the workers with the unmodified profile that the last argument names.
+/// Starts the workers with the profile for throughput. With the last argument `single`, each event has its own commit.
 async fn start_sustained(db: &Db, sink: Arc<Sink>, command: Command) -> anyhow::Result<OutboxHandle> {
-    let profile = match std::env::args().next_back().as_deref() {
-        Some("high_throughput") => OutboxProfile::high_throughput(),
-        Some("low_latency") => OutboxProfile::low_latency(),
-        other => anyhow::bail!("unknown profile {other:?}"),
+    let builder = Outbox::builder(db.clone()).profile(OutboxProfile::high_throughput());
+    let builder = match std::env::args().next_back().as_deref() {
+        Some("batches") => builder,
+        // A processor otherwise pauses between two full batches.
+        Some("single") => builder.processor_tuning(
+            WorkerTuning::processor_high_throughput().batch_size(1).min_interval(Duration::ZERO).active_interval(Duration::ZERO),
+        ),
+        other => anyhow::bail!("unknown handler {other:?}"),
     };
-    let queue =
-        Outbox::builder(db.clone()).profile(profile).queue("orders", Partitions::of(partitions(command)));
+    let queue = builder.queue("orders", Partitions::of(partitions(command)));
     Ok(queue.batch_transactional(Write { sink, calls: Calls::Loop }).start().await?)
 }
 

@@ -55,6 +55,8 @@ pub enum Saved {
     Keyed,
     /// A row without an event, with SeaORM only.
     RowAlone,
+    /// The same without a transaction.
+    RowOnPool,
 }
 
 /// Saves one aggregate or row.
@@ -77,6 +79,7 @@ pub async fn save(db: &DatabaseConnection, number: u64, saved: Saved) {
             tx.commit().await.expect("a commit");
             wake_relays();
         }
+        Saved::RowOnPool => drop(row.insert(db).await.expect("a row")),
         Saved::RowAlone => {
             let tx = db.begin().await.expect("a transaction");
             row.insert(&tx).await.expect("a row");
@@ -85,8 +88,8 @@ pub async fn save(db: &DatabaseConnection, number: u64, saved: Saved) {
     }
 }
 
-/// Runs a relay that passes all events to a sink, until the future is dropped.
-pub async fn relay(db: &DatabaseConnection, sink: Arc<Sink>, config: RelayConfig) {
+/// Returns a relay that passes all events to a sink.
+pub fn relay(db: &DatabaseConnection, sink: Arc<Sink>, config: RelayConfig) -> Relay<SeaOrmStore> {
     let note = move |event: OrderPlaced| {
         let sink = sink.clone();
         async move {
@@ -102,8 +105,7 @@ pub async fn relay(db: &DatabaseConnection, sink: Arc<Sink>, config: RelayConfig
         }
     };
     let router = Router::builder().on("bench.note", note).build().expect("a router");
-    let relay = Relay::new(SeaOrmStore::new(db.clone()), router).with_config(config);
-    relay.run(std::future::pending()).await.expect("a relay");
+    Relay::new(SeaOrmStore::new(db.clone()), router).with_config(config)
 }
 
 /// Saves at a constant rate and calls `committed` after each commit.

@@ -5,12 +5,12 @@
 //!
 //! | arguments | task | results |
 //! | --- | --- | --- |
-//! | `enqueue N EVENTS` | save N rows, each with EVENTS events, while nothing is delivered | `rate` of the rows |
+//! | `enqueue N EVENTS` | save N rows, each with EVENTS events, while nothing is delivered | `rate` of the rows, and the milliseconds for `each` |
 //! | `drain N WORKERS` | handle a backlog of N events | `rate start steady` |
 //! | `order N WORKERS` | the same with a hundred ordering keys | `rate start steady inversions` |
 //! | `usual N KEYS CALLS` | handle a backlog of ordered events of 1 kB, and write a row for each. CALLS is `single`, `loop` or `batch` | `rate start steady` |
 //! | `latency RATE SECONDS TROUBLE` | save at a constant rate while handling | `p50 p99 dead` |
-//! | `sustained N SECONDS [PROFILE]` | age the tables with N events, then save and handle concurrently. PROFILE is for cf-gears | `rate p50 p99` |
+//! | `sustained N SECONDS [CALLS]` | age the tables with N events, then save and handle concurrently. CALLS is `batches` or `single`, for cf-gears | `rate p50 p99` |
 //! | `fill N` | store a backlog and exit | |
 //! | `work N` | handle the backlog and print the number of each event, until killed | |
 //!
@@ -250,7 +250,8 @@ pub async fn measure_saves<F: Future<Output = ()> + Send>(
         });
     }
     producers.join_all().await;
-    answer(&[("rate", saves as f64 / started.elapsed().as_secs_f64())]);
+    let rate = saves as f64 / started.elapsed().as_secs_f64();
+    answer(&[("rate", rate), ("each", PRODUCERS as f64 / rate * 1e3)]);
 }
 
 /// Reports that this program doesn't support the task.

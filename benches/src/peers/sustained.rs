@@ -2,7 +2,7 @@
 //!
 //! 1. It ages the tables by saving and handling events. The parent process then analyses the tables.
 //! 2. It saves as fast as the backlog limit allows, and measures the rate.
-//! 3. It saves on a fixed schedule at 80 % of that rate, and measures the latency. The latency counts from the scheduled
+//! 3. It saves on a fixed schedule, the same for all libraries, and measures the latency. The latency counts from the scheduled
 //!    start of a save, so that a stalled producer can't hide a delay.
 
 use super::{answer, ready};
@@ -17,15 +17,15 @@ use tokio::{
 };
 
 /// Pool size of the other libraries. It equals the sum of this library's three default pools.
-pub const CONNECTIONS: u32 = 25;
+pub const CONNECTIONS: u32 = 19;
 /// Number of concurrent producers.
 const PRODUCERS: usize = 8;
 /// Number of unhandled events at which unscheduled producers pause.
 const MAX_BACKLOG: usize = 1_000;
 /// Time at full speed before the rate is measured, in which the backlog builds up.
 const WARM_UP: Duration = Duration::from_secs(2);
-/// Share of the highest rate at which the latency is measured.
-const UTILISATION: f64 = 0.8;
+/// Saves a second at which the latency is measured. Every library sustains it.
+const FIXED_RATE: f64 = 400.0;
 /// Age of an unhandled event at which the run fails.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(90);
 /// Time for the last handlers to commit.
@@ -37,7 +37,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub struct Sustained {
     /// Number of events that age the tables.
     pub ageing_events: u64,
-    /// Duration of each of the two measurements.
+    /// Duration of the measurement of the rate. The latency is measured for a third of that time.
     pub duration: Duration,
 }
 
@@ -78,8 +78,8 @@ pub async fn run<F: Future<Output = ()> + Send>(
 
     let start = Instant::now();
     let schedule = move |index| {
-        let offset = Duration::from_secs_f64(index as f64 / (rate * UTILISATION));
-        (offset < size.duration).then_some(start + offset)
+        let offset = Duration::from_secs_f64(index as f64 / FIXED_RATE);
+        (offset < size.duration / 3).then_some(start + offset)
     };
     let mut latencies = produce(&save, usize::MAX, schedule).await;
     latencies.sort_unstable();

@@ -9,9 +9,10 @@ use outbox_benches::{
     raw::Statements,
     usual,
 };
-use outbox_core::{RelayConfig, RetryPolicy};
+use outbox_core::{HealthStatus, RelayConfig, RetryPolicy};
 use sea_orm::{ConnectionTrait, DatabaseConnection, Statement};
 use std::{
+    future::pending,
     io::{BufRead, BufReader},
     process::Stdio,
     sync::Arc,
@@ -42,7 +43,7 @@ pub(crate) async fn run(subject: &str, url: &str, arguments: &[String]) {
         Command::Latency(load) => latency(subject, &db, url, load).await,
         Command::Sustained(size) => {
             db.close().await.expect("a closed pool");
-            super::sustained::run(url, size, subject == "batches").await;
+            super::sustained::run(url, size, subject).await;
         }
         Command::Fill(_) => fill_plainly(&db, Backlog::Unordered, rows).await,
         Command::Work(_) => {
@@ -52,7 +53,7 @@ pub(crate) async fn run(subject: &str, url: &str, arguments: &[String]) {
                 lease: LEASE,
                 ..Default::default()
             };
-            own::relay(&db, Arc::new(Sink::new(command)), config).await;
+            own::relay(&db, Arc::new(Sink::new(command)), config).run(pending()).await.expect("a relay");
         }
     }
 }
@@ -68,7 +69,12 @@ async fn enqueue(subject: &str, db: &DatabaseConnection, saves: u64, events: u64
         };
         return measure_saves(saves, save).await;
     }
+    if subject == "on-save" {
+        let db = db.clone();
+        return measure_saves(saves, move |number| super::sustained::save(db.clone(), number)).await;
+    }
     let content = match subject {
+        "insert" => Saved::RowOnPool,
         "seaorm" => Saved::RowAlone,
         "keys" => Saved::Keyed,
         _ => Saved::Events(events),
@@ -87,9 +93,8 @@ async fn order(db: &DatabaseConnection, command: Command, workers: usize) {
     let sink = Arc::new(Sink::new(command));
     let started = ready();
     for n in 0..workers {
-        let (db, sink) = (db.clone(), sink.clone());
         let config = RelayConfig { name: format!("bench-{n}"), ..RelayConfig::default() };
-        tokio::spawn(async move { own::relay(&db, sink, config).await });
+        tokio::spawn(own::relay(db, sink.clone(), config).run(pending()));
     }
     until(|| sink.is_done(command.events())).await;
     sink.report(command, started, 0);
@@ -101,19 +106,20 @@ async fn order(db: &DatabaseConnection, command: Command, workers: usize) {
 async fn latency(subject: &str, db: &DatabaseConnection, url: &str, load: Load) {
     let command = Command::Latency(load);
     let sink = Arc::new(Sink::new(command));
-    let relay = tokio::spawn({
-        let (db, sink) = (db.clone(), sink.clone());
-        let config = RelayConfig {
-            name: "bench-latency".to_owned(),
-            handler_timeout: Duration::from_secs(load.seconds + 120),
-            retry: RetryPolicy { max_attempts: ATTEMPTS, base: BACKOFF, ..RetryPolicy::default() },
-            ..RelayConfig::default()
-        };
-        async move { own::relay(&db, sink, config).await }
-    });
+    let config = RelayConfig {
+        name: "bench-latency".to_owned(),
+        handler_timeout: Duration::from_secs(load.seconds + 120),
+        retry: RetryPolicy { max_attempts: ATTEMPTS, base: BACKOFF, ..RetryPolicy::default() },
+        ..RelayConfig::default()
+    };
+    let relay = own::relay(db, sink.clone(), config);
+    let health = relay.health();
+    let relay = tokio::spawn(relay.run(pending()));
     if subject == "notify" {
         own::listen(db);
     }
+    // The start of the other libraries is awaited too.
+    until(|| health.status() != HealthStatus::Stopped).await;
     let started = ready();
     let times = sink.times().expect("times are taken");
     match subject {

@@ -8,7 +8,8 @@
 //! | `usual` | the usual workload: ordered events of 1 kB from 1,000 aggregates, and a handler that writes a row |
 //! | `one` | the same for one aggregate |
 //! | `save` | four producers save a row with its events, while nothing is delivered |
-//! | `sustained` | the highest rate at which rows are saved and their events handled, and the latency at 80 % of it; PostgreSQL only |
+//! | `insert` | the same for a plain `insert` and for `#[on_save]`, with the time of one call |
+//! | `sustained` | the highest rate at which rows are saved and their events handled, and the latency at 400 a second; PostgreSQL only |
 //! | `order` | two workers drain a backlog with a hundred ordering keys; counts events out of order |
 //! | `latency` | the time from commit to handler at 200 events a second |
 //! | `failing` | the same for healthy events, while one event in a hundred fails or hangs |

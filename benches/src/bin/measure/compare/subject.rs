@@ -21,6 +21,7 @@ pub(crate) struct Subject {
 const RATE: usize = 200;
 
 const GEARS: &str = "cf-gears-toolkit-db 0.17";
+const HEXERACT: &str = "hexeract-outbox 0.6";
 const RIVER: &str = "riverqueue 0.5";
 
 /// Whether the variable `PEERS` allows a program of `benches/peers`.
@@ -76,7 +77,7 @@ impl Subject {
             }
         };
         let hexeract = "SELECT count(*) FROM hx_outbox WHERE delivered_at IS NULL";
-        [("hexeract", "hexeract-outbox 0.6", Some(hexeract)), ("gears", GEARS, None), ("river", RIVER, None)]
+        [("hexeract", HEXERACT, Some(hexeract)), ("gears", GEARS, None), ("river", RIVER, None)]
             .map(build)
             .to_vec()
     }
@@ -94,6 +95,14 @@ impl Subject {
             "usual" => Self::usual(peers, size.of(24_000), 1_000),
             "one" => Self::usual(peers, size.of(6_000), 1),
             "save" => Self::saving(peers, size.of(8_000)),
+            "insert" => {
+                let rows = size.of(2_000);
+                let own = |name, subject| Self::own(name, subject, &words("enqueue", &[rows, 1]), rows);
+                vec![
+                    own("SeaORM's `insert`, without an event", "insert"),
+                    own("`#[on_save]`, an ordered event", "on-save"),
+                ]
+            }
             "latency" | "failing" => Self::latency(scenario, peers, size.of(2)),
             "crash" => {
                 let rows = size.of(3_000);
@@ -152,21 +161,23 @@ impl Subject {
 
     fn sustained(peers: &[Self], ageing_events: usize, seconds: usize) -> Vec<Self> {
         let arguments = words("sustained", &[ageing_events, seconds]);
-        let mut all = vec![
-            Self::own("this library", "ours", &arguments, ageing_events),
-            Self::own("this library, a batch handler", "batches", &arguments, ageing_events),
+        let own = |name, subject| Self::own(name, subject, &arguments, ageing_events);
+        let peer = |name: &str, calls: &str, more| {
+            let arguments = [arguments.clone(), vec![calls.to_owned()]].concat();
+            let peer = peers.iter().find(|peer| peer.name == name);
+            peer.map(|peer| peer.with_arguments(&arguments, ageing_events, more))
+        };
+        // Each class of handlers, followed by the other libraries of that class.
+        let all = [
+            Some(own("this library, batches with `Tx`", "batches")),
+            peer(GEARS, "batches", ", batches"),
+            Some(own("this library, on a pool", "pool")),
+            peer(HEXERACT, "single", ""),
+            Some(own("this library, a `Tx` for each event", "ours")),
+            peer(RIVER, "single", ""),
+            peer(GEARS, "single", ", a commit for each event"),
         ];
-        for peer in peers {
-            if peer.name == GEARS {
-                for profile in ["high_throughput", "low_latency"] {
-                    let arguments = [arguments.clone(), vec![profile.to_owned()]].concat();
-                    all.push(peer.with_arguments(&arguments, ageing_events, &format!(", `{profile}`")));
-                }
-            } else {
-                all.push(peer.with_arguments(&arguments, ageing_events, ""));
-            }
-        }
-        all
+        all.into_iter().flatten().collect()
     }
 
     fn saving(peers: &[Self], rows: usize) -> Vec<Self> {
@@ -175,7 +186,8 @@ impl Subject {
         let mut all = vec![
             Self::own("bare statements", "raw", &arguments, rows),
             Self::own("SeaORM alone, without an event", "seaorm", &arguments, rows),
-            Self::own("this library", "ours", &arguments, rows),
+            Self::own("this library, `#[on_save]`", "on-save", &arguments, rows),
+            Self::own("this library, an aggregate", "ours", &arguments, rows),
             Self::own("this library, 100 ordering keys", "keys", &arguments, rows),
         ];
         all.extend(peers.iter().map(|peer| peer.with_arguments(&arguments, rows, "")));

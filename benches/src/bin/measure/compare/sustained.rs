@@ -1,11 +1,12 @@
 //! This library in the scenario `sustained`, with the README's set-up: a default pool, `#[on_save]` and a default relay.
 
 use outbox_benches::peers::{
-    BATCH, EFFECTS, KILOBYTE, effects,
+    BATCH, EFFECTS, KILOBYTE, NOTE, effects,
     sustained::{self, Sustained},
 };
-use outbox_seaorm::{Batch, RouterBuilder, prelude::*};
-use sea_orm::{ConnectionTrait, Database, DbBackend, Set, Statement};
+use outbox_seaorm::{Batch, RouterBuilder, State, prelude::*};
+use sea_orm::{ConnectionTrait, Database, DatabaseConnection, DbBackend, Set, Statement};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 mod order {
     #![allow(unreachable_pub)] // SeaORM's macros need public types.
@@ -28,45 +29,50 @@ struct OrderCreated {
     note: String,
 }
 
+/// The bytes of padding in an event, which depend on the scenario.
+static PADDING: AtomicUsize = AtomicUsize::new(NOTE);
+
 /// Raises the event of a new order. The amount of the order is the number of the event.
 #[on_save(entity = order, name = "order")]
 fn order_events(change: Change<'_, order::Model>, events: &mut EventBuffer<order::Model>) {
     if let Change::Inserted(order) = change {
-        events.raise(OrderCreated { number: order.cents, note: "x".repeat(KILOBYTE) });
+        events.raise(OrderCreated { number: order.cents, note: "x".repeat(PADDING.load(Relaxed)) });
     }
 }
 
+pub(crate) async fn save(db: DatabaseConnection, number: u64) {
+    let order = order::ActiveModel { cents: Set(number.cast_signed()), ..Default::default() };
+    order.insert(&db).await.expect("a save");
+}
+
 /// Sends one INSERT for each event, as the handlers of the other libraries do.
-async fn write(tx: Tx, numbers: Vec<i64>) -> Result<(), HandlerError> {
+async fn write(db: &impl ConnectionTrait, number: i64) -> Result<(), HandlerError> {
+    db.execute_raw(Statement::from_sql_and_values(DbBackend::Postgres, effects(1), [number.into()])).await?;
+    sustained::handled(number.cast_unsigned());
+    Ok(())
+}
+
+async fn write_batch(batch: Batch<OrderCreated>, tx: Tx) -> Result<(), HandlerError> {
     let tx = tx.begin().await?;
-    for number in numbers {
-        tx.execute_raw(Statement::from_sql_and_values(DbBackend::Postgres, effects(1), [number.into()]))
-            .await?;
-        sustained::handled(number.cast_unsigned());
+    for event in batch.events() {
+        write(tx, event.number).await?;
     }
     Ok(())
 }
 
-pub(crate) async fn run(url: &str, size: Sustained, is_batched: bool) {
+pub(crate) async fn run(url: &str, size: Sustained, subject: &str) {
+    const ID: &str = "bench.write";
+    PADDING.store(KILOBYTE, Relaxed);
     let db = Database::connect(url).await.expect("a database");
     db.execute_unprepared(EFFECTS).await.expect("a table");
-    let add_handler = |router: RouterBuilder| {
-        if is_batched {
-            router.on_batch("bench.write", BATCH as usize, |batch: Batch<OrderCreated>, tx: Tx| {
-                write(tx, batch.events().map(|event| event.number).collect())
-            })
-        } else {
-            router.on("bench.write", |event: OrderCreated, tx: Tx| write(tx, vec![event.number]))
-        }
+    let add_handler = |router: RouterBuilder| match subject {
+        "batches" => router.on_batch(ID, BATCH as usize, write_batch),
+        "pool" => router.on(ID, async |event: OrderCreated, State(db): State<DatabaseConnection>| {
+            write(&db, event.number).await
+        }),
+        _ => router.on(ID, async |event: OrderCreated, tx: Tx| write(tx.begin().await?, event.number).await),
     };
     let relay = outbox_seaorm::start_with(&db, add_handler).await.expect("a relay");
-    let save = move |number: u64| {
-        let db = db.clone();
-        async move {
-            let order = order::ActiveModel { cents: Set(number.cast_signed()), ..Default::default() };
-            order.insert(&db).await.expect("a save");
-        }
-    };
-    sustained::run(size, save).await;
+    sustained::run(size, move |number| save(db.clone(), number)).await;
     relay.shutdown().await.expect("a graceful stop");
 }

@@ -21,11 +21,12 @@ fn columns(scenario: &str) -> &'static [Column] {
         "order" => &[RATE, START, ("out of order", "inversions", 0), WAL],
         "sustained" => &[
             RATE,
-            ("p50 ms at 80 %", "p50", 1),
-            ("p99 ms at 80 %", "p99", 1),
+            ("p50 ms at 400/s", "p50", 1),
+            ("p99 ms at 400/s", "p99", 1),
             ("handled twice", "twice", 0),
             ("lost", "lost", 0),
         ],
+        "insert" => &[("ms for each", "each", 1), REQUESTS],
         "save" => &[("saves/s", "rate", 0), REQUESTS, WAL],
         _ => &[RATE, START, REQUESTS, WAL],
     }
