@@ -49,6 +49,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }} ({{ $labels.tables }}): {{ $labels.handler }} is {{ $value | humanizeDuration }} behind"
           runbook_url: https://example.com/outbox/runbook#late
+      - alert: OutboxHandlerLatency
+        expr: histogram_quantile(0.9, sum by (namespace, job, handler, le) (rate(outbox_handler_latency_seconds_bucket[15m]))) > 300
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.job }}: {{ $labels.handler }} succeeds more than {{ $value | humanizeDuration }} late for one event in ten"
+          runbook_url: https://example.com/outbox/runbook#late
       - alert: OutboxNoRelay
         expr: max by (namespace, job, tables) (outbox_relays) == 0 and max by (namespace, job, tables) (outbox_rows{state!="scheduled"}) > 0
         for: 2m
