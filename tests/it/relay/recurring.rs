@@ -8,9 +8,10 @@ use outbox_core::{
 use outbox_seaorm::{SeaOrmStore, start_with};
 use outbox_tests::{
     command::outbox,
-    database::TestDatabase,
+    database::{Backend, TestDatabase},
     events::NoteTaken,
     for_each_database, for_each_server,
+    handed_over::announce,
     process::Process,
     running::Running,
     schedules::{self, NAME},
@@ -49,6 +50,17 @@ async fn doctor_reports_an_undeclared_schedule(database: &TestDatabase) {
         database.db.clone(),
     ))
     .await;
+    let is_reported = async || outbox(database, &["doctor"]).await.out.contains("schedule-undeclared");
+    announce(database, "shop-1", &[]).await;
+    assert!(is_reported().await);
+    // A relay of 0.1.4 announces no schedules, so it may have this one.
+    let value = match database.backend {
+        Backend::Postgres => "CAST(replace(CAST(value AS text), 'schedules', 'unknown') AS json)",
+        _ => "replace(value, 'schedules', 'unknown')",
+    };
+    let sql = format!("UPDATE outbox_control SET value = {value} WHERE kind = 'relay'");
+    database.db.execute_unprepared(&sql).await.unwrap();
+    assert!(!is_reported().await);
 }
 
 fn note(at: DateTime<FixedOffset>) -> NoteTaken {

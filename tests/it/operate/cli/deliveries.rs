@@ -82,7 +82,7 @@ async fn the_deliveries_of_a_handler_are_skipped(database: &TestDatabase) {
     const SKIPPED: &str = "outbox_deliveries WHERE resolved_at IS NOT NULL";
     handed_over(database).await;
     let faxes = deliveries(database, "fax.send").await;
-    outbox(database, &["skip", "--live", "--yes"]).await.failed(2, "required");
+    outbox(database, &["skip", "--live", "--yes"]).await.failed(2, "nothing to skip");
     outbox(database, &["skip", &faxes[0], "--handler", "fax.send"]).await.failed(2, "cannot be used with");
     outbox(database, &["retry-now", &faxes[0]]).await.success();
     outbox(database, &["release", &faxes[0], "--yes"]).await.failed(1, "");
