@@ -11,7 +11,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 program=$(benches/build.sh current ageing benches/src/bin/ageing/main.rs)
 
 unset OUTBOX_TEST_POSTGRES_URL OUTBOX_TEST_MYSQL_URL
-export OUTBOX_TEST_DURABLE=1 OUTBOX_TEST_IGNORE_RUNNING=1 TMPDIR=/tmp
+export OUTBOX_TEST_DURABLE=1 TMPDIR=/tmp
 export OUTBOX_TEST_POSTGRES_SETTINGS='autovacuum_naptime=1s shared_preload_libraries=pg_stat_statements'
 for server in "$@"; do
   # shellcheck disable=SC2016 # the inner bash expands them

@@ -34,7 +34,7 @@ measure() {
 
 # with SERVERS FUNCTION [ARGUMENT…]: only the servers that a measurement needs run beside it.
 with() {
-  OUTBOX_TEST_SERVERS=$1 OUTBOX_TEST_DURABLE=1 OUTBOX_TEST_IGNORE_RUNNING=1 TMPDIR=/tmp \
+  OUTBOX_TEST_SERVERS=$1 OUTBOX_TEST_DURABLE=1 TMPDIR=/tmp \
     scripts/servers.sh run -- benches/run.sh --with-servers "${@:2}"
 }
 

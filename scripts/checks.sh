@@ -223,7 +223,7 @@ drivers() {
   awk '/^```/ { file = /^```rust,ignore/ ? "tests/drivers/src/page_" ++count ".rs" : ""; next } file { print >file }' docs/sqlx.md
   cp Cargo.lock tests/drivers/
   cargo build --quiet --manifest-path tests/drivers/Cargo.toml
-  env -u OUTBOX_TEST_POSTGRES_URL OUTBOX_TEST_IGNORE_RUNNING=1 OUTBOX_TEST_SERVERS=postgres \
+  env -u OUTBOX_TEST_POSTGRES_URL OUTBOX_TEST_SERVERS=postgres \
     scripts/servers.sh run -- "$CARGO_TARGET_DIR/debug/outbox-driver-check"
 }
 

@@ -12,12 +12,12 @@
 #
 #   1. the URL in the server's variable;
 #   2. the version that you ask for, as an image or as a directory;
-#   3. for databases: a server on the usual port of 127.0.0.1 that lets a usual login create databases;
-#   4. an installed server, started in a temporary directory on a free port. micromamba, mamba or conda installs MongoDB;
-#   5. a container, with docker or podman;
-#   6. as root on Debian and its relatives: packages, then as in 4.
+#   3. an installed server, started in a temporary directory on a free port. micromamba, mamba or conda installs MongoDB;
+#   4. a container, with docker or podman;
+#   5. as root on Debian and its relatives: packages, then as in 3.
 #
-# A server that can't be found or started is an error. Tests are never skipped.
+# A server that can't be found or started is an error. Tests are never skipped. A server that already runs on this machine
+# is used only if its variable names it.
 #
 # Environment:
 #
@@ -38,7 +38,6 @@
 #   OUTBOX_TEST_MYSQL_HOME       the same for MySQL or MariaDB
 #   OUTBOX_TEST_RABBITMQ_HOME    the same for RabbitMQ with its Erlang, and OUTBOX_TEST_NATS_HOME for NATS
 #   OUTBOX_TEST_MONGODB_HOME     the same for MongoDB
-#   OUTBOX_TEST_IGNORE_RUNNING   1: leave out step 3
 #   OUTBOX_TEST_POSTGRES_SETTINGS  further settings of a PostgreSQL that is started here, as "name=value name=value"
 #   OUTBOX_TEST_DURABLE          1: commits of PostgreSQL and MySQL wait for the disk, as the benchmarks need it
 #
@@ -91,8 +90,6 @@ find_server() {
     way=container from="a container of ${!image}, with $engine"
   elif [ -n "${!home:-}" ]; then
     way=private from="a private server from ${!home}"
-  elif [ -z "${OUTBOX_TEST_IGNORE_RUNNING:-}" ] && declare -F "find_running_$1" >/dev/null && "find_running_$1"; then
-    way=running
   elif "$1_is_installed"; then
     way=private from="a private server"
   elif "$1_image" >/dev/null && find_engine; then
@@ -165,7 +162,7 @@ start_servers() {
   for name in "${servers[@]}"; do
     way=way_$name
     case ${!way} in
-      given | running) continue ;;
+      given) continue ;;
       container) way=start_container ;;
       *) way=start_private ;;
     esac

@@ -23,42 +23,7 @@ mysql_tool() { # a program of the server
     PATH=$mysql_home/bin:$mysql_home/sbin:$mysql_home/scripts command -v "$1"
   fi
 }
-mysql_client() { tool mariadb || tool mysql; }
 mysql_url() { echo "mysql://${container:+root}${directory:+outbox}:$password@127.0.0.1:$port/mysql"; }
-
-find_running_mysql() {
-  answers 127.0.0.1 3306 || return 1
-  local login
-  local why='no usual login may create databases there, or it is older than MariaDB 10.6 and MySQL 8.0'
-  if mysql_client >/dev/null; then
-    for login in root root:root "$(id -un)"; do
-      url=mysql://$login@127.0.0.1:3306/mysql
-      from="the server running at 127.0.0.1:3306, as ${login%%:*}"
-      if mysql_is_usable "$login"; then return 0; fi
-    done
-  else
-    why='there is no mariadb or mysql client to try a login with'
-  fi
-  url=
-  say "not using the server at 127.0.0.1:3306: $why (set OUTBOX_TEST_MYSQL_URL to use it)"
-  return 1
-}
-
-# A server without SKIP LOCKED is too old for a relay.
-mysql_is_usable() { # USER[:PASSWORD]
-  local name=outbox_probe_$$ works=1
-  run_mysql "$1" "CREATE DATABASE $name" || return 1
-  run_mysql "$1" "CREATE TABLE $name.t (id INT PRIMARY KEY); SELECT id FROM $name.t FOR UPDATE SKIP LOCKED" || works=
-  run_mysql "$1" "DROP DATABASE $name" && [ -n "$works" ]
-}
-
-run_mysql() { # USER[:PASSWORD] SQL
-  local secret=
-  case $1 in *:*) secret=${1#*:} ;; esac
-  MYSQL_PWD=$secret "$(mysql_client)" --no-defaults --protocol=tcp \
-    --host=127.0.0.1 --port=3306 --user="${1%%:*}" --connect-timeout=5 \
-    --loose-skip-ssl-verify-server-cert --execute="$2" >/dev/null 2>&1 </dev/null
-}
 
 prepare_mysql() {
   local install

@@ -35,35 +35,6 @@ postgres_bin() { # the newest, unless the caller asks for another one
   return 1
 }
 
-find_running_postgres() {
-  answers 127.0.0.1 5432 || return 1
-  local login why='no usual login may create databases there'
-  if tool psql >/dev/null; then
-    for login in postgres postgres:postgres "$(id -un)"; do
-      url=postgres://$login@127.0.0.1:5432/postgres
-      from="the server running at 127.0.0.1:5432, as ${login%%:*}"
-      if postgres_is_usable; then return 0; fi
-    done
-  else
-    why='there is no psql to try a login with'
-  fi
-  url=
-  say "not using the server at 127.0.0.1:5432: $why (set OUTBOX_TEST_POSTGRES_URL to use it)"
-  return 1
-}
-
-postgres_is_usable() {
-  local name=outbox_probe_$$
-  run_psql "CREATE DATABASE $name" && run_psql "DROP DATABASE $name"
-}
-
-# Only the URL decides, as in the tests: no password file, no PG* variables.
-run_psql() { # SQL
-  env -u PGPASSWORD -u PGSERVICE -u PGOPTIONS -u PGHOSTADDR -u PGSSLMODE \
-    PGPASSFILE=/dev/null PGCONNECT_TIMEOUT=5 \
-    "$(tool psql)" -XAtqw -c "$1" "$url" >/dev/null 2>&1 </dev/null
-}
-
 prepare_postgres() {
   if [ -n "${OWN_PRIMARY:-}" ]; then
     # Some directories have links to only a few of the programs.
