@@ -174,7 +174,9 @@ async fn a_handler_that_loses_its_lease_is_cancelled_and_its_mark_ignored(databa
     let envelope = placed(1);
     subject.append(std::slice::from_ref(&envelope)).await;
     let gate = Gate::new(0);
-    let config = RelayConfig { lease: Duration::from_secs(6), ..fast() };
+    // So only the lost lease can end the call.
+    let handler_timeout = Duration::from_hours(2);
+    let config = RelayConfig { lease: Duration::from_secs(6), handler_timeout, ..fast() };
     let relay = relay(database, gate.router()).with_config(config);
     let pass = tokio::spawn(async move { relay.pass().await.unwrap() });
     until("the handler runs", || async { gate.calls.load(SeqCst) == 1 }).await;
@@ -186,6 +188,7 @@ async fn a_handler_that_loses_its_lease_is_cancelled_and_its_mark_ignored(databa
     let sql = format!("UPDATE outbox SET lease_token = {token}, claimed_by = {owner}");
     database.db.execute_unprepared(&sql).await.unwrap();
     let theirs = subject.row(&envelope).await;
+    until("the handler is cancelled", async || pass.is_finished()).await;
     let report = pass.await.unwrap();
     assert_eq!((report.lost, report.dispatched), (1, 0), "{report:?}");
     assert_eq!(
