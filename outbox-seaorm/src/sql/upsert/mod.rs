@@ -161,3 +161,24 @@ pub(crate) fn dry_run(statement: Statement) -> Statement {
     );
     Statement { sql, ..statement }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::entity::Column;
+
+    #[test]
+    fn the_parts_of_a_conflict_clause_are_found_in_the_text_of_sea_query() {
+        let on_id = || OnConflict::column(Column::MessageId);
+        for backend in [DbBackend::Postgres, DbBackend::MySql, DbBackend::Sqlite] {
+            let is_mysql = backend == DbBackend::MySql;
+            let update = ClauseText::new(on_id().update_column(Column::Payload), backend);
+            assert!(update.has_action() && update.assigns(Column::Payload), "{}", update.sql);
+            assert!(!update.assigns(Column::MessageId) && !update.targets(Column::Payload), "{}", update.sql);
+            assert_eq!(update.targets(Column::MessageId), !is_mysql, "{}", update.sql);
+            assert_eq!(update.reads_new_value(Column::Payload), is_mysql, "{}", update.sql);
+            assert!(ClauseText::new(on_id().do_nothing(), backend).has_action(), "{backend:?}");
+            assert!(!ClauseText::new(&on_id(), backend).has_action(), "{backend:?}");
+        }
+    }
+}
