@@ -389,7 +389,7 @@ fn paths_in_contributor_docs_exist() {
         None => root().join(named).exists() || all.iter().any(|path| path.ends_with(&format!("/{named}"))),
     };
     let mut missing = Vec::new();
-    for page in ["ARCHITECTURE.md", "CONTRIBUTING.md", "DECISIONS.md", "docs/rows.md", "tests/GUARDS.md"] {
+    for page in ["ARCHITECTURE.md", "CONTRIBUTING.md", "DECISIONS.md", "docs/rows.md"] {
         let text = fs::read_to_string(root().join(page)).unwrap_or_else(|error| panic!("{page}: {error}"));
         assert!(paths_named(&text).next().is_some(), "{page} names no file at all");
         let gone = paths_named(&text).filter(|named| !exists(named));
@@ -399,15 +399,16 @@ fn paths_in_contributor_docs_exist() {
 }
 
 #[test]
-fn tests_named_in_the_guards_page_exist() {
-    let guards = fs::read_to_string(root().join("tests/GUARDS.md")).unwrap();
+fn tests_named_in_the_design_pages_exist() {
+    let pages = ["ARCHITECTURE.md", "DECISIONS.md"].map(|page| fs::read_to_string(root().join(page)).unwrap());
+    let pages = pages.concat();
     let code: String = files("", &[".rs"]).into_iter().map(|file| file.text).collect();
     let is_function =
-        |name: &&str| name.contains('_') && name.chars().all(|c| c.is_ascii_lowercase() || c == '_');
-    let named: Vec<_> = quoted(&guards).filter(is_function).collect();
-    assert!(named.len() > 100, "only {} tests were found", named.len());
+        |name: &&str| name.matches('_').count() > 2 && name.chars().all(|c| c.is_ascii_lowercase() || c == '_');
+    let named: Vec<_> = quoted(&pages).filter(is_function).collect();
+    assert!(named.len() > 25, "only {} tests were found", named.len());
     let missing: Vec<_> = named.into_iter().filter(|name| !code.contains(name)).map(str::to_owned).collect();
-    none("tests/GUARDS.md names functions that don't exist", &missing);
+    none("functions that don't exist", &missing);
 }
 
 #[test]

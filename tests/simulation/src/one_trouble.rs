@@ -1,4 +1,4 @@
-//! Generates scenarios for promise 6: one tenant or one independent handler fails, and all else works.
+//! Generates scenarios in which one tenant or one independent handler fails, and all else works.
 
 use crate::{
     generate::millis,

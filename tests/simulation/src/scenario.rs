@@ -34,7 +34,7 @@ pub(crate) struct Settings {
     pub(crate) wait_for_programs: Option<Duration>,
     /// Whether retries and circuits have the product's default delays. Otherwise they have short ones.
     pub(crate) has_default_backoff: bool,
-    /// Whether nothing goes wrong but the calls of one tenant or one independent handler. Then promise 6 is checked.
+    /// Whether nothing goes wrong but the calls of one tenant or one independent handler. Then no healthy event may be delayed.
     pub(crate) has_one_trouble: bool,
     /// For each handler. It is the same in all builds, because a build without the argument promises nothing.
     pub(crate) guards: [Option<Guard>; Handler::ALL.len()],

@@ -1,4 +1,4 @@
-//! Promise 6: the trouble of one tenant or one independent handler holds up nothing else for more than a minute.
+//! Checks that the trouble of one tenant or one independent handler holds up nothing else for more than a minute.
 
 use super::{Broken, Violation};
 use crate::scenario::{Event, Handler};

@@ -1,4 +1,4 @@
-//! Promise 4: a handler with `Tx` commits once, and only an operator repeats a call with `AtMostOnce`.
+//! Checks that a handler with `Tx` commits once, and that only an operator repeats a call with `AtMostOnce`.
 
 use super::{Broken, Violation};
 use crate::{

@@ -255,7 +255,7 @@ impl Checker {
         }
     }
 
-    /// The exception of promise 3. A late effect has to keep the order, unless its token reveals it or the event has lost its place.
+    /// The exception to the order of a key. A late effect has to keep the order, unless its token reveals it or the event has lost its place.
     fn outlive(
         &mut self,
         time: Duration,
