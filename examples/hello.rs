@@ -50,7 +50,7 @@ enum OrderEvent {
     Deleted(OrderDeleted),
 }
 
-#[handler(id = "mail.inform-customer")]
+#[handler(id = "mail.inform-customer", independent)] // its outage delays no other handler
 async fn send_mail(event: OrderEvent) -> Result<(), HandlerError> {
     match event {
         OrderEvent::Placed(order) => println!("mail: thank you for order {}: {}", order.order_id, order.item),

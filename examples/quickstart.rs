@@ -1,21 +1,15 @@
-//! The main features in one file: an atomic save, a rollback, delivery, a retry and a clean stop.
+//! The README's program with the main features: an atomic save, a rollback, delivery, a retry and a clean stop.
 //!
 //! ```text
 //! cargo run --example quickstart -p outbox-examples
 //! ```
 
-use outbox_seaorm::{
-    Aggregate, EventBuffer, HandlerError, MessageContext, MessageId, OutboxEvent, OutboxStore, Relay,
-    RelayConfig, RetryPolicy, Router, SeaOrmStore, State, Status, entity, handler, migrate,
-};
-use schemars::JsonSchema;
+use outbox_seaorm::{RelayConfig, StartOptions, State, entity, prelude::*};
 use sea_orm::{Database, DatabaseConnection, DbErr, EntityTrait, PaginatorTrait, Set, TransactionTrait};
-use serde::{Deserialize, Serialize};
 use std::{error::Error, time::Duration};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
-/// An ordinary SeaORM entity. The outbox needs no changes to it.
-mod orders {
+mod order {
     use sea_orm::entity::prelude::*;
 
     #[sea_orm::model]
@@ -26,11 +20,8 @@ mod orders {
         pub id: i32,
         pub item: String,
     }
-
-    impl ActiveModelBehavior for ActiveModel {}
 }
 
-/// An event is a fact in the past tense. It is stored under `name` and `version`, so you can rename the Rust type.
 #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
 #[outbox(name = "orders.order-placed", version = 1)]
 struct OrderPlaced {
@@ -38,95 +29,87 @@ struct OrderPlaced {
     item: String,
 }
 
-/// An aggregate: a SeaORM model and the events that it raises. One save stores both, or neither.
-#[derive(Debug, Aggregate)]
-#[aggregate(name = "order")]
-struct Order {
-    #[aggregate(root)]
-    root: orders::ActiveModel,
-    #[aggregate(events)]
-    events: EventBuffer<orders::Model>,
+#[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
+#[outbox(name = "orders.order-deleted", version = 1)]
+struct OrderDeleted {
+    order_id: i32,
 }
 
-impl Order {
-    fn place(item: &str) -> Self {
-        let mut order = Self::new(orders::ActiveModel { item: Set(item.into()), ..Default::default() });
-        // Runs during the save, when the database has generated the id.
-        order.raise_with(|saved| OrderPlaced { order_id: saved.id, item: saved.item.clone() });
-        order
+#[on_save(entity = order, name = "order")]
+fn order_events(change: Change<'_, order::Model>, events: &mut EventBuffer<order::Model>) {
+    if let Change::Inserted(order) = change {
+        events.raise(OrderPlaced { order_id: order.id, item: order.item.clone() });
+    } else if let Change::Deleted(order) = change {
+        events.raise(OrderDeleted { order_id: order.id });
     }
 }
 
-struct Mail {
-    /// The same in every attempt, so that the receiver can recognise a repeated mail.
-    message_id: MessageId,
-    text: String,
+// One handler for each downstream system, so that it receives the events of an order in sequence.
+#[derive(EventSet)]
+enum OrderEvent {
+    Placed(OrderPlaced),
+    Deleted(OrderDeleted),
 }
 
-/// Does the work outside of the database. The relay retries it after an error.
-#[handler(id = "mail.confirm-order")]
-async fn confirm(
-    event: OrderPlaced,
-    State(mails): State<mpsc::Sender<Mail>>,
+#[handler(id = "mail.inform-customer", independent)]
+async fn send_mail(
+    event: OrderEvent,
+    State(mails): State<mpsc::Sender<String>>,
     cx: &MessageContext,
 ) -> Result<(), HandlerError> {
-    if event.item == "lamp" && cx.attempt() == 1 {
-        println!("   attempt 1 failed: the mail server is down");
-        return Err(HandlerError::transient("the mail server is down"));
-    }
-    let text = format!("Thank you for order {}: one {}.", event.order_id, event.item);
-    println!("   attempt {} sent a mail: {text}", cx.attempt());
-    mails.send(Mail { message_id: cx.message_id(), text }).await?;
-    Ok(())
+    let mail = match event {
+        OrderEvent::Placed(order) if order.item == "lamp" && cx.attempt() == 1 => {
+            println!("   attempt 1 failed: the mail server is down");
+            return Err(HandlerError::transient("the mail server is down"));
+        }
+        OrderEvent::Placed(order) => format!("Thank you for order {}: one {}.", order.order_id, order.item),
+        OrderEvent::Deleted(order) => format!("Order {} is cancelled.", order.order_id),
+    };
+    println!("   attempt {} sent a mail: {mail}", cx.attempt());
+    Ok(mails.send(mail).await?)
+}
+
+fn order_of(item: &str) -> order::ActiveModel {
+    order::ActiveModel { item: Set(item.into()), ..Default::default() }
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let db = Database::connect("sqlite::memory:").await?; // PostgreSQL and MySQL work the same way
-    db.get_schema_builder().register(orders::Entity).apply(&db).await?;
-    migrate(&db).await?;
+    db.get_schema_builder().register(order::Entity).apply(&db).await?;
+    outbox_seaorm::migrate(&db).await?; // `start` does that too
 
     println!("1. Save an order. The order and its event are stored in one transaction.");
-    Order::place("book").save(&db).await?;
+    order_of("book").insert(&db).await?;
     assert_eq!(print_counts(&db).await?, (1, 1));
 
     println!("2. Save another order and roll back. Neither the order nor its event is stored.");
     let tx = db.begin().await?;
-    Order::place("piano").save(&tx).await?;
+    order_of("piano").insert(&tx).await?;
     tx.rollback().await?;
     assert_eq!(print_counts(&db).await?, (1, 1));
 
     println!("3. Start a relay. It delivers the event to its handler.");
-    let (mails, mut sent) = mpsc::channel::<Mail>(8);
-    let router = Router::builder().state(mails).discover().expect(["mail.confirm-order"]).build()?;
-    let retry = RetryPolicy { base: Duration::from_millis(200), ..RetryPolicy::default() };
-    let config = RelayConfig { retry, ..RelayConfig::default() };
-    let relay = Relay::new(SeaOrmStore::new(db.clone()), router).with_config(config);
-    let (stop, stopped) = oneshot::channel::<()>();
-    let running = tokio::spawn(relay.run(async { drop(stopped.await) }));
-    let book = sent.recv().await.ok_or("the relay has ended")?;
-    assert_eq!(book.text, "Thank you for order 1: one book.");
+    let (mails, mut sent) = mpsc::channel::<String>(8);
+    let mut config = RelayConfig::default();
+    config.retry.base = Duration::from_millis(200);
+    let relay = StartOptions::new().config(config).state(mails).start(&db).await?;
+    assert_eq!(sent.recv().await.as_deref(), Some("Thank you for order 1: one book."));
 
     println!("4. Save an order while the mail server is down. The relay retries.");
-    Order::place("lamp").save(&db).await?;
-    let lamp = sent.recv().await.ok_or("the relay has ended")?;
-    assert_eq!(lamp.text, "Thank you for order 2: one lamp.");
+    order_of("lamp").insert(&db).await?;
+    assert_eq!(sent.recv().await.as_deref(), Some("Thank you for order 2: one lamp."));
 
     println!("5. Stop the relay. It lets running handlers finish and records the results.");
-    stop.send(()).map_err(|()| "the relay has ended")?;
-    running.await??;
-    for (mail, attempts) in [(book, 1), (lamp, 2)] {
-        let row = SeaOrmStore::new(db.clone()).find(mail.message_id).await?.ok_or("row not found")?;
-        assert_eq!((row.status, row.attempts), (Status::Dispatched, attempts));
-    }
+    relay.shutdown().await?;
     assert!(sent.try_recv().is_err(), "one mail for each stored order");
-    print_counts(&db).await?;
+    assert_eq!(print_counts(&db).await?, (2, 2));
     Ok(())
 }
 
 /// Prints and returns the numbers of stored orders and events.
 async fn print_counts(db: &DatabaseConnection) -> Result<(u64, u64), DbErr> {
-    let orders = orders::Entity::find().count(db).await?;
+    let orders = order::Entity::find().count(db).await?;
     let events = entity::Entity::find().count(db).await?;
     println!("   stored: {orders} orders, {events} events");
     Ok((orders, events))

@@ -19,6 +19,7 @@ macro_rules! pages {
 
 pages! {
     readme "README.md"
+    assemble "docs/assemble.md"
     backup "docs/backup.md"
     brokers "docs/brokers.md"
     change_events "docs/change-events.md"

@@ -1,4 +1,4 @@
-//! What the guides need besides the tutorial.
+//! What the guides need besides an order.
 
 use crate::Order;
 use outbox_seaorm::{Aggregate, EventBuffer, MessageId, OutboxEvent, Router};
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::io;
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
-#[outbox(name = "orders.order-shipped", version = 1, ordering = none)]
+#[outbox(name = "orders.order-shipped", version = 1)]
 pub struct OrderShipped {
     pub carrier: String,
 }

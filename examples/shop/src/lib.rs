@@ -1,4 +1,4 @@
-//! The shop that `docs/tutorial.md` builds. The code in the other guides uses its types.
+//! The types that the code in the guides uses. The program of the tutorial is in `main.rs`.
 
 mod guides;
 
@@ -62,19 +62,4 @@ impl Order {
         self.status = Set("paid".into());
         self.raise_with(|saved| OrderPaid { order_id: saved.id, item: saved.item.clone() });
     }
-}
-
-pub mod sales {
-    use sea_orm::entity::prelude::*;
-
-    #[sea_orm::model]
-    #[derive(Clone, Debug, PartialEq, DeriveEntityModel)]
-    #[sea_orm(table_name = "sales")]
-    pub struct Model {
-        #[sea_orm(primary_key, auto_increment = false)]
-        pub item: String,
-        pub sold: i32,
-    }
-
-    impl ActiveModelBehavior for ActiveModel {}
 }

@@ -1,11 +1,11 @@
 //! Follows `docs/tutorial.md` with the finished program.
 
-use sea_orm::{Database, EntityTrait};
-use shop::sales;
+use sea_orm::{ConnectionTrait, Database, Statement};
 use std::{
     error::Error,
     fs,
-    io::{BufRead, BufReader},
+    io::{BufRead, BufReader, Read, Write},
+    net::TcpStream,
     path::Path,
     process::{Command, Stdio},
 };
@@ -14,13 +14,26 @@ const PAGE: &str = include_str!("../../../docs/tutorial.md");
 
 #[test]
 fn the_page_shows_the_program() {
-    let sources = [include_str!("../src/lib.rs"), include_str!("../src/main.rs")];
+    let program = include_str!("../src/main.rs");
     let blocks = PAGE.split("```rust\n").skip(1).filter_map(|rest| rest.split("```").next());
     let blocks: Vec<_> = blocks.collect();
     assert!(blocks.len() > 3, "{blocks:?}");
+    let mut rest = program.to_owned();
     for block in blocks {
-        assert!(sources.iter().any(|source| source.contains(block)), "not in examples/shop:\n{block}");
+        assert!(program.contains(block), "not in examples/shop:\n{block}");
+        rest = rest.replace(block, "");
     }
+    let readme = include_str!("../../hello.rs");
+    for line in rest.lines().skip(1) {
+        assert!(readme.contains(line), "neither in the tutorial nor in the README: {line}");
+    }
+}
+
+fn scrape(address: &str) -> std::io::Result<String> {
+    let (mut stream, mut response) = (TcpStream::connect(address)?, String::new());
+    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
+    stream.read_to_string(&mut response)?;
+    Ok(response)
 }
 
 #[tokio::test]
@@ -38,8 +51,10 @@ async fn a_sale_is_counted_at_once_and_mails_are_sent_when_the_mailbox_is_back()
     assert_eq!(String::from_utf8(shop(&["place", "book"]).output()?.stdout)?, placed);
     assert_eq!(String::from_utf8(shop(&["pay", "1"]).output()?.stdout)?, paid);
 
-    let mut relay = shop(&[]).spawn()?;
+    let mut relay = shop(&["work", "127.0.0.1:0"]).spawn()?;
     let mut lines = BufReader::new(relay.stdout.take().ok_or("no output")?).lines().map_while(Result::ok);
+    let first = lines.next().unwrap_or_default();
+    let address = first.trim_start_matches("metrics: http://").trim_end_matches("/metrics");
     // A failed attempt has one line, and each later one waits longer than the one before.
     let mut wait_for = |texts: [&str; 2]| {
         let mut missing = texts.to_vec();
@@ -49,11 +64,13 @@ async fn a_sale_is_counted_at_once_and_mails_are_sent_when_the_mailbox_is_back()
         })
     };
     let outage = ["an attempt failed and will be retried", "counted order 1"];
-    let mails = ["Thank you for order 1", "Your book is on its way"];
+    let mails = ["Thank you for order 1: book", "Your book is on its way"];
     let seen = [wait_for(outage), fs::create_dir(folder.join("mailbox")).is_ok(), wait_for(mails)];
+    let metrics = scrape(address);
     relay.kill()?;
     relay.wait()?;
     assert_eq!(seen, [true; 3]);
+    assert!(metrics?.contains("outbox_handler_calls_total"));
 
     let mut sent = Vec::new();
     for file in fs::read_dir(folder.join("mailbox"))? {
@@ -63,7 +80,9 @@ async fn a_sale_is_counted_at_once_and_mails_are_sent_when_the_mailbox_is_back()
     assert_eq!(sent, mails);
     // The second event reaches the mail's handler only after the commit of the sale.
     let db = Database::connect(format!("sqlite://{}", folder.join("shop.sqlite").display())).await?;
-    assert_eq!(sales::Entity::find().all(&db).await?, [sales::Model { item: "book".into(), sold: 1 }]);
+    let sold =
+        Statement::from_string(db.get_database_backend(), "SELECT sold FROM sales WHERE item = 'book'");
+    assert_eq!(db.query_one_raw(sold).await?.ok_or("no sale")?.try_get_by_index::<i32>(0)?, 1);
     for line in [[placed, paid], outage, mails].concat() {
         assert!(PAGE.contains(line), "docs/tutorial.md doesn't show: {line}");
     }

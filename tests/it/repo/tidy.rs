@@ -400,11 +400,13 @@ fn paths_in_contributor_docs_exist() {
 
 #[test]
 fn tests_named_in_the_design_pages_exist() {
-    let pages = ["ARCHITECTURE.md", "DECISIONS.md"].map(|page| fs::read_to_string(root().join(page)).unwrap());
+    let pages =
+        ["ARCHITECTURE.md", "DECISIONS.md"].map(|page| fs::read_to_string(root().join(page)).unwrap());
     let pages = pages.concat();
     let code: String = files("", &[".rs"]).into_iter().map(|file| file.text).collect();
-    let is_function =
-        |name: &&str| name.matches('_').count() > 2 && name.chars().all(|c| c.is_ascii_lowercase() || c == '_');
+    let is_function = |name: &&str| {
+        name.matches('_').count() > 2 && name.chars().all(|c| c.is_ascii_lowercase() || c == '_')
+    };
     let named: Vec<_> = quoted(&pages).filter(is_function).collect();
     assert!(named.len() > 25, "only {} tests were found", named.len());
     let missing: Vec<_> = named.into_iter().filter(|name| !code.contains(name)).map(str::to_owned).collect();
