@@ -7,9 +7,8 @@
 
 use checkouts::Status;
 use outbox_seaorm::{
-    Aggregate, EventBuffer, HandlerError, HandlerPool, OutboxEvent, OutboxTransaction, ResultExt, Router,
-    Scheduled, SeaOrmStore, Tx, append, handler, migrate,
-    testing::{Stored, TestRelay},
+    Aggregate, EventBuffer, HandlerError, OutboxEvent, OutboxTransaction, ResultExt, Scheduled, StartOptions,
+    Tx, append, handler, testing::Stored,
 };
 use schemars::JsonSchema;
 use sea_orm::{Database, EntityTrait, Set, TransactionTrait};
@@ -148,10 +147,8 @@ async fn release(event: OrderCancelled) -> Result<(), HandlerError> {
 async fn main() -> Result<(), Box<dyn Error>> {
     let db = Database::connect("sqlite::memory:").await?;
     db.get_schema_builder().register(checkouts::Entity).apply(&db).await?;
-    migrate(&db).await?;
-    let router = Router::builder().state(HandlerPool::new(db.clone())).discover().build()?;
-    // A relay whose clock moves to the next event, so a day takes no time. A service calls `Relay::run` instead.
-    let mut relay = TestRelay::new(SeaOrmStore::new(db.clone()), router);
+    // A relay whose clock moves to the next event, so a day takes no time. A service calls `start` instead.
+    let mut relay = StartOptions::new().test_relay(&db).await?;
 
     println!("1. Two orders are placed.");
     let tx = db.begin().await?;

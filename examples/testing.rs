@@ -5,7 +5,7 @@
 //! ```
 
 use outbox_seaorm::{
-    Aggregate, EventBuffer, HandlerError, MessageContext, OutboxEvent, Router, State, handler,
+    Aggregate, EventBuffer, HandlerError, MessageContext, OutboxEvent, StartOptions, State, handler,
 };
 use schemars::JsonSchema;
 use sea_orm::Set;
@@ -70,12 +70,12 @@ async fn send_ticket(
     Ok(())
 }
 
-fn router(mails: &Mails) -> Router {
-    Router::builder().state(mails.clone()).discover().build().expect("the handlers are valid")
+fn options(mails: &Mails) -> StartOptions {
+    StartOptions::new().state(mails.clone())
 }
 
 fn main() {
-    drop((Ticket::sell("F7"), router(&Mails::default())));
+    drop((Ticket::sell("F7"), options(&Mails::default())));
     println!("run the tests: cargo test --example testing -p outbox-examples");
 }
 
@@ -85,7 +85,7 @@ fn main() {
 mod tests {
     use super::*;
     use outbox_seaorm::{
-        SeaOrmStore, Status, migrate,
+        Router, Status,
         testing::{FaultPoint, MemoryStore, Stored, TestRelay, raised},
     };
     use sea_orm::Database;
@@ -104,7 +104,9 @@ mod tests {
     async fn a_mail_is_sent_when_the_server_is_back() {
         let (store, mails) = (MemoryStore::default(), Mails::default());
         store.append(TicketSold { ticket_id: 1, seat: "F7".into() });
-        let mut relay = TestRelay::new(store, router(&mails));
+        // Without a database, the test builds the router itself.
+        let router = Router::builder().state(mails.clone()).discover().build().unwrap();
+        let mut relay = TestRelay::new(store, router);
         let start = relay.now();
 
         relay.drain().await.assert_all_dispatched();
@@ -122,9 +124,8 @@ mod tests {
     async fn a_crash_repeats_the_mail() {
         let (db, mails) = (Database::connect("sqlite::memory:").await.unwrap(), Mails::default());
         db.get_schema_builder().register(tickets::Entity).apply(&db).await.unwrap();
-        migrate(&db).await.unwrap();
+        let mut relay = options(&mails).test_relay(&db).await.unwrap();
         Ticket::sell("F8").save(&db).await.unwrap();
-        let mut relay = TestRelay::new(SeaOrmStore::new(db), router(&mails));
         Stored::of(relay.store()).await.assert_all(Status::Pending);
 
         relay.crash_at(FaultPoint::AfterHandler);

@@ -7,8 +7,8 @@
 
 use outbox_contracts::{ContractCheck, ContractError};
 use outbox_seaorm::{
-    Envelope, HandlerError, MessageContext, MessageId, Outbox, OutboxEvent, Relay, Router, SeaOrmStore,
-    State, append, handler, migrate,
+    Envelope, HandlerError, MessageContext, MessageId, Outbox, OutboxEvent, StartOptions, State, append,
+    handler, migrate,
 };
 use schemars::JsonSchema;
 use sea_orm::{Database, DatabaseTransaction, TransactionTrait};
@@ -93,10 +93,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
         "2. Today's handler receives all of them. An event that can't be converted is kept as a dead letter."
     );
     let totals = Totals::default();
-    let router = Router::builder().state(totals.clone()).discover().build()?;
-    let relay = Relay::new(SeaOrmStore::new(db), router).on_dead_letter(|letter| println!("   {letter}"));
-    let pass = relay.pass().await?;
-    assert_eq!((pass.dispatched, pass.dead), (4, 1));
+    let options = StartOptions::new().state(totals.clone()).on_dead_letter(|letter| println!("   {letter}"));
+    // This relay ends when nothing is left to do. A service calls `start` instead.
+    let drained = options.test_relay(&db).await?.drain().await;
+    assert_eq!((drained.report.dispatched, drained.report.dead), (4, 1));
     let mut totals = totals.lock().expect("not poisoned").clone();
     totals.sort_unstable();
     assert_eq!(totals, [100, 700, 990, 1250]);

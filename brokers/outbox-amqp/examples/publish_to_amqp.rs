@@ -11,8 +11,7 @@
 
 use outbox_amqp::Amqp;
 use outbox_seaorm::{
-    HandlerError, OutboxEvent, Publication, Relay, Router, SeaOrmStore, State, TableNames, append,
-    consume::Consumer, migrate,
+    HandlerError, OutboxEvent, Publication, StartOptions, State, append, handler, migrate, start_with,
 };
 use schemars::JsonSchema;
 use sea_orm::{Database, TransactionTrait};
@@ -28,6 +27,7 @@ struct OrderPlaced {
 
 const INBOUND: TableNames = TableNames::new().prefix("in_");
 
+#[handler(id = "mailer.send-mail")]
 async fn send_mail(event: OrderPlaced, State(done): State<Arc<Semaphore>>) -> Result<(), HandlerError> {
     println!("the mailer has received order {}", event.order_id);
     done.close(); // ends this example
@@ -50,17 +50,15 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     append(&tx, OrderPlaced { order_id: 42 }).await?; // next to the changes of your service
     tx.commit().await?;
     let publication = Publication::new("broker.orders", amqp.clone()).events("orders.*").to("orders");
-    let relay = Relay::new(SeaOrmStore::new(shop), Router::builder().publish(publication).build()?);
+    // Both services are in this program, so the shop leaves out the mailer's handler.
+    let relay = start_with(&shop, |router| router.discover_only([]).publish(publication)).await?;
 
     // The mailer has its own database, in which it stores what it receives.
     let (mailer, done) = (Database::connect("sqlite::memory:").await?, Arc::new(Semaphore::new(0)));
-    INBOUND.migrate(&mailer).await?;
-    let router = Router::builder().state(done.clone()).on("mailer.send-mail", send_mail).build()?;
-    let consumer = Consumer::new(amqp.subscribe("orders"), INBOUND.store(mailer), router);
+    let options = StartOptions::new().state(done.clone()).consume(amqp.subscribe("orders"), ["mailer.*"]);
+    let consumer = options.start(&mailer).await?;
 
-    let until_done = async || drop(done.acquire().await); // a service runs them until it stops
-    let publish = async { relay.run(until_done()).await.map_err(|error| error.to_string()) };
-    let receive = async { consumer.run(until_done()).await.map_err(|error| error.to_string()) };
-    tokio::try_join!(publish, receive)?;
+    drop(done.acquire().await); // a service waits for `stop_signal()`
+    tokio::try_join!(relay.shutdown(), consumer.shutdown())?;
     Ok(())
 }

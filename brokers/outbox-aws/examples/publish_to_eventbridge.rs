@@ -10,7 +10,7 @@
 
 use aws_sdk_eventbridge::types::Target;
 use outbox_aws::EventBridge;
-use outbox_seaorm::{OutboxEvent, Publication, Relay, Router, SeaOrmStore, append, migrate};
+use outbox_seaorm::{OutboxEvent, Publication, append, migrate, start_with};
 use schemars::JsonSchema;
 use sea_orm::{Database, TransactionTrait};
 use serde::{Deserialize, Serialize};
@@ -55,8 +55,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .await?;
 
     let publication = Publication::new("aws.orders", EventBridge::new(bus)).events("orders.*").to("default");
-    let relay =
-        Relay::new(SeaOrmStore::new(db), Router::builder().publish(publication).build()?).spawn().await?;
+    let relay = start_with(&db, |router| router.publish(publication)).await?;
 
     // What the other service receives. A `Consumer` reads it with `Sqs::subscribe`.
     let received = sqs.receive_message().queue_url(&queue).wait_time_seconds(20).send().await?;

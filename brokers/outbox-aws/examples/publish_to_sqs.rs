@@ -10,7 +10,7 @@
 
 use aws_sdk_sqs::types::QueueAttributeName;
 use outbox_aws::Sqs;
-use outbox_seaorm::{OutboxEvent, Publication, Relay, Router, SeaOrmStore, append, migrate};
+use outbox_seaorm::{OutboxEvent, Publication, append, migrate, start_with};
 use schemars::JsonSchema;
 use sea_orm::{Database, TransactionTrait};
 use serde::{Deserialize, Serialize};
@@ -51,8 +51,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let publication =
         Publication::new("aws.orders", Sqs::new(sqs.clone())).events("orders.*").to("orders.fifo");
-    let relay =
-        Relay::new(SeaOrmStore::new(db), Router::builder().publish(publication).build()?).spawn().await?;
+    let relay = start_with(&db, |router| router.publish(publication)).await?;
 
     // What the other service receives. A `Consumer` reads it with `Sqs::subscribe`.
     let received = sqs.receive_message().queue_url(&queue).wait_time_seconds(20).send().await?;

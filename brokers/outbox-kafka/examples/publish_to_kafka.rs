@@ -9,7 +9,7 @@
 #![allow(clippy::print_stdout)]
 
 use outbox_kafka::Kafka;
-use outbox_seaorm::{OutboxEvent, Publication, Relay, Router, SeaOrmStore, append, migrate};
+use outbox_seaorm::{OutboxEvent, Publication, append, migrate, start_with};
 use rdkafka::{
     ClientConfig, Message,
     consumer::{Consumer, StreamConsumer},
@@ -35,9 +35,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let brokers = std::env::var("OUTBOX_TEST_KAFKA_URL").unwrap_or("127.0.0.1:9092".into());
     let kafka = Kafka::new(&brokers)?.declare(); // creates the topic `orders` if it is missing
-    let router = Router::builder()
-        .publish(Publication::new("broker.orders", kafka).events("orders.*").to("orders"))
-        .build()?;
+    let orders = Publication::new("broker.orders", kafka).events("orders.*").to("orders");
+    let relay = start_with(&db, |router| router.publish(orders)).await?;
 
     // What a consumer in another service receives.
     let received = async {
@@ -60,6 +59,5 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
         println!("\n{}", String::from_utf8_lossy(message.payload().unwrap_or_default()));
     };
-    Relay::new(SeaOrmStore::new(db), router).run(received).await?; // a service runs it until it stops
-    Ok(())
+    Ok(relay.shutdown_on(received).await?) // a service waits for `stop_signal()`
 }

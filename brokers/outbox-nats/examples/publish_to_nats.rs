@@ -9,7 +9,7 @@
 #![allow(clippy::print_stdout, missing_docs)]
 
 use outbox_nats::Nats;
-use outbox_seaorm::{Aggregate, EventBuffer, OutboxEvent, Publication, Relay, Router, SeaOrmStore, migrate};
+use outbox_seaorm::{Aggregate, EventBuffer, OutboxEvent, Publication, migrate, start_with};
 use schemars::JsonSchema;
 use sea_orm::{Database, Set, entity::prelude::*};
 use serde::{Deserialize, Serialize};
@@ -53,10 +53,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let url = std::env::var("OUTBOX_TEST_NATS_URL").unwrap_or("nats://127.0.0.1:4222".into());
     let nats = Nats::new(&url)?.declare(); // creates the stream `orders` if it is missing
-    let router =
-        Router::builder().publish(Publication::new("broker.orders", nats).events("orders.*")).build()?;
-    let relay = Relay::new(SeaOrmStore::new(db), router);
-    relay.run(tokio::time::sleep(Duration::from_secs(1))).await?; // a service runs it until it stops
+    let orders = Publication::new("broker.orders", nats).events("orders.*");
+    let relay = start_with(&db, |router| router.publish(orders)).await?;
+    relay.shutdown_on(tokio::time::sleep(Duration::from_secs(1))).await?; // a service waits for `stop_signal()`
 
     // What a consumer in another service receives.
     let jetstream = async_nats::jetstream::new(async_nats::connect(&url).await?);

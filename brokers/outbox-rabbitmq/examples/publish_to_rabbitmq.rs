@@ -14,7 +14,7 @@ use lapin::{
     types::FieldTable,
 };
 use outbox_rabbitmq::RabbitMq;
-use outbox_seaorm::{OutboxEvent, Publication, Relay, Router, SeaOrmStore, append, migrate};
+use outbox_seaorm::{OutboxEvent, Publication, append, migrate, start_with};
 use schemars::JsonSchema;
 use sea_orm::{Database, TransactionTrait};
 use serde::{Deserialize, Serialize};
@@ -45,11 +45,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let (pattern, options) = ("orders.#".into(), QueueBindOptions::default());
     channel.queue_bind(queue.into(), exchange.into(), pattern, options, FieldTable::default()).await?;
 
-    let router = Router::builder()
-        .publish(Publication::new("broker.orders", RabbitMq::new(&url)?).events("orders.*").to(exchange))
-        .build()?;
-    let relay = Relay::new(SeaOrmStore::new(db), router);
-    relay.run(tokio::time::sleep(Duration::from_secs(1))).await?; // a service runs it until it stops
+    let orders = Publication::new("broker.orders", RabbitMq::new(&url)?).events("orders.*").to(exchange);
+    let relay = start_with(&db, |router| router.publish(orders)).await?;
+    relay.shutdown_on(tokio::time::sleep(Duration::from_secs(1))).await?; // a service waits for `stop_signal()`
 
     // What the other service receives.
     let message =

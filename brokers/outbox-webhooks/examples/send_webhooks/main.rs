@@ -11,7 +11,7 @@ mod customers;
 mod server;
 
 use customers::Customers;
-use outbox_seaorm::{CircuitPolicy, OutboxEvent, Relay, RelayConfig, Router, SeaOrmStore, append, migrate};
+use outbox_seaorm::{CircuitPolicy, OutboxEvent, RelayConfig, SeaOrmStore, StartOptions, append};
 use outbox_webhooks::{Requests, Webhooks};
 use schemars::JsonSchema;
 use sea_orm::{Database, DatabaseConnection, TransactionTrait};
@@ -37,7 +37,6 @@ async fn move_parcel(db: &DatabaseConnection, stop: u64) -> Result<(), Box<dyn E
 #[tokio::main]
 pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     let db = Database::connect("sqlite::memory:").await?;
-    migrate(&db).await?;
     let (store, customers) = (SeaOrmStore::new(db.clone()), Customers::create_tables(&db).await?);
     let webhooks = Webhooks::new(store.clone(), customers.clone()).events("shop.*");
     let webhooks = webhooks.allow(|address| address.is_loopback()); // only because the customers run here
@@ -52,8 +51,9 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
 
     // Short pauses, so that the example ends in seconds.
     let circuit = CircuitPolicy { cap: Duration::from_secs(1), ..CircuitPolicy::default() };
-    let relay = Relay::new(store.clone(), webhooks.add_to(Router::builder().discover_only([]))?.build()?);
-    let relay = relay.with_config(RelayConfig { circuit, ..RelayConfig::default() }).spawn().await?;
+    let options = StartOptions::new().config(RelayConfig { circuit, ..RelayConfig::default() });
+    let options = options.router(|router| router.discover_only([])); // this program has no handlers of its own
+    let relay = options.router(webhooks.build()?).start(&db).await?;
 
     move_parcel(&db, 1).await?;
     globex.wait_for(1).await;
