@@ -25,8 +25,6 @@ struct OrderPlaced {
     order_id: i32,
 }
 
-const INBOUND: TableNames = TableNames::new().prefix("in_");
-
 #[handler(id = "mailer.send-mail")]
 async fn send_mail(event: OrderPlaced, State(done): State<Arc<Semaphore>>) -> Result<(), HandlerError> {
     println!("the mailer has received order {}", event.order_id);

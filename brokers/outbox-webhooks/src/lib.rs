@@ -29,7 +29,7 @@ pub use request::WebhookRequest;
 pub use requests::Requests;
 pub use secret::Secret;
 
-use client::Settings;
+use client::{Client, Settings};
 use fan_out::FanOut;
 use locks::EndpointLocks;
 use lookups::Lookups;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::io;
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
-#[outbox(name = "orders.order-shipped", version = 1)]
+#[outbox(name = "orders.order-shipped", version = 1, ordering = none)]
 pub struct OrderShipped {
     pub carrier: String,
 }
