@@ -89,9 +89,6 @@ impl From<OperateError> for Failure {
             error @ (OperateError::Text { .. }
             | OperateError::Version { .. }
             | OperateError::Pattern { .. }) => Self::usage(error.to_string()),
-            error @ OperateError::NotFound(id) if id.is_delivery() => Self::refused(format!(
-                "{error}; a delivery is deleted if its handler succeeds at the first attempt"
-            )),
             error => Self::refused(error.to_string()),
         }
     }

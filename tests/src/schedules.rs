@@ -84,6 +84,9 @@ pub async fn an_occurrence_of_outdated_zone_rules_is_replaced_and_not_doubled(su
     // The stored one fires an hour early, before it can be replaced.
     store_as_released(store, "04 08:00", "05 08:00").await;
     assert_eq!(passes(store, daily("Africa/Casablanca"), &["05 08:00", "05 09:00"]).await, ["by old rules"]);
+    // The upgrade also changes the expression, whose old time is an hour after a new one.
+    store_as_released(store, "06 00:00", "20 17:00").await;
+    assert_eq!(passes(store, vancouver(), &["06 01:00", "06 16:00"]).await, ["06 09:00"]);
 }
 
 pub async fn a_corrected_function_replaces_the_stored_payload_but_revives_no_skipped_one(

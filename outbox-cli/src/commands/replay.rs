@@ -19,6 +19,11 @@ use serde_json::json;
 
 /// Requires exactly one of ids, filters and `--all`, so that nobody replays everything by accident.
 pub(super) fn check(args: &args::Replay) -> Result<(), Failure> {
+    if args.filter.waits_for.is_some() {
+        return Err(Failure::usage(
+            "--waits-for selects a backlog, which has no dead letters; use --handler",
+        ));
+    }
     let has_filters = filter::is_given(&args.filter)?;
     match (!args.ids.is_empty(), has_filters, args.all) {
         (false, false, false) => Err(Failure::usage(

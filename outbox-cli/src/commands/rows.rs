@@ -137,9 +137,11 @@ pub(super) async fn skip(context: &mut Context<'_>, args: &Skip) -> Result<Exit,
 /// a filter for one handler selects such rows only with `--shared`.
 async fn to_skip(context: &mut Context<'_>, args: &Skip) -> Result<Selection, Failure> {
     let mut filter = filter::resolve(context, &args.filter).await?;
-    filter.state = if args.live { StateFilter::Live } else { StateFilter::Replayable };
-    let handler = filter.handler.clone().or_else(|| Some(filter.waits_for.as_ref()?.handler.clone()));
-    if let Some(handler) = handler.filter(|_| !args.shared) {
+    if filter.waits_for.is_none() {
+        filter.state = if args.live { StateFilter::Live } else { StateFilter::Replayable };
+    }
+    filter.narrow_backlog();
+    if filter.handler.is_some() && !args.shared {
         let mut shared = filter.clone();
         shared.without_deliveries = true;
         let shared = selection::of_filter(context, &shared).await?;
@@ -150,7 +152,6 @@ async fn to_skip(context: &mut Context<'_>, args: &Skip) -> Result<Selection, Fa
                 count(shared.rows.len() as u64, "shared row")
             ));
         }
-        filter.handler = Some(handler);
         filter.handler_events.clear();
     }
     let selected = selection::of_filter(context, &filter).await?;
@@ -167,6 +168,7 @@ pub(super) async fn retry_now(context: &mut Context<'_>, args: &RetryNow) -> Res
         let mut filter = filter::resolve(context, &args.filter).await?;
         // Scheduled events are pending too, but a filter must not deliver them early.
         filter.state = StateFilter::Retrying;
+        filter.narrow_backlog();
         let selected = selection::of_filter(context, &filter).await?;
         if selected.rows.is_empty() {
             filter::explain_empty_result(context, &filter);

@@ -48,8 +48,8 @@ pub enum HandlerOutcome {
     TooLate,
     /// The handler's success is recorded.
     Succeeded,
-    /// The handler was subscribed, nothing is left for it, and no failure is recorded. That is what a success at the
-    /// first attempt leaves.
+    /// The handler was subscribed, and nothing is left for it. That is what a success at the first attempt leaves, and
+    /// also a skipped delivery after its purge.
     Finished,
     /// Nothing shows whether the handler ran.
     NotRecorded,
@@ -198,28 +198,23 @@ impl Message {
         let was_owed = since.is_some_and(|since| Some(since) <= self.before_first_claim().max(last_failure));
         let mut effects = self.rows.iter().flat_map(|details| &details.effects);
         let has_effect = effects.any(|effect| effect.handler == handler && effect.state == EffectState::Done);
-        let has_succeeded = has_effect
-            || (is_done && !had_queue)
-            || (last_failure.is_some() && (was_owed || registered.is_none()));
+        // A handler with a queue may have got a delivery, which an operator can have skipped and purged.
+        let has_retried = last_failure.is_some() && (was_owed || registered.is_none());
+        let has_succeeded = has_effect || (!had_queue && (is_done || has_retried));
         let dispatched_at = row.finished_at.filter(|_| row.known_status() == Some(Status::Dispatched));
+        let (finished, unknown) = (HandlerOutcome::Finished, HandlerOutcome::NotRecorded);
         match (dispatched_at, since) {
             (Some(at), _) if has_succeeded && last_failure.is_some() && !had_queue => {
                 (HandlerOutcome::Succeeded, "the event was dispatched at", Some(at))
             }
             _ if has_succeeded => (HandlerOutcome::Succeeded, "the time isn't recorded", None),
-            _ if was_owed => (
-                HandlerOutcome::Finished,
-                "no failure is recorded, and a success at the first attempt leaves no record",
-                None,
-            ),
-            (_, Some(_)) => (
-                HandlerOutcome::NotRecorded,
-                "it may not have run; its subscription is recorded since",
-                since,
-            ),
-            (_, None) => {
-                (HandlerOutcome::NotRecorded, "it may not have run; no subscription is recorded", None)
+            _ if was_owed && had_queue => {
+                (finished, "a success at once leaves no record, and neither does a purged delivery", None)
             }
+            _ if was_owed => (finished, "a success at the first attempt leaves no record", None),
+            _ if last_failure.is_some() => (unknown, "the result of its last call isn't recorded", None),
+            (_, Some(_)) => (unknown, "it may not have run; its subscription is recorded since", since),
+            (_, None) => (unknown, "it may not have run; no subscription is recorded", None),
         }
     }
 

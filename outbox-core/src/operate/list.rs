@@ -89,6 +89,15 @@ pub struct WaitsFor {
 }
 
 impl ListFilter {
+    /// Leaves out of a handler's backlog the rows that only other handlers still need. A repair must not change them.
+    #[doc(hidden)]
+    pub fn narrow_backlog(&mut self) {
+        if let (None, Some(backlog)) = (&self.handler, &self.waits_for) {
+            self.handler = Some(backlog.handler.clone());
+            self.handler_events.clone_from(&backlog.events);
+        }
+    }
+
     /// Selects the rows of one version of an event in a state.
     pub fn of_event(event: &EventName, state: StateFilter) -> Self {
         Self {

@@ -57,7 +57,8 @@ pub(super) async fn read(cx: &Context, ids: &BTreeSet<RowId>) -> Result<Vec<RowD
 /// they would select everything.
 pub(super) fn filter(cx: &Context) -> Result<Filter, Failure> {
     let snapshot = cx.snapshot()?;
-    let filter = Filter::parse(&cx.params, &[], &snapshot.signals, snapshot.now())?;
+    let mut filter = Filter::parse(&cx.params, &[], &snapshot.signals, snapshot.now())?;
+    filter.list.narrow_backlog();
     let empty = cx.params.0.iter().find(|(_, value)| value.trim().is_empty());
     empty.map_or(Ok(filter), |(name, value)| Err(invalid(name, value)))
 }

@@ -32,12 +32,19 @@ async fn confirm_matches(cx: &Context) -> Result<Response, Failure> {
             "Only dead letters and unfinished events that match a filter can be skipped.",
         ));
     }
-    let (events, more) = selected::matches(cx, &filter).await?;
-    let shared = events.iter().filter(|event| !event.row.id.is_delivery()).count() as u64;
+    let (mut events, more) = selected::matches(cx, &filter).await?;
+    let is_shared = |event: &RowDetails| filter.list.handler.is_some() && !event.row.id.is_delivery();
+    let shared = events.iter().filter(|event| is_shared(event)).count();
+    // Skipping a shared row ends it for all its handlers, so that needs a confirmation of its own.
+    let leaves_out = shared < events.len();
+    events.retain(|event| !(leaves_out && is_shared(event)));
     let facts = html! {
         (more)
-        @if shared > 0 && (filter.list.handler.is_some() || filter.list.waits_for.is_some()) {
-            p.problem { "The handler shares " (plural(shared, "event")) " with the other handlers of that event. None of them will get it." }
+        @if shared > 0 {
+            p.problem {
+                "The handler shares " (plural(shared as u64, "event")) " with other handlers. "
+                @if leaves_out { "These are left out; repeat this to skip them too." } @else { "None of them will get it." }
+            }
         }
     };
     confirmation_page(cx, &events, facts, None)

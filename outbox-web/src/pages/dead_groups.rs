@@ -84,7 +84,12 @@ fn largest_groups<'a>(rows: &[(&'a ListedRow, Vec<&'a str>)]) -> (Vec<(Group<'a>
         let class = row.error_class.as_deref().unwrap_or_default();
         let line = row.last_error.as_deref().and_then(|error| error.lines().next()).unwrap_or_default();
         let error = line[..line.floor_char_boundary(MAX_ERROR_BYTES)].trim();
-        for handler in if handlers.is_empty() { &[""] } else { &handlers[..] } {
+        // If handlers have rejected the event, the error is theirs, and the others only wait.
+        let progress = row.progress();
+        let has_refused = |id: &&str| progress.get(*id) == Some(&HandlerState::Refused);
+        let refusing: Vec<_> = handlers.iter().copied().filter(has_refused).collect();
+        let blamed = if refusing.is_empty() { handlers } else { &refusing };
+        for handler in if blamed.is_empty() { &[""] } else { &blamed[..] } {
             *sizes.entry(Group { handler, class, error }).or_default() += 1;
         }
     }

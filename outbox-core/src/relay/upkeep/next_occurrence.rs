@@ -74,5 +74,11 @@ fn under_current_rules(schedule: &Recurring, cursor: &Cursor) -> Option<Time> {
     if !is_same_schedule || is_occurrence(&cursor.due) {
         return None;
     }
-    CLOCK_CHANGES.into_iter().map(|minutes| cursor.due + TimeDelta::minutes(minutes)).find(is_occurrence)
+    // A cursor of 0.1.4 has no declaration. If other occurrences precede the stored one, the expression has changed.
+    let is_next = |change: &TimeDelta| {
+        let first = timetable.next_after(cursor.after + (*change).max(TimeDelta::zero()));
+        cursor.declaration.is_some() || first >= Some(cursor.due + *change)
+    };
+    let changes = CLOCK_CHANGES.into_iter().map(TimeDelta::minutes).filter(is_next);
+    changes.map(|change| cursor.due + change).find(is_occurrence)
 }

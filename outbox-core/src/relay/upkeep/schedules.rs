@@ -219,6 +219,6 @@ fn log_stored(recurring: &Recurring, Next { due, skipped, .. }: &Next, is_replac
     } else if *skipped > 0 && recurring.may_overlap {
         tracing::warn!(schedule, skipped, at_least, next = %due, "occurrences were skipped, because no relay with the schedule was running");
     } else if *skipped > 0 {
-        tracing::warn!(schedule, skipped, at_least, next = %due, "occurrences were skipped, because an earlier one was unfinished");
+        tracing::warn!(schedule, skipped, at_least, next = %due, "occurrences were skipped, because an earlier one was unfinished, or no relay with the schedule was running");
     }
 }

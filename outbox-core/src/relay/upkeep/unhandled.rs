@@ -44,7 +44,7 @@ impl Unhandled {
                 tracing::warn!(
                     schedule,
                     %due,
-                    "no running relay declares this schedule, but its next occurrence is stored and will be delivered; if you removed or renamed the schedule, run `outbox skip {row}`"
+                    "no running relay declares this schedule, but its next occurrence is stored and will be delivered; if you removed or renamed the schedule, run `outbox skip {row}`, with `--schema` and `--prefix` if your tables have other names"
                 );
             }
         }

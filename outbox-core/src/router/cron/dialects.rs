@@ -25,12 +25,12 @@ fn both_days(day: &str, weekday: &str) -> Option<String> {
         _ => format!("`+{named}` as the weekday"),
     };
     Some(format!(
-        "the schedule fires on the days {day}, and also on each {named}, as in the cron of Unix. Spring and tokio-cron-scheduler fire only if both match; for that, write {spelling}. If you mean either, declare two schedules"
+        "the schedule fires on the days {day}, and also on each {named}. Spring and tokio-cron-scheduler fire only if both match; for that, write {spelling}. If you mean either, declare two schedules"
     ))
 }
 
 fn numbered(weekday: &str) -> Option<String> {
-    let ours = with_names(weekday, 0).filter(|named| named != weekday)?;
+    let ours = with_names(weekday, 0).filter(|named| named != weekday && weekday != "1-7")?;
     // Quartz has no weekday 0.
     let quartz = with_names(weekday, 1)?;
     Some(format!(

@@ -71,16 +71,21 @@ async fn each_command_selects_the_rows_that_status_counts(database: &TestDatabas
     for command in ["replay", "skip"] {
         assert_eq!(rows(database, &[command, "--dry-run"], &["1", "2"]).await, "1 2");
     }
+    for (handler, backlog) in [("mail.send", "4"), ("ledger.book", "")] {
+        for command in [&["skip", "--shared", "--dry-run"][..], &["retry-now", "--dry-run"]] {
+            assert_eq!(rows(database, command, &["--waits-for", handler]).await, backlog, "{command:?}");
+        }
+    }
+    outbox(database, &["replay", "--waits-for", "mail.send"]).await.failed(2, "use --handler");
     outbox(database, &["replay", "--dry-run", "1", "4"]).await.failed(1, "row 4 is pending");
     assert_eq!(database.count("outbox WHERE resolved_at IS NULL").await, 5, "a dry run changes nothing");
 }
 
 async fn skip_takes_shared_rows_only_if_asked_and_replay_no_uncertain_ones(database: &TestDatabase) {
     shop(database).await;
-    for (filter, left_out) in [
-        (&["--handler", "mail.send"][..], "3 shared rows"),
-        (&["--waits-for", "mail.send", "--live"], "2 shared rows"),
-    ] {
+    for (filter, left_out) in
+        [(&["--handler", "mail.send"][..], "3 shared rows"), (&["--waits-for", "mail.send"], "1 shared row")]
+    {
         let skipped = outbox(database, &[&["skip", "--yes"], filter].concat()).await.success();
         assert!(skipped.err.contains(left_out) && skipped.err.contains("--shared"), "{skipped:?}");
     }

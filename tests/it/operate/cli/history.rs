@@ -19,7 +19,10 @@ use std::{
     time::Duration,
 };
 
-for_each_database!(each_handler_has_the_state_and_the_failures_of_its_calls);
+for_each_database! {
+    each_handler_has_the_state_and_the_failures_of_its_calls,
+    a_purged_delivery_is_no_success,
+}
 
 async fn succeed(_: OrderPlaced) -> Result<(), HandlerError> {
     Ok(())
@@ -100,4 +103,25 @@ async fn each_handler_has_the_state_and_the_failures_of_its_calls(database: &Tes
         "{delivery}"
     );
     outbox(database, &["show", "-99"]).await.failed(1, "succeeds at its first attempt isn't kept");
+}
+
+async fn a_purged_delivery_is_no_success(database: &TestDatabase) {
+    let fail = async |_: OrderPlaced| {
+        Err::<(), _>(HandlerError::transient("busy").retry_after(Duration::from_hours(1)))
+    };
+    let relay = start(database, Router::builder().on("mail.send", fail)).await;
+    Sql::new(database).append(&[placed(1)]).await;
+    until("it has failed", async || database.count("outbox_attempts").await == 1).await;
+    relay.stop().await;
+    let relay = start(database, Router::builder().on("mail.send", fail).independent("mail.send")).await;
+    outbox(database, &["retry-now", "1"]).await.success();
+    until("its delivery has failed", async || database.count("outbox_delivery_attempts").await == 1).await;
+    relay.stop().await;
+    outbox(database, &["skip", "--handler", "mail.send", "--live", "--yes"]).await.success();
+    let state = async || {
+        outbox(database, &["show", "1", "--json"]).await.success().json()["handlers"][0]["state"].take()
+    };
+    assert_eq!(state().await, "skipped");
+    outbox(database, &["purge", "--resolved", "--older-than", "0s", "--yes"]).await.success();
+    assert_eq!(state().await, "finished");
 }
