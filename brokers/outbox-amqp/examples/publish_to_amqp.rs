@@ -7,7 +7,7 @@
 //! The script starts Apache Artemis with the queue `orders`. For Azure Service Bus, create that queue with sessions, set
 //! `SERVICE_BUS` to your connection string, and run only `cargo run …`.
 
-#![allow(clippy::print_stdout)]
+#![allow(clippy::print_stdout, clippy::unused_async)]
 
 use outbox_amqp::Amqp;
 use outbox_seaorm::{
