@@ -69,7 +69,7 @@ async fn the_events_of_one_endpoint_are_paused_replayed_skipped_and_sent_again()
     assert_eq!(database.count("outbox_deliveries WHERE operated_by = 'ann'").await, 1);
     assert_eq!(browser.errors().await, Vec::<String>::new());
     browser.goto(&service.url("skip?state=all&header=a%3Db")).await;
-    browser.sees("Only dead letters and unfinished events can be skipped").await;
+    browser.sees("that match a filter can be skipped").await;
     browser.close().await;
     database.drop().await;
 }

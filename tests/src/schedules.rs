@@ -56,13 +56,16 @@ async fn passes(store: &(impl OutboxStore + Clone), router: RouterBuilder, times
 /// Stores an occurrence and its cursor as release 0.1.4 does.
 async fn store_as_released(store: &impl OutboxStore, after: &str, due: &str) {
     let due = time(due);
-    let id = MessageId::from_name(&format!("outbox-schedule {NAME} {}", due.timestamp()));
+    let id =
+        |due: DateTime<Utc>| MessageId::from_name(&format!("outbox-schedule {NAME} {}", due.timestamp()));
     let event =
-        &Envelope::with_id(id, &Scheduled::at(due, NoteTaken { text: "by old rules".to_owned() })).unwrap();
+        &Envelope::with_id(id(due), &Scheduled::at(due, NoteTaken { text: "by old rules".to_owned() }))
+            .unwrap();
     let to = &serde_json::json!({ "due": due, "after": time(after), "relay": "old" }).to_string();
     let from = store.schedule_cursors().await.unwrap().remove(NAME);
-    let advance =
-        ScheduleAdvance { name: NAME, from: from.as_deref(), to, replaces: None, follows: None, event };
+    let stored = from.as_deref().map(|cursor| serde_json::from_str::<serde_json::Value>(cursor).unwrap());
+    let replaces = stored.map(|cursor| id(cursor["due"].as_str().unwrap().parse().unwrap()));
+    let advance = ScheduleAdvance { name: NAME, from: from.as_deref(), to, replaces, follows: None, event };
     assert!(store.advance_schedule(&advance).await.unwrap());
 }
 
