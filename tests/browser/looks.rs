@@ -122,6 +122,8 @@ pub(super) async fn assert_usable(browser: &Browser, service: &Service, pages: &
             if width == 360 || page == LARGE {
                 continue;
             }
+            // Sticky bars cover whatever has scrolled under them. `HIDDEN` checks that this never has the focus.
+            browser.run("for (const bar of document.querySelectorAll('header, .selection')) bar.style.position = 'static'").await;
             let found = browser.0.execute_async(&format!("{axe}; {AXE}"), Vec::new()).await.unwrap();
             let found = found.as_array().unwrap().iter();
             problems

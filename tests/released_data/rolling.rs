@@ -102,7 +102,7 @@ async fn a_rolling_upgrade_to_independent_handlers_loses_nothing(database: &Test
     assert_eq!(database.count("outbox WHERE claims = 0").await, 60);
     is_down.store(false, SeqCst);
     let new = new_relay(site, &is_down);
-    let left = "(SELECT id FROM outbox WHERE finished_at IS NULL UNION ALL SELECT id FROM outbox_deliveries) AS open_rows";
+    let left = "(SELECT id FROM outbox WHERE finished_at IS NULL UNION ALL SELECT id FROM outbox_deliveries WHERE finished_at IS NULL) AS open_rows";
     until("all is delivered", async || database.count(left).await == 0).await;
     new.stop().await;
 

@@ -3,7 +3,12 @@
 //! The data has the occurrence of 1 January 2090, which is due at 01:00 UTC.
 
 use super::service::{CURRENT, Site, releases};
+use outbox_core::{
+    OutboxStore,
+    spi::{Announcement, HandlerSets},
+};
 use outbox_tests::{database::TestDatabase, for_each_empty_database};
+use std::time::Duration;
 
 for_each_empty_database! {
     the_committed_data_of_a_schedule_is_delivered_once_and_continued,
@@ -68,6 +73,25 @@ async fn the_committed_data_of_a_schedule_is_delivered_once_and_continued(databa
     }
 }
 
+/// Announces the relay that has stored the next occurrence. A running relay does that itself, but a single pass doesn't.
+async fn keep_owner_live(site: Site<'_>, now: &str) {
+    let store = site.store();
+    let cursor = store.schedule_cursors().await.unwrap().remove("shop.nightly").unwrap();
+    let cursor: serde_json::Value = serde_json::from_str(&cursor).unwrap();
+    let announcement = Announcement {
+        schedules: &["shop.nightly"],
+        relay: cursor["relay"].as_str().unwrap(),
+        program: "clock",
+        handlers: &HandlerSets::new(),
+        publications: &[],
+        proceed: &[],
+        lasts: Duration::from_hours(48),
+        is_new: true,
+        now: Some(now.parse().unwrap()),
+    };
+    store.announce(&announcement).await.unwrap();
+}
+
 /// The builds disagree about the last two zones, in opposite directions. At each time either of them comes first, and then the
 /// other one, as when both run.
 async fn relays_of_a_release_and_of_this_code_deliver_each_occurrence_once_side_by_side(
@@ -81,9 +105,9 @@ async fn relays_of_a_release_and_of_this_code_deliver_each_occurrence_once_side_
             Site::new(database, &format!("{}_", zone.rsplit('/').next().unwrap().to_lowercase())).await;
         site.migrate().await;
         let pass = async |build, day, hour: u32| {
-            site.run(build, &format!("schedules-at-2090-01-0{day}T{hour:02}:00:00Z in {zone}"))
-                .await
-                .success();
+            let now = format!("2090-01-0{day}T{hour:02}:00:00Z");
+            site.run(build, &format!("schedules-at-{now} in {zone}")).await.success();
+            keep_owner_live(site, &now).await;
         };
         pass(release, 1, 0).await;
         for (day, builds) in (1..).zip([[release, CURRENT], [CURRENT, release], [release, CURRENT]]) {
@@ -93,8 +117,7 @@ async fn relays_of_a_release_and_of_this_code_deliver_each_occurrence_once_side_
                 }
             }
         }
-        let mut calls = site.calls().await;
-        calls.sort();
-        assert_eq!(calls, [1, 2, 3].map(|day| format!("note nightly/2090-01-0{day}")), "{zone}");
+        let expected = [1, 2, 3].map(|day| format!("note nightly/2090-01-0{day}")).join(", ");
+        assert_eq!(site.calls().await, [expected], "{zone}");
     }
 }
