@@ -1,4 +1,4 @@
-//! Tells what became of an event for each of its handlers, as far as that is recorded.
+//! Reports the recorded state of an event for each of its handlers.
 //!
 //! A success at the first attempt writes nothing. It looks like an event for which the handler never ran, so only the
 //! time of the handler's subscription tells the two apart.
@@ -209,7 +209,7 @@ impl Message {
             }
             _ if has_succeeded => (HandlerOutcome::Succeeded, "the time isn't recorded", None),
             _ if was_owed && had_queue => {
-                (finished, "a success at once leaves no record, and neither does a purged delivery", None)
+                (finished, "a first-attempt success leaves no record, nor does a purged delivery", None)
             }
             _ if was_owed => (finished, "a success at the first attempt leaves no record", None),
             _ if last_failure.is_some() => (unknown, "the result of its last call isn't recorded", None),

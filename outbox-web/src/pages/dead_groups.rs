@@ -1,4 +1,4 @@
-//! Groups dead letters by handler and error. Each count is that of the list behind its link.
+//! Groups dead letters by handler and error. Each count equals the number of rows behind its link.
 
 use crate::{
     context::Context,
@@ -59,7 +59,7 @@ pub(super) async fn card(cx: &Context, snapshot: &Snapshot, filter: &Filter) -> 
     })
 }
 
-/// Returns the handlers whose filter selects this dead letter: those that haven't finished it.
+/// Returns the handlers that haven't finished this dead letter, so that their filters select it.
 fn waiting_handlers<'a>(row: &'a ListedRow, snapshot: &'a Snapshot, filter: &'a Filter) -> Vec<&'a str> {
     if let Some(handler) = row.handler.as_ref().or(filter.list.handler.as_ref()) {
         return vec![handler];

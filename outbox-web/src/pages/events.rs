@@ -231,7 +231,7 @@ fn text(filter: &Filter, name: &str, label: &str, example: &str) -> Markup {
     }
 }
 
-/// Renders the buttons that pause or resend the events with the filter's header, such as those of one customer.
+/// Renders the buttons that pause or resend the events with the filter's header, such as one customer's events.
 fn header_actions(cx: &Context, snapshot: &Snapshot, filter: &Filter) -> Markup {
     if !cx.may(Permission::Act) {
         return html! {};

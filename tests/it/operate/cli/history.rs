@@ -1,4 +1,4 @@
-//! `outbox show` tells what became of an event for each handler.
+//! `outbox show` reports the state of an event for each handler.
 
 use outbox_core::{HandlerError, Relay, RelayConfig, RetryPolicy, Router, RouterBuilder, State};
 use outbox_seaorm::SeaOrmStore;

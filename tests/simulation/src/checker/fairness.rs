@@ -1,4 +1,4 @@
-//! Checks that the trouble of one tenant or one independent handler holds up nothing else for more than a minute.
+//! Checks that the outage of one tenant or one independent handler delays no other event by more than a minute.
 
 use super::{Broken, Violation};
 use crate::scenario::{Event, Handler};
