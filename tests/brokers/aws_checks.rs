@@ -225,10 +225,10 @@ async fn a_bus_gets_events_only_if_a_rule_can_pass_them_on() {
 const CHECKS: [&str; 5] =
     ["DescribeEventBus", "ListRules", "GetTopicAttributes", "ListSubscriptionsByTopic", "GetQueueAttributes"];
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn events_are_published_while_only_the_checks_are_throttled() {
     async fn all_pass(publisher: impl Publisher, destination: &str) {
-        let (log, _guards) = Log::start(tracing::Level::WARN);
+        let (log, _guard) = Log::start(tracing::Level::WARN);
         let store = drain(publication(publisher, destination), &placed_many(20)).await;
         assert!(store.rows().iter().all(|row| row.status == Status::Dispatched));
         assert!(log.text().contains("published without a check"), "{}", log.text());

@@ -157,7 +157,7 @@ fn settings_that_lose_messages_or_their_order_are_refused_by_any_name() {
     }
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn settings_without_an_effect_are_logged() {
     let cluster = MockCluster::new(1).unwrap();
     cluster.create_topic("orders", 1, 1).unwrap();

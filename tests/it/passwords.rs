@@ -6,7 +6,7 @@ use outbox_tests::{
     passwords::{assert_hidden, urls},
 };
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_command_line_prints_no_password() {
     let mut all = [urls("postgres"), urls("mysql")].concat();
     all.extend(
@@ -43,7 +43,7 @@ async fn the_command_line_prints_no_password() {
     outbox_at(&all[0], &["status"]).await.failed(3, "write / ? # and @ as %2F %3F %23 and %40");
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn the_console_shows_no_password() {
     use tower::ServiceExt;
     let db = outbox_tests::database::connect("sqlite::memory:", 1).await;

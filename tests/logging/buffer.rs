@@ -9,7 +9,7 @@ fn raised(events: usize) -> EventBuffer<u64> {
     buffer
 }
 
-#[test]
+#[outbox_tests::test]
 fn dropped_events_are_counted_and_logged_once() {
     // Other tests may drop events at the same time.
     let before = dropped_events();
@@ -26,7 +26,7 @@ fn dropped_events_are_counted_and_logged_once() {
     assert!(!log.contains("alice"), "{log}");
 }
 
-#[test]
+#[outbox_tests::test]
 fn a_request_that_fails_before_its_save_logs_no_warning() {
     let request = || {
         let _order = raised(1);
@@ -35,7 +35,7 @@ fn a_request_that_fails_before_its_save_logs_no_warning() {
     assert_eq!(logged(Level::INFO, || assert!(request().is_err())), "");
 }
 
-#[test]
+#[outbox_tests::test]
 fn events_raised_with_a_closure_are_counted_when_dropped() {
     let mut buffer = raised(1);
     buffer.raise_with(|saved: &u64| NoteTaken { text: saved.to_string() });
@@ -43,7 +43,7 @@ fn events_raised_with_a_closure_are_counted_when_dropped() {
     assert!(log.contains("events=2"), "{log}");
 }
 
-#[test]
+#[outbox_tests::test]
 fn dropping_a_discarded_or_empty_buffer_logs_nothing() {
     let log = logged(Level::DEBUG, || {
         let mut buffer = raised(3);

@@ -19,7 +19,7 @@ fn router() -> Router {
     Router::builder().on("tests.accept", accept).build().unwrap()
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_consumer_reports_each_event_that_it_does_not_handle_once() {
     let (log, _guard) = Log::start(Level::WARN);
     let broker = MemoryBroker::default();
@@ -71,7 +71,7 @@ impl Source for Taken {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_consumer_logs_whether_it_receives_or_waits() {
     let (log, _guard) = Log::start(Level::INFO);
     let source = Taken { source: MemoryBroker::default().subscribe("mail", "orders"), is_taken: true };
@@ -83,7 +83,7 @@ async fn a_consumer_logs_whether_it_receives_or_waits() {
     assert!(lines[0].contains("waits to take over") && lines[1].contains("receives messages"), "{text}");
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_consumer_without_handlers_logs_a_warning() {
     let (log, _guard) = Log::start(Level::WARN);
     let source = MemoryBroker::default().subscribe("mail", "orders");

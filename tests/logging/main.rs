@@ -1,7 +1,4 @@
 //! Logs and traces.
-//!
-//! These tests are a program of their own and run one after the other. `tracing` stores for the whole process whether a
-//! message is wanted, and can get that wrong if another thread logs it for the first time while a test begins to listen.
 
 /// Events that are dropped without a save.
 mod buffer;

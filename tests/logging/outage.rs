@@ -80,7 +80,7 @@ impl Service {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_broker_with_several_destinations_has_one_outage_that_ends_within_seconds() {
     for outage in [20, 100] {
         let (log, _guard) = Log::start(Level::INFO);
@@ -114,9 +114,8 @@ async fn a_broker_with_several_destinations_has_one_outage_that_ends_within_seco
 }
 
 /// Without new events, the first destination whose backoff ends finds the broker back.
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn all_destinations_resume_with_the_first() {
-    let _alone = outbox_tests::log::alone();
     let mut service = Service::start();
     service.broker.memory.set_down(true);
     service.save_for(100).await;
@@ -129,7 +128,7 @@ async fn all_destinations_resume_with_the_first() {
     service.relay.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn full_destinations_are_each_logged_once_and_stay_down_while_others_work() {
     let (log, _guard) = Log::start(Level::INFO);
     let mut service = Service::start();

@@ -15,7 +15,7 @@ fn router() -> Router {
     Router::builder().on("mail.confirm", refuse).on("stock.reserve", retry).build().unwrap()
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_relay_logs_what_it_handles_and_which_handlers_fail() {
     let (log, _guard) = Log::start(Level::INFO);
     let store = MemoryStore::default();
@@ -31,7 +31,7 @@ async fn a_relay_logs_what_it_handles_and_which_handlers_fail() {
     assert_eq!(lines.len(), 3, "{text}");
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_relay_logs_what_it_leaves_to_others_when_it_stops() {
     let (log, _guard) = Log::start(Level::INFO);
     let store = MemoryStore::default();
@@ -45,7 +45,7 @@ async fn a_relay_logs_what_it_leaves_to_others_when_it_stops() {
     assert!(text.contains("released=1 interrupted=1") && text.contains("the relay has stopped"), "{text}");
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_relay_reports_each_event_that_nothing_handles_once() {
     let (log, _guard) = Log::start(Level::WARN);
     let store = MemoryStore::default();
@@ -62,7 +62,7 @@ async fn a_relay_reports_each_event_that_nothing_handles_once() {
 }
 
 /// The guide advises these options.
-#[tokio::test]
+#[outbox_tests::test]
 async fn an_idle_relay_logs_no_statements() {
     let mut options = ConnectOptions::new("sqlite::memory:");
     options.sqlx_logging(false);
@@ -76,7 +76,7 @@ async fn an_idle_relay_logs_no_statements() {
 }
 
 /// Nothing reads the result of a spawned task.
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_database_without_wake_ups_is_logged() {
     let db = Database::connect("sqlite::memory:").await.unwrap();
     let (log, _guard) = Log::start(Level::WARN);
@@ -86,7 +86,7 @@ async fn a_database_without_wake_ups_is_logged() {
     assert_eq!(text.matches("has no wake-ups between processes").count(), 2, "{text}");
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn after_a_kill_the_next_relay_logs_the_wait_and_the_recovery() {
     let store = MemoryStore::default();
     store.append_envelopes(&[placed(1), placed(2).with_ordering_key("k")]).unwrap();
@@ -110,7 +110,7 @@ struct FieldLost {
     number: u32,
 }
 
-#[test]
+#[outbox_tests::test]
 fn a_payload_that_changes_and_handlers_that_can_reorder_are_logged_once() {
     let (log, _guard) = Log::start(Level::WARN);
     for number in 1..3 {

@@ -20,7 +20,7 @@ fn lines_with(log: &Log, part: &str) -> Vec<String> {
     log.text().lines().filter(|line| line.contains(part)).map(str::to_owned).collect()
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_schedule_is_logged_once_and_so_is_its_occurrence_after_its_removal() {
     let (log, _guard) = Log::start(Level::INFO);
     let store = MemoryStore::default();
@@ -36,7 +36,7 @@ async fn a_schedule_is_logged_once_and_so_is_its_occurrence_after_its_removal() 
     assert!(removed.contains("WARN") && removed.contains("`outbox skip 1`"), "{removed}");
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn the_forms_of_other_schedulers_get_a_warning_at_the_start() {
     let (log, _guard) = Log::start(Level::WARN);
     for (expression, spelling) in [("0 0 9 1-7 * MON", "MON#1"), ("0 0 9 ? * 2-6", "MON-FRI")] {
@@ -47,7 +47,7 @@ async fn the_forms_of_other_schedulers_get_a_warning_at_the_start() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn the_occurrences_that_downtime_has_skipped_are_counted() {
     let (log, _guard) = Log::start(Level::WARN);
     let relay = relay(&MemoryStore::default(), schedule("0 * * * *"));

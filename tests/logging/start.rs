@@ -21,14 +21,14 @@ async fn an_idle_relay_logs_nothing_and_the_statements_of_handlers_are_logged(da
     only_the_handler_is_logged(&database.url).await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn the_same_holds_in_memory() {
     only_the_handler_is_logged("sqlite::memory:").await;
 }
 
 /// The relay polls, recovers and purges until a scheduled event is due.
 async fn only_the_handler_is_logged(url: &str) {
-    let (log, _alone) = Log::of_all_threads();
+    let log = Log::of_all_threads();
     let db = Database::connect(url).await.unwrap();
     let called = Arc::new(Notify::new());
     let query =
@@ -58,7 +58,7 @@ async fn only_the_handler_is_logged(url: &str) {
 async fn sharing_the_pool_is_logged_once_with_the_numbers(database: &TestDatabase) {
     let login = LimitedLogin::create(database, 15).await;
     let db = connect(&login.url, 10).await;
-    let (log, _alone) = Log::of_all_threads();
+    let log = Log::of_all_threads();
     let relay = start_with(&db, |router| router.ignore::<CodeRequested>()).await.unwrap();
     // A further store compares the limits again, and so does each periodic check.
     SeaOrmStore::new(db.clone()).with_default_pools().await.check_setup().await.unwrap();

@@ -23,49 +23,11 @@ use outbox_core::{
 use outbox_tests::events::{NoteTaken, OrderPlaced, placed};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    env,
-    process::Command,
     time::Duration,
 };
 use tracing::subscriber::DefaultGuard;
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 use tracing_subscriber::layer::SubscriberExt;
-
-/// Declares tests that each run in a new process, because propagation is installed once per process.
-macro_rules! in_own_processes {
-    ($($test:ident,)*) => {
-        mod alone {
-            $(
-                #[test]
-                fn $test() {
-                    super::in_own_process(stringify!($test), super::$test());
-                }
-            )*
-        }
-    };
-}
-
-in_own_processes! {
-    a_trace_continues_from_the_raise_to_the_handler,
-    each_kind_of_failure_is_an_error_without_its_text,
-    batches_and_publications_link_to_all_their_events,
-    each_sampled_request_leads_to_its_first_attempt,
-    the_propagator_of_the_application_carries_context_and_bounded_baggage,
-}
-
-fn in_own_process(name: &str, test: impl Future<Output = ()>) {
-    const CHILD: &str = "OUTBOX_TEST_IS_CHILD";
-    if env::var_os(CHILD).is_some() {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
-        runtime.unwrap().block_on(test);
-    } else {
-        let mut child = Command::new(env::current_exe().unwrap());
-        let output =
-            child.args(["--exact", &format!("trace::alone::{name}")]).env(CHILD, "1").output().unwrap();
-        let printed = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success() && printed.contains("1 passed"), "{printed}");
-    }
-}
 
 struct Traces {
     exporter: InMemorySpanExporter,
@@ -108,6 +70,7 @@ fn links(span: &SpanData) -> Vec<SpanId> {
     span.links.iter().map(|link| link.span_context.span_id()).collect()
 }
 
+#[outbox_tests::test(start_paused = true)]
 async fn a_trace_continues_from_the_raise_to_the_handler() {
     let traces = Traces::record(Sampler::AlwaysOn);
     propagate().unwrap();
@@ -144,6 +107,7 @@ async fn a_trace_continues_from_the_raise_to_the_handler() {
     assert!(!format!("{:?}", traces.exporter.get_finished_spans()).contains("total_cents"));
 }
 
+#[outbox_tests::test(start_paused = true)]
 async fn each_kind_of_failure_is_an_error_without_its_text() {
     let traces = Traces::record(Sampler::AlwaysOn);
     propagate().unwrap();
@@ -165,6 +129,7 @@ async fn each_kind_of_failure_is_an_error_without_its_text() {
     }
 }
 
+#[outbox_tests::test(start_paused = true)]
 async fn batches_and_publications_link_to_all_their_events() {
     let traces = Traces::record(Sampler::AlwaysOn);
     propagate().unwrap();
@@ -187,6 +152,7 @@ async fn batches_and_publications_link_to_all_their_events() {
     assert_eq!(sent.iter().flat_map(links).collect::<Vec<_>>(), requests);
 }
 
+#[outbox_tests::test(start_paused = true)]
 async fn each_sampled_request_leads_to_its_first_attempt() {
     let traces = Traces::record(Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(0.5))));
     Propagation::new().with_request_as_parent().install().unwrap();
@@ -241,6 +207,7 @@ impl TextMapPropagator for OwnFormat {
     }
 }
 
+#[outbox_tests::test(start_paused = true)]
 async fn the_propagator_of_the_application_carries_context_and_bounded_baggage() {
     let traces = Traces::record(Sampler::AlwaysOn);
     set_text_map_propagator(TextMapCompositePropagator::new(vec![

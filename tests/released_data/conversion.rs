@@ -1,6 +1,7 @@
 //! The ways from format 1, and unusual tables of it.
 
 use super::{
+    released_tables::Record,
     service::{CURRENT, FORMAT_1, Site},
     tables::assert_same,
 };
@@ -52,7 +53,8 @@ async fn every_way_upgrades_tables_with_a_schema_and_a_prefix(database: &TestDat
     let kind = format!("{:?}", database.backend).to_lowercase();
     for way in ["Migrator", "up", "sql", "from"] {
         let site = Site { schema, prefix: format!("{way} '\"`\\{{keys}}$outbox$").leak(), database };
-        site.run(FORMAT_1, if way == "Migrator" { "migrator" } else { "migrate" }).await.success();
+        let record = if way == "Migrator" { Record::Migrator } else { Record::Migrate };
+        site.migrate_like(FORMAT_1, record).await.unwrap();
         site.load(FORMAT_1).await;
         let command = async |words: &[&str]| {
             outbox(database, &[&["--schema", schema, "--prefix", site.prefix, "migrate"], words].concat())
@@ -81,7 +83,7 @@ async fn every_way_upgrades_tables_with_a_schema_and_a_prefix(database: &TestDat
     }
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn an_attached_sqlite_database_is_upgraded() {
     let database = TestDatabase::empty(Backend::Sqlite, "upgrade_attached").await;
     let site = Site::of(FORMAT_1, &database, "").await;
@@ -144,7 +146,7 @@ async fn a_table_named_inbox_beside_current_tables_is_left_alone(database: &Test
 
 async fn a_chain_can_be_longer_than_the_default_limit_of_a_recursion(database: &TestDatabase) {
     let site = Site::new(database, "").await;
-    site.run(FORMAT_1, "migrate").await.success();
+    site.create(FORMAT_1).await;
     let hex = if database.backend == Backend::Postgres { "" } else { "x" };
     let row = |id: u32| {
         format!("({hex}'{id:032}', NULLIF({id} - 1, 0), 'ann', 'a.b', 1, '1', '{{}}', '2026-01-01')")
@@ -160,7 +162,8 @@ async fn a_chain_can_be_longer_than_the_default_limit_of_a_recursion(database: &
     );
 }
 
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs MariaDB or MySQL"]
 async fn the_printed_sql_works_in_a_cautious_session_of_mysql() {
     let database = TestDatabase::empty(Backend::MySql, "upgrade_cautious").await;
     let site = Site::of(FORMAT_1, &database, "").await;

@@ -1,6 +1,6 @@
 //! Deliveries and recorded effects, for every release from table format 4 on. `tests/releases/service/deliveries.rs` writes them.
 
-use super::service::{CURRENT, Site, releases};
+use super::service::{CURRENT, FORMAT_1, FORMAT_2, Site, built_releases, releases};
 use outbox_core::{
     Envelope, MessageId, OutboxOperator, OutboxStore, RowId,
     operate::CatchUp,
@@ -17,14 +17,16 @@ use sea_orm::TransactionTrait;
 
 for_each_empty_database! {
     the_committed_data_of_deliveries_keeps_its_meaning,
+    #[ignore = "needs the relay of a release"]
     a_release_hands_over_beside_the_current_build,
+    #[ignore = "needs the relay of a release"]
     a_release_runs_batches_beside_first_tries_and_after_a_rollback,
 }
 
 const FOLDER: &str = "data/deliveries";
 
-fn releases_with_deliveries() -> impl Iterator<Item = &'static str> {
-    releases().skip(2)
+fn has_deliveries(release: &&str) -> bool {
+    ![FORMAT_1, FORMAT_2].contains(release)
 }
 
 impl Site<'_> {
@@ -68,10 +70,10 @@ impl Site<'_> {
 }
 
 async fn the_committed_data_of_deliveries_keeps_its_meaning(database: &TestDatabase) {
-    for release in releases_with_deliveries() {
+    for release in releases().filter(has_deliveries) {
         Site::freeze(release, database, "history-of-deliveries", FOLDER).await;
         let site = Site::new(database, &format!("r{release}_")).await;
-        site.run(release, "migrate").await.success();
+        site.create(release).await;
         site.load_from(release, FOLDER).await;
         site.migrate().await;
         let store = site.store();
@@ -110,7 +112,7 @@ async fn the_committed_data_of_deliveries_keeps_its_meaning(database: &TestDatab
 }
 
 async fn a_release_hands_over_beside_the_current_build(database: &TestDatabase) {
-    for release in releases_with_deliveries() {
+    for release in built_releases().filter(has_deliveries) {
         let site = Site::new(database, &format!("r{release}_")).await;
         site.run(release, "migrate").await.success();
         let mut old = site.start(release, "serve-deliveries");
@@ -137,7 +139,7 @@ async fn a_release_hands_over_beside_the_current_build(database: &TestDatabase) 
 }
 
 async fn a_release_runs_batches_beside_first_tries_and_after_a_rollback(database: &TestDatabase) {
-    for release in releases_with_deliveries() {
+    for release in built_releases().filter(has_deliveries) {
         let site = Site::new(database, &format!("r{release}_")).await;
         site.run(release, "migrate").await.success();
         let mut old = site.start(release, "serve-batches");

@@ -54,7 +54,8 @@ async fn a_cancelled_migration_leaves_no_lock_in_the_pool(database: &TestDatabas
 }
 
 /// The others roll everything back.
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs MariaDB or MySQL"]
 async fn mysql_continues_after_each_statement() {
     let database = TestDatabase::empty(Backend::MySql, "upgrade_each_statement").await;
     let expected = uninterrupted(&database).await;

@@ -9,13 +9,24 @@ use outbox_tests::{
 use sea_orm::{ConnectionTrait, TransactionTrait};
 use sea_orm_migration::migrator::MigratorTraitSelf;
 
+/// Stores an event and finishes it, with the columns that all formats have.
+async fn save_and_mark(site: Site<'_>, number: u32) {
+    let (outbox, hex) =
+        (site.table("outbox"), if site.database.backend == Backend::Postgres { "" } else { "x" });
+    let columns = "message_id, event_type, event_version, payload, headers, occurred_at";
+    let values = format!("{hex}'{number:032}', 'a.b', 1, '1', '{{}}', '2026-01-01'");
+    site.execute(&format!("INSERT INTO {outbox} ({columns}) VALUES ({values})")).await;
+    site.execute(&format!(
+        "UPDATE {outbox} SET status = 'dispatched', finished_at = now() WHERE finished_at IS NULL"
+    ))
+    .await;
+}
+
 /// The transaction that blocks the migration stays open until a save has passed it.
 async fn assert_saves_pass(site: Site<'_>, release: &str, migration: impl Future<Output = ()>) {
     let database = site.database;
-    site.run(release, "migrate").await.success();
-    let mut service = site.serve(release);
-    service.save("a/1").await;
-    site.until_live(0).await;
+    site.create(release).await;
+    save_and_mark(site, 1).await;
     let report = database.db.begin().await.unwrap();
     count(&report, &site.table("outbox")).await.unwrap();
     let waiting = match database.backend {
@@ -25,16 +36,15 @@ async fn assert_saves_pass(site: Site<'_>, release: &str, migration: impl Future
     tokio::join!(migration, async {
         until("the migration waits", || async { count(&database.db, waiting).await.is_ok_and(|n| n > 0) })
             .await;
-        service.save("a/2").await;
-        site.until_live(0).await;
-        service.stop().await;
+        save_and_mark(site, 2).await;
         report.commit().await.unwrap();
     });
-    assert_eq!(site.calls().await, ["book a/1, mail a/1, book a/2, mail a/2"]);
-    assert_eq!(database.count(&format!("{} WHERE replay = 0", site.table("outbox"))).await, 2);
+    let finished = format!("{} WHERE replay = 0 AND status = 'dispatched'", site.table("outbox"));
+    assert_eq!(database.count(&finished).await, 2);
 }
 
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs PostgreSQL, and MariaDB or MySQL"]
 async fn saves_pass_a_migration_that_waits_for_a_lock() {
     for backend in [Backend::Postgres, Backend::MySql] {
         let database = TestDatabase::empty(backend, "upgrade_locks").await;
@@ -44,7 +54,8 @@ async fn saves_pass_a_migration_that_waits_for_a_lock() {
     }
 }
 
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs PostgreSQL"]
 async fn saves_pass_the_printed_sql_and_a_migrator_on_postgres() {
     let database = TestDatabase::empty(Backend::Postgres, "upgrade_other_locks").await;
     let site = Site::new(&database, "a_").await;
@@ -54,7 +65,8 @@ async fn saves_pass_the_printed_sql_and_a_migrator_on_postgres() {
     database.drop().await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs PostgreSQL, and MariaDB or MySQL"]
 async fn the_applications_own_migrations_keep_their_lock_timeout() {
     for (backend, set, is_kept) in [
         (Backend::Postgres, "SET lock_timeout = '77s'", "current_setting('lock_timeout') = '77s'"),

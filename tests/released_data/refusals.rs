@@ -80,7 +80,7 @@ async fn tables_of_a_later_release_are_accepted(database: &TestDatabase) {
     site.assert_takeover().await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn sqlite_loses_nothing_that_the_application_has_added() {
     let database = TestDatabase::empty(Backend::Sqlite, "upgrade_additions").await;
     for (prefix, addition) in [
@@ -101,7 +101,7 @@ async fn sqlite_loses_nothing_that_the_application_has_added() {
     database.drop().await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn the_wrong_script_changes_nothing_on_sqlite() {
     let database = TestDatabase::empty(Backend::Sqlite, "upgrade_wrong_script").await;
     let site = Site::of(FORMAT_1, &database, "t1_").await;
@@ -117,7 +117,8 @@ async fn the_wrong_script_changes_nothing_on_sqlite() {
     database.drop().await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs MariaDB or MySQL"]
 async fn a_trigger_that_would_break_saves_is_refused_on_mysql() {
     let database = TestDatabase::empty(Backend::MySql, "upgrade_trigger").await;
     let site = Site::of(FORMAT_1, &database, "t1_").await;
@@ -126,7 +127,8 @@ async fn a_trigger_that_would_break_saves_is_refused_on_mysql() {
     database.drop().await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs PostgreSQL"]
 async fn new_tables_do_not_hide_those_of_format_1_on_postgres() {
     let database = TestDatabase::empty(Backend::Postgres, "upgrade_hidden").await;
     let site = Site::of(FORMAT_1, &database, "t1_").await;
@@ -135,7 +137,7 @@ async fn new_tables_do_not_hide_those_of_format_1_on_postgres() {
     database.drop().await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_script_that_sqlite_has_rolled_back_is_not_recorded() {
     let database = TestDatabase::empty(Backend::Sqlite, "upgrade_full_disk").await;
     let site = Site::of(FORMAT_1, &database, "").await;

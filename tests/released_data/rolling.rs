@@ -19,7 +19,10 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::SeqCst},
 };
 
-for_each_empty_database!(a_rolling_upgrade_to_independent_handlers_loses_nothing);
+for_each_empty_database! {
+    #[ignore = "needs the relay of format 2, which scripts/checks.sh releases builds"]
+    a_rolling_upgrade_to_independent_handlers_loses_nothing,
+}
 
 /// The part of the service's event that these handlers read.
 #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]

@@ -23,10 +23,16 @@ pub(super) fn releases() -> std::str::Lines<'static> {
     include_str!("../releases/list").lines()
 }
 
+/// The releases that `scripts/release.sh build` builds: the last one, or all if `OUTBOX_TEST_RELEASES` is `all`.
+pub(super) fn built_releases() -> impl Iterator<Item = &'static str> {
+    let has_all = std::env::var("OUTBOX_TEST_RELEASES").is_ok_and(|which| which == "all");
+    releases().skip(if has_all { 0 } else { releases().count() - 1 })
+}
+
 /// The directory with the `source` and the `service` of a release.
 pub(super) fn home(release: &str) -> PathBuf {
     let home = program("../services").join(release);
-    assert!(home.join("service").exists(), "release {release} isn't built; run ./scripts/test.sh upgrade");
+    assert!(home.join("service").exists(), "release {release} isn't built; run ./scripts/checks.sh releases");
     home
 }
 

@@ -18,7 +18,7 @@ const TABLES: [&str; 10] = [
 ];
 
 impl<'a> Site<'a> {
-    fn data_file(self, release: &str, folder: &str) -> PathBuf {
+    pub(super) fn data_file(self, release: &str, folder: &str) -> PathBuf {
         let backend = format!("{:?}", self.database.backend).to_lowercase();
         format!("{ROOT}/tests/releases/{release}/{folder}/{backend}.sql").into()
     }
@@ -38,7 +38,7 @@ impl<'a> Site<'a> {
     /// The tables of a release, with its committed data.
     pub(super) async fn of(release: &str, database: &'a TestDatabase, prefix: &str) -> Self {
         let site = Self::new(database, prefix).await;
-        site.run(release, "migrate").await.success();
+        site.create(release).await;
         site.load(release).await;
         site
     }

@@ -1,7 +1,8 @@
-//! These tests run for every release in `tests/releases/list`.
+//! The current build takes over from the releases in `tests/releases/list`.
 
 use super::{
-    service::{CURRENT, FORMAT_2, ROOT, Site, home, releases},
+    released_tables::Record,
+    service::{CURRENT, FORMAT_1, FORMAT_2, ROOT, Site, built_releases, home, releases},
     tables::assert_same,
 };
 use outbox_seaorm::migration::migrations_of;
@@ -13,15 +14,17 @@ use sea_orm_migration::{MigrationTrait, MigratorTrait};
 use std::{fs, path::Path};
 
 for_each_empty_database! {
+    #[ignore = "needs the relay of a release"]
     exactly_the_owed_handlers_run_after_a_release_was_stopped,
     the_committed_data_of_each_release_keeps_its_meaning,
+    #[ignore = "needs the relay of a release"]
     a_release_saves_and_relays_beside_the_current_build,
     upgraded_tables_are_like_new_ones,
     the_previous_migrator_starts_after_a_rollback,
 }
 
 async fn exactly_the_owed_handlers_run_after_a_release_was_stopped(database: &TestDatabase) {
-    for release in releases() {
+    for release in built_releases() {
         let site = Site::new(database, &format!("r{release}_")).await;
         site.run(release, "migrator").await.success();
         site.run(release, "history").await.success();
@@ -49,7 +52,7 @@ async fn the_committed_data_of_each_release_keeps_its_meaning(database: &TestDat
 }
 
 async fn a_release_saves_and_relays_beside_the_current_build(database: &TestDatabase) {
-    for release in releases().skip(1) {
+    for release in built_releases().filter(|release| *release != FORMAT_1) {
         let site = Site::of(release, database, &format!("r{release}_")).await;
         let mut old = site.serve(release);
         site.migrate().await;
@@ -102,29 +105,31 @@ async fn the_previous_migrator_starts_after_a_rollback(database: &TestDatabase) 
         }
     }
     let site = Site::new(database, "").await;
-    site.run(FORMAT_2, "migrator").await.success();
+    let migrator_of = async |release| site.migrate_like(release, Record::Migrator).await;
+    migrator_of(FORMAT_2).await.unwrap();
     Pinned::up(&database.db, None).await.unwrap();
     site.migrate().await;
-    site.run(FORMAT_2, "migrator").await.success();
+    migrator_of(FORMAT_2).await.unwrap();
 
     site.run(CURRENT, "migrator").await.success();
-    site.run(FORMAT_2, "migrator").await.failed(1, "is missing");
+    assert!(migrator_of(FORMAT_2).await.unwrap_err().to_string().contains("is missing"));
     let page = fs::read_to_string(format!("{ROOT}/docs/deploys.md")).unwrap();
     site.execute(page.lines().find(|line| line.starts_with("DELETE FROM seaql_migrations")).unwrap()).await;
-    site.run(FORMAT_2, "migrator").await.success();
+    migrator_of(FORMAT_2).await.unwrap();
     site.run(CURRENT, "migrator").await.success();
 
-    site.run("6fa3949", "migrator").await.failed(1, "is missing");
+    assert!(migrator_of("6fa3949").await.unwrap_err().to_string().contains("is missing"));
     site.execute(page.split('`').find(|code| code.starts_with("DELETE FROM seaql_migrations")).unwrap())
         .await;
-    site.run("6fa3949", "migrator").await.success();
+    migrator_of("6fa3949").await.unwrap();
     site.run(CURRENT, "migrator").await.success();
 }
 
 /// Skips the first release, because later ones don't contain its scripts.
 #[test]
+#[ignore = "needs the source of a release"]
 fn released_migrations_are_not_edited() {
-    for release in releases().skip(1) {
+    for release in built_releases().filter(|release| *release != FORMAT_1) {
         let source = home(release).join("source");
         let (mut paths, mut compared) = (vec![source.join("outbox-seaorm/src/migration/sql")], 0);
         while let Some(path) = paths.pop() {

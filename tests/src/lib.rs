@@ -1,7 +1,7 @@
 //! Harness for the integration tests: databases, sample events and aggregates, and the conformance suite for brokers.
 //!
 //! Every test gets its own database, on the servers named by `OUTBOX_TEST_POSTGRES_URL` and `OUTBOX_TEST_MYSQL_URL`.
-//! `scripts/test.sh` sets both. Tests fail without them.
+//! `cargo test` ignores the tests that need a server. `scripts/test.sh` sets both variables, and runs those tests too.
 
 // Test code may panic.
 #![allow(clippy::missing_panics_doc)]
@@ -32,3 +32,4 @@ pub mod troubles;
 pub mod wire;
 
 pub use outbox_conformance::{events, wait};
+pub use outbox_test_attribute::test;

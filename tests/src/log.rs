@@ -1,21 +1,13 @@
-//! Captures log messages.
+//! Captures log messages, in tests that have a [process of their own](crate::test).
+//!
+//! `tracing` stores for the whole process whether a message is wanted. It can get that wrong if another thread logs the message
+//! for the first time while a test begins to listen.
 
 use std::{
     io,
-    sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 use tracing::{Level, subscriber::DefaultGuard};
-
-static ALONE: Mutex<()> = Mutex::new(());
-
-/// Keeps other tests that listen to `tracing` from running.
-#[derive(Debug)]
-pub struct Alone(#[allow(dead_code)] MutexGuard<'static, ()>);
-
-/// Waits until no other test listens to `tracing`.
-pub fn alone() -> Alone {
-    Alone(ALONE.lock().unwrap_or_else(PoisonError::into_inner))
-}
 
 /// What is logged on this thread, without times and colours.
 ///
@@ -24,9 +16,8 @@ pub fn alone() -> Alone {
 pub struct Log(Arc<Mutex<Vec<u8>>>);
 
 impl Log {
-    /// Records messages of this level and above until the guards are dropped.
-    pub fn start(level: Level) -> (Self, (DefaultGuard, Alone)) {
-        let alone = alone();
+    /// Records messages of this level and above until the guard is dropped.
+    pub fn start(level: Level) -> (Self, DefaultGuard) {
         let log = Self::default();
         let writer = log.clone();
         let subscriber = tracing_subscriber::fmt()
@@ -34,20 +25,15 @@ impl Log {
             .with_max_level(level)
             .with_ansi(false)
             .without_time();
-        (log, (tracing::subscriber::set_default(subscriber.finish()), alone))
+        (log, tracing::subscriber::set_default(subscriber.finish()))
     }
 
     /// Records the messages of all threads at level `info`, such as those of SQLite's workers. The subscriber stays installed.
-    pub fn of_all_threads() -> (Self, Alone) {
-        static GLOBAL: LazyLock<Log> = LazyLock::new(|| {
-            let log = Log::default();
-            let writer = log.clone();
-            tracing_subscriber::fmt().with_writer(move || writer.clone()).with_ansi(false).init();
-            log
-        });
-        let alone = alone();
-        GLOBAL.clear();
-        (GLOBAL.clone(), alone)
+    pub fn of_all_threads() -> Self {
+        let log = Self::default();
+        let writer = log.clone();
+        tracing_subscriber::fmt().with_writer(move || writer.clone()).with_ansi(false).init();
+        log
     }
 
     /// Forgets everything so far.

@@ -2,18 +2,27 @@
 
 /// Runs each `async fn name(database: &TestDatabase)` on SQLite, PostgreSQL and MySQL/MariaDB. With `name on [postgres, mysql]`,
 /// there are tests only for those.
+///
+/// `cargo test` ignores the tests on servers. If those on SQLite need something too, put `#[ignore = "needs …"]` before the name.
 #[macro_export]
 macro_rules! for_each_database {
-    ($($name:ident $(on $only:tt)?),+ $(,)?) => { $($crate::for_each_database!(@tests on_ready_database $name $($only)?);)+ };
-    (@tests $new:ident $name:ident) => { $crate::for_each_database!(@tests $new $name [sqlite, postgres, mysql]); };
-    (@tests $new:ident $name:ident [$($kind:ident),+]) => {
+    ($($(#[$ignore:meta])? $name:ident $(on $only:tt)?),+ $(,)?) => {
+        $($crate::for_each_database!(@tests on_ready_database ($($ignore)?) $name $($only)?);)+
+    };
+    (@tests $new:ident $ignore:tt $name:ident) => {
+        $crate::for_each_database!(@tests $new $ignore $name [sqlite, postgres, mysql]);
+    };
+    (@tests $new:ident $ignore:tt $name:ident [$($kind:ident),+]) => {
         mod $name {
             const TEST: $crate::runner::Test = |database| Box::pin(super::$name(database));
-            $($crate::for_each_database!(@test $new $kind);)+
+            $($crate::for_each_database!(@test $new $ignore $kind);)+
         }
     };
-    (@test $new:ident $kind:ident) => {
+    (@test $new:ident () postgres) => { $crate::for_each_database!(@test $new (ignore = "needs PostgreSQL") postgres); };
+    (@test $new:ident () mysql) => { $crate::for_each_database!(@test $new (ignore = "needs MariaDB or MySQL") mysql); };
+    (@test $new:ident ($($ignore:meta)?) $kind:ident) => {
         #[test]
+        $(#[$ignore])?
         fn $kind() {
             $crate::runner::$new($crate::for_each_database!(@backend $kind), concat!(module_path!(), "::", stringify!($kind)), TEST);
         }
@@ -46,11 +55,11 @@ macro_rules! for_each_store {
             const TEST: $crate::runner::Test = |database| {
                 Box::pin(async { $crate::conformance::$module::$name(&$crate::subject::Sql::new(database)).await })
             };
-            $crate::for_each_database!(@test on_ready_database sqlite);
-            $crate::for_each_database!(@test on_ready_database postgres);
-            $crate::for_each_database!(@test on_ready_database mysql);
+            $crate::for_each_database!(@test on_ready_database () sqlite);
+            $crate::for_each_database!(@test on_ready_database () postgres);
+            $crate::for_each_database!(@test on_ready_database () mysql);
 
-            #[test]
+            #[$crate::test]
             fn memory() {
                 $crate::runner::block_on(Box::pin($crate::conformance::$module::$name(&$crate::subject::Memory::default())));
             }
@@ -61,5 +70,7 @@ macro_rules! for_each_store {
 /// Like [`for_each_database`], without any tables.
 #[macro_export]
 macro_rules! for_each_empty_database {
-    ($($name:ident $(on $only:tt)?),+ $(,)?) => { $($crate::for_each_database!(@tests on_empty_database $name $($only)?);)+ };
+    ($($(#[$ignore:meta])? $name:ident $(on $only:tt)?),+ $(,)?) => {
+        $($crate::for_each_database!(@tests on_empty_database ($($ignore)?) $name $($only)?);)+
+    };
 }

@@ -55,7 +55,8 @@ impl Process {
     /// If the process has exited.
     pub async fn signal(&self, signal: &str) {
         let pid = self.child.id().expect("the process runs");
-        let sent = Command::new("kill").args([format!("-{signal}"), pid.to_string()]).status().await.unwrap();
+        // Not every machine has the program `kill`.
+        let sent = Command::new("sh").args(["-c", &format!("kill -{signal} {pid}")]).status().await.unwrap();
         assert!(sent.success());
     }
 

@@ -2,7 +2,8 @@
 //! What must compile is in `pass`, and `Cargo.toml` lists it.
 //!
 //! The messages belong to the compiler of `rust-toolchain.toml`. `OUTBOX_MESSAGES=overwrite` renews them; read them like
-//! code: each shows the user's own word, says what to do, and says it once.
+//! code: each shows the user's own word, says what to do, and says it once. Another compiler has other words, so it only has to
+//! report an error on the same line first.
 //!
 //! The cases use the libraries that cargo has built for the other tests. trybuild would compile SeaORM once more.
 
@@ -37,18 +38,37 @@ fn saves_that_would_lose_events_do_not_compile() {
 
 fn check(folder: &str) {
     let (libraries, mut changed) = (libraries(), Vec::new());
+    let compared: fn(&str) -> &str = if is_pinned_compiler() { |message| message } else { first_line_number };
     for case in cases(folder) {
         let message = portable(&errors(&case, &libraries));
         let file = Path::new(HERE).join(&case).with_extension("stderr");
         if env::var_os("OUTBOX_MESSAGES").is_some_and(|what| what == "overwrite") {
             fs::write(&file, &message).unwrap();
         }
-        if fs::read_to_string(&file).unwrap_or_default() != message {
+        if compared(&fs::read_to_string(&file).unwrap_or_default()) != compared(&message) {
             eprintln!("{} now says:\n\n{message}", case.display());
             changed.push(case);
         }
     }
     assert!(changed.is_empty(), "other messages for {changed:?}; `OUTBOX_MESSAGES=overwrite` accepts them");
+}
+
+fn rustc() -> Command {
+    let mut rustc = Command::new(env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()));
+    // The compiler shows code of the workspace's libraries only from there.
+    rustc.current_dir(Path::new(HERE).join("../.."));
+    rustc
+}
+
+/// Only rustup follows `rust-toolchain.toml`.
+fn is_pinned_compiler() -> bool {
+    let version = String::from_utf8(rustc().arg("--version").output().unwrap().stdout).unwrap();
+    include_str!("../../rust-toolchain.toml").contains(&format!("\"{}\"", version.split(' ').nth(1).unwrap()))
+}
+
+/// The line of the first diagnostic, or nothing if it names no place.
+fn first_line_number(message: &str) -> &str {
+    message.split_once("--> ").and_then(|(_, place)| place.split(':').nth(1)).unwrap_or_default()
 }
 
 fn cases(folder: &str) -> Vec<PathBuf> {
@@ -62,8 +82,10 @@ fn cases(folder: &str) -> Vec<PathBuf> {
 /// The arguments that give the compiler the dependencies of this package.
 fn libraries() -> Vec<String> {
     let mut cargo = Command::new(env!("CARGO"));
-    // The packages of `scripts/test.sh`. With others, the dependencies would have other features, and be built again.
-    cargo.args(["test", "--doc", "--quiet", "--locked", "--workspace", "--exclude", "outbox-benches"]);
+    // `scripts/test.sh` names its packages. With others, the dependencies would have other features, and be built again.
+    let packages = env::var("OUTBOX_TEST_PACKAGES").unwrap_or_default();
+    cargo.args(["test", "--doc", "--quiet", "--locked"]).args(packages.split_whitespace());
+    cargo.current_dir(Path::new(HERE).join("../.."));
     // So would those whose build scripts watch the variables that describe this package.
     for (name, _) in env::vars_os() {
         if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|start| name.to_string_lossy().starts_with(start)) {
@@ -78,9 +100,7 @@ fn libraries() -> Vec<String> {
 
 /// What the compiler prints for a case.
 fn errors(case: &Path, libraries: &[String]) -> String {
-    let output = Command::new(env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()))
-        // The compiler shows code of the workspace's libraries only from there.
-        .current_dir(Path::new(HERE).join("../.."))
+    let output = rustc()
         .args(["--edition=2024", "--emit=metadata", "--out-dir", env!("CARGO_TARGET_TMPDIR")])
         .args(["--diagnostic-width=140", "--color=never", "-Adead_code"])
         .args(libraries)

@@ -256,7 +256,7 @@ fn malformed_secrets_and_settings_are_errors_that_do_not_show_them() {
     }
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn secrets_appear_in_no_row_and_no_log() {
     let (log, _guard) = Log::start(tracing::Level::TRACE);
     let echo = |endpoint: &str, _| {

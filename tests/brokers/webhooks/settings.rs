@@ -13,7 +13,7 @@ use std::time::Duration;
 
 const LOGIN: &str = "Bearer {a}; \"b\", %0d%0a";
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn an_endpoint_has_its_own_headers_and_timeout() {
     let (log, _guard) = Log::start(tracing::Level::TRACE);
     let server = Server::start(|endpoint, _| status(401).filter(|_| endpoint != "hangs")).await;

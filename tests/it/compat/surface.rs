@@ -15,7 +15,7 @@ async fn is_kept(line: &str, surface: &Surface) -> bool {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_flags_json_keys_metrics_and_routes_of_each_release_still_exist() {
     let surface = probe::surface().await;
     let mut gone = Vec::new();

@@ -62,7 +62,7 @@ fn position(messages: u64) -> Positions {
     Positions::from([("orders".to_owned(), messages)])
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_consumer_does_not_start_on_the_tables_of_its_own_service() {
     let (broker, store) = (MemoryBroker::default(), MemoryStore::default());
     let router = || Router::builder().on("tests.ignore", ignore).build().unwrap();
@@ -86,7 +86,7 @@ async fn a_consumer_does_not_start_on_the_tables_of_its_own_service() {
 }
 
 /// The relay has looked for others, and the consumer starts before it has announced itself.
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_relay_that_starts_together_with_a_consumer_on_its_tables_is_refused_too() {
     let (broker, store) = (MemoryBroker::default(), MemoryStore::default());
     let router = || Router::builder().on("tests.ignore", ignore).build().unwrap();
@@ -117,7 +117,7 @@ async fn until_received(broker: &MemoryBroker, store: &MemoryStore) {
 }
 
 /// The publisher sends events again.
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn copies_do_not_delay_the_next_event() {
     let (broker, store) = (MemoryBroker::default(), MemoryStore::default());
     let first = message("orders.order-placed.v1", "a");
@@ -133,7 +133,7 @@ async fn copies_do_not_delay_the_next_event() {
 }
 
 /// The rows of the other instance may be deleted already.
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn what_another_instance_has_received_is_not_stored_again() {
     let (broker, store) = (MemoryBroker::default(), MemoryStore::default());
     send(&broker, "orders.order-placed.v1", "a").await;
@@ -147,7 +147,7 @@ async fn what_another_instance_has_received_is_not_stored_again() {
     consumer.stop().await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn unknown_events_are_skipped_and_unknown_versions_hold_up_their_key() {
     let (broker, store) = (MemoryBroker::default(), MemoryStore::default());
     let unknown = send(&broker, "payments.payment-received.v1", "a").await;
@@ -163,7 +163,7 @@ async fn unknown_events_are_skipped_and_unknown_versions_hold_up_their_key() {
     assert_eq!([newer, behind].map(|id| row_status(&store, id)), [Some(Status::Pending); 2]);
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn unhandled_events_wait_on_request_for_a_build_that_handles_them() {
     async fn ship(_: OrderShipped) -> Result<(), HandlerError> {
         Ok(())
@@ -183,7 +183,7 @@ async fn unhandled_events_wait_on_request_for_a_build_that_handles_them() {
     new.stop().await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn an_old_instance_keeps_events_that_only_a_new_one_handles() {
     async fn ship(_: OrderShipped) -> Result<(), HandlerError> {
         Ok(())
@@ -202,7 +202,7 @@ async fn an_old_instance_keeps_events_that_only_a_new_one_handles() {
     new.stop().await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_consumer_keeps_events_of_a_program_that_is_away() {
     let (broker, store) = (MemoryBroker::default(), MemoryStore::default());
     run_program(&store, "worker", "search.index").await;
@@ -214,7 +214,7 @@ async fn a_consumer_keeps_events_of_a_program_that_is_away() {
     consumer.stop().await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_consumer_stops_receiving_while_too_many_events_are_unfinished() {
     async fn wait(_: OrderPlaced, State(is_open): State<Arc<AtomicBool>>) -> Result<(), HandlerError> {
         until("the handler may go on", || async { is_open.load(SeqCst) }).await;
@@ -240,7 +240,7 @@ async fn a_consumer_stops_receiving_while_too_many_events_are_unfinished() {
     consumer.stop().await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_replay_reads_a_message_after_its_format_is_known() {
     let (broker, store) = (MemoryBroker::default(), MemoryStore::default());
     let event = EventName::new("orders.order-placed", 1);
@@ -269,7 +269,7 @@ async fn a_replay_reads_a_message_after_its_format_is_known() {
 }
 
 /// The first message is shorter than the prefix that the reader removes. The database rejects the second one.
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_message_that_cannot_be_read_or_stored_holds_up_no_other() {
     let (broker, store) = (MemoryBroker::default(), MemoryStore::default());
     let mut messages = ["short", "invalid", "good"].map(|key| message("orders.order-placed.v1", key));
@@ -300,7 +300,7 @@ async fn a_message_that_cannot_be_read_or_stored_holds_up_no_other() {
     assert_eq!(store.rows().len(), 3);
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn the_health_shows_that_the_broker_is_away() {
     let (broker, store) = (MemoryBroker::default(), MemoryStore::default());
     broker.set_down(true);

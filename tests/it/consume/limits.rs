@@ -118,7 +118,7 @@ async fn large_messages_are_dead_letters_and_hide_no_good_copy(database: &TestDa
     assert!(error.contains(&format!("a row of {limit},")) && error.contains("max_message_bytes"), "{error}");
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_payload_that_an_older_version_has_left_out_is_not_read_as_null() {
     let (service, mut stored) = (Service::default(), message(""));
     stored.headers.insert("outbox-payload".into(), "left out, because it has 5242880 bytes".into());

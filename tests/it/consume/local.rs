@@ -62,7 +62,7 @@ fn names(store: &MemoryStore) -> Vec<String> {
 
 const BOTH: [&str; 2] = ["notes.note-taken", "orders.order-placed"];
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn an_event_without_a_handler_is_not_copied_and_blocks_no_key() {
     let copies = MemoryStore::default();
     // It is the first start, and the relay of the handlers is a little later.
@@ -80,7 +80,7 @@ async fn an_event_without_a_handler_is_not_copied_and_blocks_no_key() {
     tokio::join!(publishing.stop(), handling.stop());
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn an_event_is_copied_for_a_program_that_is_away() {
     let copies = MemoryStore::default();
     run_program(&copies, "worker", "search.index").await;
@@ -90,7 +90,7 @@ async fn an_event_is_copied_for_a_program_that_is_away() {
     publishing.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn an_event_is_copied_for_a_new_handler_whose_relay_is_still_starting() {
     let copies = MemoryStore::default();
     run_program(&copies, "worker", "search.index").await;
@@ -103,7 +103,7 @@ async fn an_event_is_copied_for_a_new_handler_whose_relay_is_still_starting() {
     tokio::join!(publishing.stop(), handling.stop());
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn all_events_are_copied_until_a_relay_has_run_on_the_tables() {
     let copies = MemoryStore::default();
     let (outbox, publishing) = publishing(LocalPublisher::new(copies.clone()));
@@ -112,7 +112,7 @@ async fn all_events_are_copied_until_a_relay_has_run_on_the_tables() {
     publishing.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn events_without_a_handler_are_copied_on_request() {
     let copies = MemoryStore::default();
     let handling = handling_orders(&copies);
@@ -130,7 +130,7 @@ async fn a_copy_is_given_up_when_its_event_would_be(database: &TestDatabase) {
     given_up_copy(SeaOrmStore::new(database.db.clone()), COPIES.store(database.db.clone())).await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_copy_in_memory_is_given_up_when_its_event_would_be() {
     let outbox = MemoryStore::default();
     outbox.append(CodeRequested { account_id: 1 });

@@ -51,7 +51,7 @@ impl Service {
     }
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn an_unreadable_message_is_read_only_by_the_consumer_that_received_it() {
     let service = Service::default();
     service.replay_a_refund().await;
@@ -64,7 +64,7 @@ async fn an_unreadable_message_is_read_only_by_the_consumer_that_received_it() {
     tokio::join!(orders.stop(), refunds.stop());
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn an_unreadable_message_that_names_no_consumer_is_read_by_any() {
     let (service, stored) = (Service::default(), json!(Received::new("orders", PAYLOAD)));
     let row = Envelope::stored(MessageId::new(), "outbox.unreadable-message".into(), 1, stored.to_string());
@@ -74,7 +74,7 @@ async fn an_unreadable_message_that_names_no_consumer_is_read_by_any() {
     orders.stop().await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_replayed_message_whose_event_has_no_handler_is_skipped() {
     let service = Service::default();
     service.replay_a_refund().await;

@@ -32,7 +32,8 @@ async fn checked(db: DatabaseConnection) -> Sql {
     subject
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn an_ordered_claim_is_one_request_on_postgres() {
     let database = TestDatabase::ready(Backend::Postgres, "claim_function::claim").await;
     let wire = Wire::before(&database.url).await;
@@ -53,7 +54,8 @@ async fn an_ordered_claim_is_one_request_on_postgres() {
 }
 
 /// A store that wasn't checked doesn't call the function.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn the_function_claims_the_same_rows_as_the_statements() {
     let database = TestDatabase::ready(Backend::Postgres, "claim_function::same").await;
     let wire = Wire::before(&database.url).await;
@@ -98,7 +100,8 @@ async fn the_function_claims_the_same_rows_as_the_statements() {
 }
 
 /// Relays of other releases and operators lock the lane of a key before they change its turn.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn the_function_claims_no_key_whose_lane_is_locked() {
     let database = TestDatabase::ready(Backend::Postgres, "claim_function::lane").await;
     let subject = checked(database.db.clone()).await;
@@ -113,7 +116,8 @@ async fn the_function_claims_no_key_whose_lane_is_locked() {
     database.drop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn ordered_events_are_claimed_without_the_function_too() {
     let database = TestDatabase::ready(Backend::Postgres, "claim_function::missing").await;
     let subject = checked(database.db.clone()).await;
@@ -126,7 +130,8 @@ async fn ordered_events_are_claimed_without_the_function_too() {
 }
 
 /// The function keeps its plans too.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn the_function_reads_no_more_rows_for_a_larger_backlog_or_more_events() {
     let database = TestDatabase::ready(Backend::Postgres, "claim_function::rows").await;
     execute(&database.db, "ALTER TABLE outbox SET (autovacuum_enabled = false); ANALYZE outbox").await;
@@ -162,7 +167,8 @@ async fn the_function_reads_no_more_rows_for_a_larger_backlog_or_more_events() {
     database.drop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn the_function_passes_the_turn_to_the_next_row() {
     let database = TestDatabase::ready(Backend::Postgres, "claim_function::turn").await;
     let subject = checked(database.db.clone()).await;
@@ -179,7 +185,8 @@ async fn the_function_passes_the_turn_to_the_next_row() {
 }
 
 /// The rows of the claim are more than its socket holds.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn the_server_ends_the_function_of_a_relay_that_reads_no_more() {
     let database = TestDatabase::ready(Backend::Postgres, "claim_function::vanished").await;
     let wire = Wire::before(&database.url).await;
@@ -203,7 +210,8 @@ async fn the_server_ends_the_function_of_a_relay_that_reads_no_more() {
     database.drop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn the_function_claims_no_row_behind_a_dead_letter_or_of_another_relay() {
     let database = TestDatabase::ready(Backend::Postgres, "claim_function::unusual").await;
     let subject = checked(database.db.clone()).await;
@@ -221,7 +229,8 @@ async fn the_function_claims_no_row_behind_a_dead_letter_or_of_another_relay() {
     database.drop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn locked_lanes_hold_up_no_event_without_a_key() {
     let database = TestDatabase::ready(Backend::Postgres, "claim_function::lanes").await;
     let relay = super::accepting(&database.db);
@@ -240,7 +249,8 @@ async fn locked_lanes_hold_up_no_event_without_a_key() {
 }
 
 /// Otherwise each claim would wait for the lock again.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn no_keys_are_claimed_for_a_while_after_the_lanes_were_locked() {
     let database = TestDatabase::ready(Backend::Postgres, "claim_function::lanes_pause").await;
     append(&database.db, &[keyed(0, "a")]).await;

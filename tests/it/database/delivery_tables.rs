@@ -111,7 +111,8 @@ async fn a_session_that_has_locked_a_delivery_is_reported(database: &TestDatabas
     tx.rollback().await.unwrap();
 }
 
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_sequence_of_the_deliveries_that_is_behind_is_repaired() {
     let database = TestDatabase::ready(Backend::Postgres, "deliveries_behind").await;
     let db = &database.db;
@@ -123,7 +124,8 @@ async fn a_sequence_of_the_deliveries_that_is_behind_is_repaired() {
     database.drop().await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_relay_does_not_start_if_a_policy_hides_the_deliveries() {
     let database = TestDatabase::ready(Backend::Postgres, "deliveries_hidden").await;
     let logins = Logins::create(&database).await;

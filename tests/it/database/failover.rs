@@ -79,7 +79,8 @@ impl Service {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn a_service_follows_its_address_to_a_promoted_standby_of_postgres() {
     let mut old = OwnServer::start("postgres");
     with_tables(&old.url).await.close().await.unwrap();
@@ -99,7 +100,8 @@ async fn a_service_follows_its_address_to_a_promoted_standby_of_postgres() {
     service.assert_follows(relay, demote).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MariaDB or MySQL"]
 async fn a_service_follows_its_address_to_the_new_primary_of_mysql() {
     let servers = [OwnServer::start("mysql"), OwnServer::start("mysql")];
     let mut urls = Vec::new();
@@ -121,7 +123,8 @@ async fn a_service_follows_its_address_to_the_new_primary_of_mysql() {
     service.assert_follows(relay, demote).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn fencing_tokens_grow_through_a_crash_of_postgres() {
     let mut server = OwnServer::start("postgres");
     let setup = connect(&server.url, 1).await;
@@ -153,7 +156,8 @@ async fn fencing_tokens_grow_through_a_crash_of_postgres() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL and PgBouncer"]
 async fn a_server_that_stops_behind_a_pooler_is_unavailable() {
     let mut server = OwnServer::start("postgres");
     with_tables(&server.url).await.close().await.unwrap();

@@ -131,11 +131,12 @@ async fn tables_without_transactions_or_a_log_are_reported(database: &TestDataba
     assert_eq!(findings(db, "table-unsafe").await, []);
 }
 
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_risk_is_logged_once_after_a_pass_or_the_first_claim() {
     let database = TestDatabase::ready(Backend::Postgres, "risk_logged").await;
     execute(&database.db, "ALTER TABLE outbox_lanes SET UNLOGGED").await;
-    let (log, _guards) = Log::start(tracing::Level::WARN);
+    let (log, _guard) = Log::start(tracing::Level::WARN);
     let warnings = || log.text().matches("table-unsafe").count();
     let relay = accepting(&database.db);
     relay.run(async {}).await.unwrap();
@@ -150,7 +151,8 @@ async fn a_risk_is_logged_once_after_a_pass_or_the_first_claim() {
     database.drop().await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_start_repairs_the_sequence_of_the_history_too() {
     let database = TestDatabase::ready(Backend::Postgres, "history_sequence").await;
     append(&database.db, &[placed(1)]).await;
@@ -198,7 +200,8 @@ async fn with_sequence_behind(name: &str) -> TestDatabase {
     database
 }
 
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_sequence_that_is_behind_is_repaired_with_the_order_of_its_rows() {
     let database = with_sequence_behind("sequence_repaired").await;
     let db = &database.db;
@@ -218,7 +221,8 @@ async fn a_sequence_that_is_behind_is_repaired_with_the_order_of_its_rows() {
     database.drop().await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_running_relay_stops_ordered_claims_before_it_repairs_the_sequence() {
     let database = TestDatabase::ready(Backend::Postgres, "sequence_while_running").await;
     let subject = Sql::new(&database);
@@ -237,7 +241,8 @@ async fn a_running_relay_stops_ordered_claims_before_it_repairs_the_sequence() {
     database.drop().await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_relay_that_cannot_repair_the_sequence_claims_no_ordered_event() {
     let database = with_sequence_behind("sequence_refused").await;
     let logins = Logins::create(&database).await;
@@ -257,7 +262,8 @@ async fn a_relay_that_cannot_repair_the_sequence_claims_no_ordered_event() {
     database.drop().await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_failure_is_stored_in_any_encoding_of_postgres() {
     let database = TestDatabase::empty(Backend::Postgres, "encodings").await;
     for (encoding, character, start) in [("SQL_ASCII", "é", "éé"), ("LATIN1", "€", r"\u{20ac}\u{20ac}")]
@@ -288,7 +294,8 @@ async fn a_failure_is_stored_in_any_encoding_of_postgres() {
 }
 
 /// The tests have none of these servers, so PostgreSQL answers with their versions.
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs PostgreSQL"]
 async fn servers_that_lock_differently_get_a_warning() {
     let database = TestDatabase::ready(Backend::Postgres, "other_servers").await;
     for (version, name) in [
@@ -309,7 +316,8 @@ async fn servers_that_lock_differently_get_a_warning() {
     database.drop().await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs MariaDB or MySQL"]
 async fn a_cluster_with_several_writers_gets_a_warning() {
     let server = OwnServer::start_with("mysql", vec![("OWN_CLUSTER_PORT", free_port().to_string())]);
     let setup = connect(&server.url, 1).await;

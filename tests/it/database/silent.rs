@@ -75,7 +75,8 @@ async fn a_statement_that_waits_for_a_lock_keeps_its_connection(database: &TestD
     assert_eq!(pass.await.unwrap().unwrap().dispatched, 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn wake_ups_are_received_on_a_new_connection_after_theirs_fell_silent() {
     let database = TestDatabase::ready(Backend::Postgres, "silent_listener").await;
     let wire = Wire::before(&database.url).await;

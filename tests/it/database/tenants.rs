@@ -16,7 +16,8 @@ async fn with_path(database: &TestDatabase, path: &str) -> DatabaseConnection {
     Database::connect(options).await.unwrap()
 }
 
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_tenant_gets_its_own_tables_although_a_later_schema_has_an_outbox() {
     let database = TestDatabase::ready(Backend::Postgres, "tenant_schema").await;
     execute(&database.db, "CREATE SCHEMA \"Tenant a\"").await;
@@ -35,7 +36,8 @@ async fn a_tenant_gets_its_own_tables_although_a_later_schema_has_an_outbox() {
     database.drop().await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_schema_with_the_name_of_the_login_hides_no_events() {
     let database = TestDatabase::ready(Backend::Postgres, "login_schema").await;
     let db = &database.db;
@@ -47,7 +49,8 @@ async fn a_schema_with_the_name_of_the_login_hides_no_events() {
     database.drop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn rows_that_a_policy_hides_from_the_relay_are_reported() {
     let database = TestDatabase::ready(Backend::Postgres, "row_security").await;
     let (owner, logins) = (&database.db, Logins::create(&database).await);

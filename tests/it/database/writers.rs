@@ -19,7 +19,7 @@ use std::{
 };
 
 /// Without a busy timeout, a writer that meets the lock of another one fails.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writers_of_a_sqlite_file_wait_in_line() {
     let database = TestDatabase::ready(Backend::Sqlite, "writers::line").await;
     append(&database.db, &(0..300).map(|order| keyed(order, &order.to_string())).collect::<Vec<_>>()).await;
@@ -37,7 +37,7 @@ async fn writers_of_a_sqlite_file_wait_in_line() {
 }
 
 /// The handlers have work for five minutes, and the application waits for SQLite's lock for the usual 5 s.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
 async fn busy_handlers_let_the_application_write_to_a_sqlite_file() {
     let database = TestDatabase::ready(Backend::Sqlite, "writers::application").await;
     append(&database.db, &placed_many(3_000)).await;

@@ -92,7 +92,7 @@ fn cause() -> Envelope {
     Envelope::new(&OrderPlaced { order_id: 1, total_cents: 1 }).unwrap()
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn the_correlation_id_is_passed_on_through_several_messages() {
     let first = cause().with_correlation_id("request 7").with_header("traceparent", TRACE);
     let id = first.message_id;
@@ -120,7 +120,7 @@ async fn the_correlation_id_is_passed_on_through_several_messages() {
     assert_eq!(origin(&cause()), (None, None, None), "the handler has finished");
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn values_set_by_the_application_are_kept() {
     let (first, other) = (cause().with_header("traceparent", TRACE), MessageId::new());
     let all = handled(vec![first], |created| {
@@ -140,7 +140,7 @@ async fn values_set_by_the_application_are_kept() {
     assert_eq!(all[1].causation_id, None);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_handlers_do_not_mix_up_their_messages() {
     let causes: Vec<_> = (0..20).map(|_| cause()).collect();
     let all = handled(causes, |created| {
@@ -160,7 +160,7 @@ async fn concurrent_handlers_do_not_mix_up_their_messages() {
     assert_eq!(all.await.len(), 100, "a failed assertion would have ended a handler early");
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_spawned_task_has_no_cause_unless_it_uses_the_scope() {
     let first = cause();
     let id = first.message_id;
@@ -182,7 +182,7 @@ async fn a_spawned_task_has_no_cause_unless_it_uses_the_scope() {
     assert_eq!(causes, [None, Some(id), Some(id)]);
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn the_cause_is_set_when_an_event_is_raised_and_not_when_it_is_saved() {
     let kept: Arc<Mutex<Option<Order>>> = Arc::default();
     let first = cause();
@@ -231,7 +231,7 @@ impl EventHandler<OrderPlaced> for ByStruct {
     }
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn every_step_of_a_handler_has_its_message_as_cause_and_later_code_has_not() {
     let list = Created::default();
     let store = MemoryStore::default();
@@ -261,7 +261,7 @@ async fn every_step_of_a_handler_has_its_message_as_cause_and_later_code_has_not
     assert_eq!((all.len(), origin(&cause())), (6, (None, None, None)));
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_request_gives_its_metadata_to_all_its_events() {
     let request = EventMetadata::default().with_correlation_id("request 7").with_header("tenant", "acme");
     assert!(!format!("{request:?}").contains("acme"), "a header can be private");
@@ -284,7 +284,7 @@ async fn a_request_gives_its_metadata_to_all_its_events() {
     assert_eq!(origin(&cause()), (None, None, None), "the request has ended");
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_handler_adds_metadata_to_that_of_its_message() {
     let first = cause().with_correlation_id("request 7").with_header("traceparent", TRACE);
     let id = first.message_id;

@@ -192,7 +192,7 @@ async fn open(event: UserRegistered) -> Result<(), HandlerError> {
     Ok(())
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_missing_key_is_retried_and_an_unreadable_value_is_a_dead_letter() {
     let envelope = || with_keys(keys(), || Envelope::new(&registered()).unwrap());
     let opens = || Router::builder().on("tests.open", open);
@@ -209,7 +209,7 @@ async fn a_missing_key_is_retried_and_an_unreadable_value_is_a_dead_letter() {
 #[error("the answer cannot be read")]
 struct Unreadable(#[source] serde_json::Error);
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn serde_errors_of_handlers_are_stored_without_the_value() {
     let direct = |_: OrderPlaced| async {
         serde_json::from_str::<u8>("\"alice@example.com\"")?;

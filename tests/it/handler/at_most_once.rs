@@ -152,7 +152,7 @@ async fn only_an_operator_repeats_a_call_that_may_have_had_its_effect(database: 
     each_end_of_a_call(&Sql::new(database)).await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn the_store_in_memory_records_calls_too() {
     each_end_of_a_call(&Memory::default()).await;
 }
@@ -193,7 +193,7 @@ async fn records_are_shown_and_purged_with_the_history(database: &TestDatabase) 
     );
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn the_provider_is_asked_before_a_call_is_repeated() {
     type Answer = fn(u32) -> Result<Option<String>, HandlerError>;
     let cases: [(Answer, _, _); 4] = [
@@ -226,7 +226,7 @@ async fn the_provider_is_asked_before_a_call_is_repeated() {
 }
 
 /// The operator sees a dead letter of another class, and can't know that a call was made.
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_replay_repeats_no_call_that_was_never_reported_as_uncertain() {
     let (subject, provider) = (Memory::default(), Provider::with(&[Call::Hangs]));
     crash(&subject, &provider).await;
@@ -242,7 +242,7 @@ async fn a_replay_repeats_no_call_that_was_never_reported_as_uncertain() {
     );
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_provider_that_hangs_does_not_turn_a_backlog_into_dead_letters() {
     let (store, provider) = (MemoryStore::default(), Provider::with(&[Call::Hangs; 500]));
     store.append_envelopes(&placed_many(500)).unwrap();
@@ -252,7 +252,7 @@ async fn a_provider_that_hangs_does_not_turn_a_backlog_into_dead_letters() {
     assert!((10..100).contains(&provider.calls()), "{}", provider.calls());
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_layer_that_retries_repeats_no_call() {
     #[derive(Clone)]
     struct Again(u32);
@@ -282,7 +282,7 @@ fn only_a_handler_with_the_argument_can_ask() {
 }
 
 /// Replays of many rows leave out the class `uncertain`.
-#[tokio::test]
+#[outbox_tests::test]
 async fn the_rejection_of_another_handler_hides_no_uncertain_effect() {
     for rejected_in in [1, 2] {
         let (subject, provider) = (Memory::default(), Provider::with(&[Call::HasNoAnswer]));
@@ -299,7 +299,7 @@ async fn the_rejection_of_another_handler_hides_no_uncertain_effect() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn an_event_that_is_too_late_hides_no_uncertain_effect() {
     let (subject, provider) = (Memory::default(), Provider::with(&[Call::Hangs]));
     let events = [1, 2].map(|account_id| outbox_core::Envelope::new(&CodeRequested { account_id }).unwrap());
@@ -321,7 +321,7 @@ async fn an_event_that_is_too_late_hides_no_uncertain_effect() {
     );
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_test_relay_calls_such_a_handler() {
     let store = MemoryStore::default();
     store.append_envelopes(&[placed(1)]).unwrap();

@@ -56,7 +56,7 @@ async fn list(event: GuestEvent, State(calls): State<Calls>, cx: MessageContext)
     Ok(())
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_handler_of_an_enum_gets_each_event_in_its_newest_form() {
     let router = Router::builder().on_set("guests.list", list);
     let (store, calls) = (MemoryStore::default(), Calls::default());

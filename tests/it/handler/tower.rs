@@ -88,7 +88,7 @@ fn fine() -> impl Fn(OrderPlaced) -> Ready<Fine> {
     |_| std::future::ready(Ok(()))
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_timeout_layer_limits_the_handler() {
     let slow = |event: OrderPlaced| async move {
         tokio::time::sleep(Duration::from_secs(u64::from(event.order_id == 1) * 7)).await;
@@ -100,7 +100,7 @@ async fn a_timeout_layer_limits_the_handler() {
     assert_eq!(failure(&store).0, ErrorClass::Timeout);
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn concurrency_limits_apply_to_one_handler_or_to_all() {
     let (first, second) = (Concurrency::default(), Concurrency::default());
     let both = Concurrency::default();
@@ -130,7 +130,7 @@ async fn concurrency_limits_apply_to_one_handler_or_to_all() {
     assert_eq!((report.dispatched, all.max()), (20, 4));
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_rate_limit_applies_to_all_calls_of_a_handler() {
     let began = tokio::time::Instant::now();
     let layer = RateLimitLayer::new(2, Duration::from_secs(1));
@@ -139,7 +139,7 @@ async fn a_rate_limit_applies_to_all_calls_of_a_handler() {
     assert!(began.elapsed() >= Duration::from_secs(4), "{:?}", began.elapsed());
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn shed_calls_are_retried() {
     let layer = tower::ServiceBuilder::new()
         .layer(LoadShedLayer::new())
@@ -154,7 +154,7 @@ async fn shed_calls_are_retried() {
     assert!(store.history().iter().all(|entry| entry.failed.class == ErrorClass::Transient));
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn layers_keep_the_class_of_a_handlers_error() {
     for (class, error) in [
         (ErrorClass::Transient, (|| HandlerError::transient("no")) as fn() -> HandlerError),
@@ -214,7 +214,7 @@ impl Service<Call> for Broken {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_broken_layer_fails_only_its_handler() {
     for (way, class) in [
         ("never ready", ErrorClass::Timeout),
@@ -240,7 +240,7 @@ fn a_layer_for_an_unknown_handler_is_an_error() {
     assert!(!error.contains("\"tests.fine\""), "{error}");
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn publications_have_no_layers() {
     let publication = || Publication::new("tests.publish", MemoryBroker::default()).event::<OrderPlaced>();
     let failing = layer_fn(|_| Broken("fails"));
@@ -251,7 +251,7 @@ async fn publications_have_no_layers() {
     assert!(error.contains("publication \"tests.publish\" can't have a layer"), "{error}");
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn the_last_layer_is_the_outermost() {
     let seen = Arc::new(std::sync::Mutex::new(Vec::new()));
     let noted = |name: &'static str| {
@@ -443,7 +443,7 @@ async fn a_broker_that_never_answers_times_out_and_frees_its_connection(database
     assert_eq!(database.count("effects").await, 1);
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_layer_for_one_handler_does_not_affect_others() {
     let store = MemoryStore::default();
     store.append(OrderShipped { carrier: "x".into() });

@@ -35,7 +35,7 @@ fn with_both() -> RouterBuilder {
     with_remove().on("search.add", accept::<Added>)
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn each_setting_that_can_reorder_the_events_of_one_system_is_reported() {
     for (router, named) in [
         (with_both().independent("search.add"), "search.add (independent)"),
@@ -133,7 +133,7 @@ struct Billed {
     items: HashSet<u32>,
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_payload_that_is_read_back_differently_is_stored_and_reported() {
     let router = Router::builder().on("bills.send", accept::<Billed>).build().unwrap();
     let mut relay = TestRelay::new(MemoryStore::default(), router);

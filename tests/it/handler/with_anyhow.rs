@@ -35,7 +35,7 @@ async fn first_error(router: RouterBuilder) -> (ErrorClass, String) {
     relay.store().rows().remove(0).last_error.unwrap()
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_handler_that_returns_anyhow_keeps_the_class_and_the_message() {
     let text = format!("no mail: {}", std::fmt::Error);
     assert_eq!(stored(|| Ok(send()?)).await, (ErrorClass::Transient, text.clone()));
@@ -48,13 +48,13 @@ async fn a_handler_that_returns_anyhow_keeps_the_class_and_the_message() {
     assert_eq!(stored(|| Ok(refused().map_err(Own::Other)?)).await, (ErrorClass::Terminal, text));
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn the_outermost_class_applies() {
     assert_eq!(stored(|| Ok(refused().transient()?)).await.0, ErrorClass::Transient);
     assert_eq!(stored(|| Ok(refused().context("sent").uncertain()?)).await.0, ErrorClass::Uncertain);
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn the_error_of_a_layer_keeps_its_class() {
     let router = Router::builder().on("notes.send", async |_: NoteTaken| anyhow::Ok(()));
     assert_eq!(first_error(router.layer(MapResultLayer::new(|_| refused()))).await.0, ErrorClass::Terminal);

@@ -13,7 +13,10 @@ use outbox_tests::{
 use sea_orm::ConnectionTrait;
 use url::Url;
 
-for_each_database!(the_commands_of_the_manual_restore_events_and_triggers);
+for_each_database! {
+    #[ignore = "needs the database's programs for backups"]
+    the_commands_of_the_manual_restore_events_and_triggers,
+}
 
 /// The command that makes a copy, and the one that restores it.
 fn commands(backend: Backend) -> [&'static str; 2] {

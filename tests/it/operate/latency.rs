@@ -26,7 +26,7 @@ fn latencies(exporter: &InMemoryMetricExporter) -> BTreeMap<String, (u64, f64)> 
     points.collect()
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn each_kind_of_handler_counts_from_when_the_event_was_due() {
     let exporter = InMemoryMetricExporter::default();
     let provider = SdkMeterProvider::builder().with_periodic_exporter(exporter.clone()).build();

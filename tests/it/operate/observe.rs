@@ -192,7 +192,7 @@ async fn a_monitor_reports_when_rows_become_late_and_when_they_recover(database:
 }
 
 /// Events that a relay has claimed, and can't start yet, are late again when it gives them back.
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_lag_is_over_only_after_some_checks() {
     let (subject, limit) = (Memory::default(), Duration::from_millis(50));
     subject.append(&placed_many(1)).await;
@@ -222,7 +222,7 @@ async fn written_events_are_counted(database: &TestDatabase) {
     assert!(written_events() > before);
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn store_failures_are_observed() {
     let memory = MemoryStore::default();
     let away = |asked: Asked<'_>| matches!(asked, Asked::Claim).then_some(StoreErrorKind::Unavailable);

@@ -50,7 +50,7 @@ async fn an_open_circuit_copies_no_error_and_the_outage_still_shows_its_cause(da
     }
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn the_error_of_a_batch_is_stored_only_if_its_events_have_one_aggregate() {
     for fail in [HandlerError::unavailable, HandlerError::uncertain] {
         for (second_customer, quoted) in [("1", 2), ("2", 0)] {

@@ -156,7 +156,7 @@ async fn record_all(collected: &Collected) -> MemoryStore {
     store
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
 async fn metrics_have_the_documented_names_units_and_labels() {
     let collected = Collected::new();
     record_all(&collected).await;
@@ -180,7 +180,7 @@ async fn metrics_have_the_documented_names_units_and_labels() {
     assert_eq!(found["outbox.ended"].sum(Some(("end", "waits"))), waiting);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gauges_return_to_zero() {
     let collected = Collected::new();
     let metrics = Metrics::new(&collected.provider.meter("outbox"));
@@ -208,7 +208,7 @@ async fn gauges_return_to_zero() {
     assert_eq!(dead(), 0.0);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_handler_has_its_own_gauges() {
     let database = TestDatabase::ready(Backend::Sqlite, "otel::handlers").await;
     handed_over(&database).await;
@@ -263,7 +263,7 @@ fn adds_no_copies(expr: &str) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
 async fn alerts_and_the_dashboard_use_existing_metrics_and_each_alert_has_a_runbook() {
     let collected = Collected::new();
     record_all(&collected).await;
@@ -320,7 +320,7 @@ async fn alerts_and_the_dashboard_use_existing_metrics_and_each_alert_has_a_runb
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_console_serves_the_metrics_of_a_monitor() {
     let database = TestDatabase::ready(Backend::Sqlite, "otel::console").await;
     let store = SeaOrmStore::new(database.db.clone());

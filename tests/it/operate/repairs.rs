@@ -109,7 +109,7 @@ async fn crashes_hide_no_uncertain_effect_and_no_event_from_an_independent_handl
 }
 
 /// As a relay of release `6fa3949` leaves such a row.
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn the_replay_of_a_dead_letter_of_another_class_is_no_consent() {
     let (store, calls) = (MemoryStore::default(), Calls::default());
     store.append_envelopes(&[placed(1)]).unwrap();
@@ -228,7 +228,7 @@ async fn a_catch_up_that_was_interrupted_is_reported_and_ended_by_the_next_one(d
     assert_eq!((deliveries(database, "ledger.book").await.len(), is_reported().await), (3, false));
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_relay_finishes_a_catch_up_whose_command_was_killed() {
     let (store, got) = (MemoryStore::default(), Arc::new(Mutex::new(Vec::new())));
     let calls = got.clone();

@@ -52,7 +52,7 @@ impl Publisher for Checked {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn events_wait_until_their_destination_has_passed_a_recent_check() {
     let publisher =
         Arc::new(Checked { broker: MemoryBroker::default(), state: Mutex::new((Answer::Away, 0)) });
@@ -105,7 +105,7 @@ impl Publisher for Panicking {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn the_panics_of_a_publisher_do_not_stop_the_relay() {
     let store = MemoryStore::default();
     let publisher = Arc::new(Panicking(MemoryBroker::default()));

@@ -30,7 +30,7 @@ fn numbered(number: u32) -> Envelope {
         .with_correlation_id("conversation")
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn publishing_again_sends_the_same_messages_and_calls_no_handler() {
     let (store, broker, calls) =
         (MemoryStore::default(), MemoryBroker::default(), Arc::new(AtomicU32::new(0)));
@@ -63,7 +63,7 @@ async fn publishing_again_sends_the_same_messages_and_calls_no_handler() {
     assert_eq!(calls.load(SeqCst), 3);
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_message_is_a_cloud_event_with_the_stored_payload() {
     let (store, broker) = (MemoryStore::default(), MemoryBroker::default());
     let event = numbered(3);
@@ -101,7 +101,7 @@ async fn a_message_is_a_cloud_event_with_the_stored_payload() {
     assert_eq!(parsed["data"], serde_json::json!({ "number": 3 }));
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn the_guide_shows_a_real_message() {
     let id = "019ad4f0-0000-7000-8000-000000000000".parse::<uuid::Uuid>().unwrap().into();
     let payload = r#"{"order_id":42,"item":"book"}"#;
@@ -137,7 +137,7 @@ impl Publisher for Together {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn rows_that_wait_for_a_broker_take_no_slot() {
     let store = MemoryStore::default();
     store.append_envelopes(&placed_many(50)).unwrap();
@@ -164,7 +164,7 @@ async fn rows_that_wait_for_a_broker_take_no_slot() {
     assert_eq!((report.report.claimed, most.load(SeqCst)), (50, 2), "handlers still need a slot");
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn while_the_broker_is_away_no_attempt_is_used_and_delivery_resumes_by_itself() {
     let (store, broker) = (MemoryStore::default(), MemoryBroker::default());
     store.append_envelopes(&placed_many(500)).unwrap();
@@ -181,7 +181,7 @@ async fn while_the_broker_is_away_no_attempt_is_used_and_delivery_resumes_by_its
     assert_eq!(broker.messages().len(), 500, "each once");
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_row_is_not_published_again_when_a_handler_fails() {
     let (store, broker) = (MemoryStore::default(), MemoryBroker::default());
     store.append_envelopes(&placed_many(2)).unwrap();
@@ -196,7 +196,7 @@ async fn a_row_is_not_published_again_when_a_handler_fails() {
     assert_eq!(broker.messages().len(), 2);
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_relay_that_stops_keeps_what_it_has_published() {
     let (store, broker) = (MemoryStore::default(), MemoryBroker::default());
     store.append_envelopes(&placed_many(3)).unwrap();
@@ -220,7 +220,7 @@ async fn a_relay_that_stops_keeps_what_it_has_published() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_published_row_without_a_free_slot_is_left_to_other_relays() {
     let (store, broker) = (MemoryStore::default(), MemoryBroker::default());
     store.append_envelopes(&placed_many(2)).unwrap();
@@ -273,7 +273,7 @@ impl Publisher for Strict {
     }
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_message_that_the_broker_rejects_is_a_dead_letter_and_delays_no_other() {
     let store = MemoryStore::default();
     store.append(NoteTaken { text: "x".repeat(100) });
@@ -321,7 +321,7 @@ impl Publisher for Queues {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn events_without_a_destination_wait_and_delay_no_others() {
     let (store, queues) = (MemoryStore::default(), Queues::default());
     queues.bind(OrderPlaced::NAME);
@@ -349,7 +349,7 @@ async fn events_without_a_destination_wait_and_delay_no_others() {
     running.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_relay_is_not_working_while_its_destination_refuses_all_events() {
     let (store, queues) = (MemoryStore::default(), Queues::default());
     store.append_envelopes(&notes(1)).unwrap();
@@ -366,7 +366,7 @@ fn notes(count: usize) -> Vec<Envelope> {
     (0..count).map(|_| Envelope::new(&NoteTaken { text: "a".into() }).unwrap()).collect()
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn old_events_without_a_destination_delay_no_retries_of_new_ones() {
     let store = MemoryStore::default();
     store.append_envelopes(&notes(20)).unwrap();
@@ -379,7 +379,7 @@ async fn old_events_without_a_destination_delay_no_retries_of_new_ones() {
     assert!(claims.iter().all(|claims| *claims >= 2), "{claims:?}");
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn events_follow_soon_when_their_destination_exists() {
     let (store, queues) = (MemoryStore::default(), Queues::default());
     store.append_envelopes(&notes(200)).unwrap();
@@ -404,7 +404,7 @@ async fn events_follow_soon_when_their_destination_exists() {
     running.stop().await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_relay_does_not_start_with_a_missing_destination() {
     let router = Router::builder()
         .publish(Publication::new("tests.good", Strict).events("orders.*").to("orders"))
@@ -444,7 +444,7 @@ fn a_publication_without_events_or_with_a_used_id_is_an_error_of_the_router() {
     assert!(text.contains("no event of this program matches \"order.*\""), "{text}");
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_handler_of_a_pattern_sees_the_stored_message() {
     let store = MemoryStore::default();
     let event = numbered(3);
@@ -474,7 +474,7 @@ async fn a_handler_of_a_pattern_sees_the_stored_message() {
     );
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_publication_can_encode_its_messages() {
     let (broker, store) = (MemoryBroker::default(), MemoryStore::default());
     store.append_envelopes(&[numbered(3), numbered(4)]).unwrap();

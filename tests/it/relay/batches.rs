@@ -131,7 +131,7 @@ async fn a_batch_is_rolled_back_if_one_of_its_rows_has_lost_its_lease(database: 
     );
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn batches_of_one_key_follow_each_other() {
     let (store, calls) = (MemoryStore::default(), Calls::default());
     store.append_envelopes(&steps(0..25, 1)).unwrap();
@@ -148,7 +148,7 @@ async fn batches_of_one_key_follow_each_other() {
     assert_eq!(calls.all(), [0..10, 10..20, 20..25].map(Vec::from_iter));
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn an_outage_uses_no_attempt_and_an_uncertain_batch_is_not_repeated() {
     for (error, waiting, dead) in
         [(HandlerError::unavailable as fn(&'static str) -> _, 2, 0), (HandlerError::uncertain, 0, 2)]
@@ -161,7 +161,7 @@ async fn an_outage_uses_no_attempt_and_an_uncertain_batch_is_not_repeated() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn an_interrupted_batch_uses_an_attempt_only_of_the_first_event_of_each_key() {
     let (store, calls) = (MemoryStore::default(), Calls::default());
     store.append_envelopes(&steps(0..6, 2)).unwrap();
@@ -172,7 +172,7 @@ async fn an_interrupted_batch_uses_an_attempt_only_of_the_first_event_of_each_ke
     assert_eq!(store.signals().await.unwrap().handlers[0].backlog(), 4);
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn an_event_for_which_the_handler_is_unavailable_spoils_one_batch() {
     let (store, calls) = (MemoryStore::default(), Calls::default());
     store.append_envelopes(&steps(0..100, 100)).unwrap();
@@ -186,7 +186,7 @@ async fn an_event_for_which_the_handler_is_unavailable_spoils_one_batch() {
 }
 
 /// The events have one key, so only the first is a probe of the circuit.
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn the_events_of_a_failed_batch_join_no_other_one() {
     let (store, calls) = (MemoryStore::default(), Calls::default());
     store.append_envelopes(&steps(0..10, 1)).unwrap();
@@ -200,7 +200,7 @@ async fn the_events_of_a_failed_batch_join_no_other_one() {
     assert_eq!(sizes, [10]);
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_batch_that_runs_for_five_leases_runs_once() {
     let (store, calls, lease) = (MemoryStore::default(), Calls::default(), Duration::from_secs(3));
     store.append_envelopes(&steps(0..20, 10)).unwrap();
@@ -216,7 +216,7 @@ async fn a_batch_that_runs_for_five_leases_runs_once() {
     assert!(store.signals().await.unwrap().handlers.iter().all(|handler| handler.backlog() == 0));
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn an_event_that_makes_batches_hang_fails_alone() {
     let (store, calls) = (MemoryStore::default(), Calls::default());
     store.append_envelopes(&steps(0..20, 20)).unwrap();
@@ -232,7 +232,7 @@ async fn an_event_that_makes_batches_hang_fails_alone() {
     assert_eq!((calls.all()[0].len(), &calls.all()[21]), (20, &vec![5]));
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn events_that_a_batch_raises_inherit_only_inside_the_scope_of_a_message() {
     let (store, tenants) = (MemoryStore::default(), Arc::new(Mutex::new(Vec::new())));
     for tenant in ["a", "b"] {

@@ -18,7 +18,7 @@ use std::{
     time::Duration,
 };
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn an_unavailable_handler_uses_no_attempts_and_only_probes_are_claimed() {
     let store = MemoryStore::default();
     store.append_envelopes(&placed_many(50)).unwrap();
@@ -55,7 +55,7 @@ async fn an_unavailable_handler_uses_no_attempts_and_only_probes_are_claimed() {
 }
 
 /// They open the circuit, and are due again before the others.
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn events_that_always_fail_hold_up_no_others_of_their_handler() {
     let store = MemoryStore::default();
     store.append_envelopes(&placed_many(80)).unwrap();
@@ -71,7 +71,7 @@ async fn events_that_always_fail_hold_up_no_others_of_their_handler() {
     running.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn one_unavailable_event_right_after_a_success_opens_no_circuit() {
     let store = MemoryStore::default();
     store.append_envelopes(&placed_many(20)).unwrap();
@@ -84,7 +84,7 @@ async fn one_unavailable_event_right_after_a_success_opens_no_circuit() {
     assert_eq!((report.dispatched, report.waiting), (19, 1));
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn an_unavailable_or_paused_handler_does_not_delay_the_others_of_its_event() {
     let store = MemoryStore::default();
     store.append_envelopes(&placed_many(5)).unwrap();
@@ -117,7 +117,7 @@ async fn accept(_: OrderPlaced) -> Result<(), HandlerError> {
     Ok(())
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn events_that_waited_for_a_paused_handler_are_delivered_when_it_is_resumed() {
     let store = MemoryStore::default();
     store.append_envelopes(&placed_many(5)).unwrap();
@@ -134,7 +134,7 @@ async fn events_that_waited_for_a_paused_handler_are_delivered_when_it_is_resume
     running.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn an_early_retry_of_many_events_delays_no_pause() {
     let store = MemoryStore::default();
     store.append_envelopes(&[placed(1)]).unwrap();
@@ -151,7 +151,7 @@ async fn an_early_retry_of_many_events_delays_no_pause() {
     assert_eq!(store.rows().iter().map(|row| row.claims).collect::<Vec<_>>(), [1, 0]);
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn an_effect_that_may_have_happened_is_not_repeated() {
     let store = MemoryStore::default();
     let id = store.append_envelopes(&[placed(1)]).unwrap()[0];
@@ -162,7 +162,7 @@ async fn an_effect_that_may_have_happened_is_not_repeated() {
     assert_eq!((row.id, row.last_error.clone()), (id, Some((ErrorClass::Uncertain, "no answer".into()))));
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_long_outage_needs_no_operator() {
     let store = MemoryStore::default();
     let (down, calls) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
@@ -199,7 +199,7 @@ fn codes(count: i32) -> Vec<Envelope> {
     (1..=count).map(|account_id| Envelope::new(&CodeRequested { account_id }).unwrap()).collect()
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn an_event_that_fails_is_given_up_in_time_and_needs_no_operator() {
     let store = MemoryStore::default();
     store.append_envelopes(&codes(1)).unwrap();
@@ -213,7 +213,7 @@ async fn an_event_that_fails_is_given_up_in_time_and_needs_no_operator() {
     assert_eq!(row.last_error.as_ref().unwrap().0, ErrorClass::TooLate);
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn events_that_are_too_late_do_not_prolong_an_outage() {
     let (store, down) = (MemoryStore::default(), Arc::new(AtomicBool::new(true)));
     store.append_envelopes(&codes(500)).unwrap();
@@ -238,7 +238,7 @@ async fn events_that_are_too_late_do_not_prolong_an_outage() {
     assert!(late.iter().all(is_given_up), "{late:?}");
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn events_that_always_fail_do_not_slow_down_others_and_are_retried_more_and_more_rarely() {
     let store = MemoryStore::default();
     let fails = placed_many(5);

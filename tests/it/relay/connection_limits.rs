@@ -159,7 +159,8 @@ async fn the_connection_for_wakeups_is_given_up_and_taken_back(database: &TestDa
     login.drop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn no_request_fails_with_five_or_nine_replicas_on_a_default_postgres() {
     let settings = ("OUTBOX_TEST_POSTGRES_SETTINGS", "max_connections=100".to_owned());
     let server = tokio::task::block_in_place(|| OwnServer::start_with("postgres", vec![settings]));

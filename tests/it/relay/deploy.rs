@@ -110,7 +110,7 @@ async fn a_handler_gets_a_new_version_once_it_reads_it(database: &TestDatabase) 
     assert_eq!((log.count("mail.send"), database.count("outbox_deliveries").await), (20, 0));
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_handler_that_is_rolled_back_gets_its_events_when_it_returns() {
     let (store, log) = (MemoryStore::default(), Log::default());
     let new = || run(&store, "shop", log.router(&["mail.send", "search.index"]));
@@ -138,7 +138,7 @@ async fn a_handler_that_is_rolled_back_gets_its_events_when_it_returns() {
     second.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_setting_shortens_the_wait_for_another_program() {
     let (store, log) = (MemoryStore::default(), Log::default());
     run(&store, "worker", log.router(&["mail.send", "search.index"])).await.stop().await;
@@ -158,7 +158,7 @@ async fn a_setting_shortens_the_wait_for_another_program() {
     web.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_handler_ends_on_the_newest_event_although_the_first_mark_hangs() {
     let (store, log, has_hung) = (MemoryStore::default(), Log::default(), AtomicBool::new(false));
     log.set("mail.send", Behaviour::Take(Duration::from_secs(1)));
@@ -171,7 +171,7 @@ async fn a_handler_ends_on_the_newest_event_although_the_first_mark_hangs() {
     assert_eq!(log.calls("mail.send"), [0, 1, 2, 0, 1, 2]);
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_process_that_dies_soon_after_each_start_blames_no_event() {
     let (store, log) = (MemoryStore::default(), Log::default());
     log.set("mail.send", Behaviour::Take(Duration::from_secs(3)));
@@ -189,7 +189,7 @@ async fn a_process_that_dies_soon_after_each_start_blames_no_event() {
     relay.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn events_wait_for_the_handlers_of_another_program() {
     let store = MemoryStore::default();
     let calls = Calls::default();

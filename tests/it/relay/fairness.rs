@@ -74,7 +74,7 @@ fn router(trouble: Trouble, is_ordered: bool, healthy: &Arc<AtomicUsize>) -> Rou
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn events_of_a_failing_customer_hold_up_no_later_ones_without_circuit_by() {
     use Trouble::{Delayed, Hang, Panic, Terminal, Throttled, Transient, Unavailable, Uncertain};
     for trouble in [Transient, Delayed, Terminal, Uncertain, Unavailable, Throttled, Panic, Hang] {
@@ -91,7 +91,7 @@ async fn events_of_a_failing_customer_hold_up_no_later_ones_without_circuit_by()
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn healthy_events_are_found_amid_a_thousand_that_fail() {
     for trouble in [Trouble::Transient, Trouble::Unavailable] {
         let (store, healthy) = (MemoryStore::default(), Arc::default());
@@ -105,7 +105,7 @@ async fn healthy_events_are_found_amid_a_thousand_that_fail() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn one_healthy_event_is_found_before_later_ones_that_fail() {
     for (trouble, later) in [(Trouble::Transient, 1), (Trouble::Unavailable, 40)] {
         let (store, healthy) = (MemoryStore::default(), Arc::default());
@@ -119,7 +119,7 @@ async fn one_healthy_event_is_found_before_later_ones_that_fail() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_handler_with_a_rate_gets_past_the_events_of_a_failing_customer() {
     let (store, healthy) = (MemoryStore::default(), Arc::default());
     store.append_envelopes(&events(0..400, false)).unwrap();
@@ -132,7 +132,7 @@ async fn a_handler_with_a_rate_gets_past_the_events_of_a_failing_customer() {
     relay.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn after_an_outage_the_events_that_were_turned_away_come_before_newer_ones() {
     let (store, log) = (MemoryStore::default(), Log::default());
     log.set("crm.sync", Behaviour::BeDown);
@@ -172,7 +172,7 @@ fn tenant(message: &MessageContext) -> &'static str {
     if step.number < HEALTHY { "down" } else { "up" }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_destination_that_fails_once_a_second_delays_no_other() {
     let (store, broker) = (MemoryStore::default(), MemoryBroker::default());
     let publication = Publication::new("broker.steps", PartlyDown(broker.clone())).event::<Step>();
@@ -199,7 +199,7 @@ fn by_tenant(is_down: &Arc<AtomicBool>, calls: &Arc<AtomicUsize>) -> RouterBuild
     Router::builder().on("crm.sync", send).circuit_by("crm.sync", |message| Some(tenant(message).to_owned()))
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn rows_of_a_tenant_that_is_down_are_claimed_about_as_often_as_it_is_called() {
     let (store, is_down) = (MemoryStore::default(), Arc::new(AtomicBool::new(true)));
     store.append_envelopes(&events(0..2_000, true)).unwrap();
@@ -215,7 +215,7 @@ async fn rows_of_a_tenant_that_is_down_are_claimed_about_as_often_as_it_is_calle
     relay.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn old_rows_of_a_tenant_that_is_down_are_given_up_without_a_call() {
     let (store, calls) = (MemoryStore::default(), Arc::<AtomicUsize>::default());
     store.append_envelopes(&events(0..200, true)).unwrap();
@@ -235,7 +235,7 @@ async fn old_rows_of_a_tenant_that_is_down_are_given_up_without_a_call() {
     assert!(store.rows()[200..].iter().all(|row| row.status == Status::Pending));
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn idle_handlers_with_a_rate_share_their_claims() {
     let mut counts = Vec::new();
     for handlers in [2, 200] {

@@ -173,7 +173,7 @@ async fn a_row_that_was_running_in_several_crashes_runs_alone(database: &TestDat
     assert_eq!(beside.violations.load(SeqCst), 0);
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_row_that_must_run_alone_does_not_wait_for_a_call_of_an_hour() {
     let (store, hour) = (MemoryStore::default(), Duration::from_hours(1));
     store.append_envelopes(&[placed(1)]).unwrap();
@@ -238,7 +238,7 @@ async fn a_database_that_does_not_respond_does_not_delay_the_stop(database: &Tes
     holder.close().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_handler_that_blocks_its_thread_does_not_delay_the_stop() {
     let store = MemoryStore::default();
     store.append_envelopes(&[placed(1)]).unwrap();
@@ -269,7 +269,7 @@ async fn a_handler_that_blocks_its_thread_does_not_delay_the_stop() {
     drop(release);
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_rejected_mark_does_not_prevent_the_others() {
     let store = MemoryStore::default();
     let refused = store.append_envelopes(&placed_many(5)).unwrap()[1];
@@ -284,7 +284,7 @@ async fn a_rejected_mark_does_not_prevent_the_others() {
     assert_eq!(statuses, [done, Status::Claimed, done, done, done]);
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn marks_that_cannot_be_written_now_are_written_later() {
     for kind in [StoreErrorKind::Unavailable, StoreErrorKind::Denied] {
         let store = MemoryStore::default();
@@ -308,7 +308,7 @@ async fn marks_that_cannot_be_written_now_are_written_later() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn marks_without_a_response_are_not_counted_as_lost_leases() {
     let store = MemoryStore::default();
     store.append_envelopes(&placed_many(3)).unwrap();

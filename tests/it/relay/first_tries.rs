@@ -185,7 +185,7 @@ fn run_observed(ledger: &Ledger, router: RouterBuilder) -> (Running, Arc<[Atomic
     (Running::start(relay), counts)
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_healthy_batch_handler_needs_neither_deliveries_nor_marks() {
     for keys in [1, 7, 300] {
         let ledger = Ledger::new(|_, _| Fate::Succeeds);
@@ -200,7 +200,7 @@ async fn a_healthy_batch_handler_needs_neither_deliveries_nor_marks() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_first_try_that_fails_holds_up_no_other_handler_for_long() {
     for fate in [Fate::Fails, Fate::Panics, Fate::Hangs] {
         let (ledger, log, began) = (Ledger::new(move |_, _| fate), Log::default(), Instant::now());
@@ -216,7 +216,7 @@ async fn a_first_try_that_fails_holds_up_no_other_handler_for_long() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_key_goes_on_with_deliveries_after_its_first_failed_batch() {
     let ledger = Ledger::new(
         |numbers, is_try| if is_try && numbers.contains(&15) { Fate::Fails } else { Fate::Succeeds },
@@ -229,7 +229,7 @@ async fn a_key_goes_on_with_deliveries_after_its_first_failed_batch() {
 }
 
 /// The relay that makes the delivery is another one, so the second relay knows of no trouble.
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_first_try_overtakes_no_delivery_of_its_key() {
     let ledger = Ledger::new(|numbers, _| if numbers.contains(&0) { Fate::Fails } else { Fate::Succeeds });
     ledger.append(0..1, 2);
@@ -245,7 +245,7 @@ async fn a_first_try_overtakes_no_delivery_of_its_key() {
 }
 
 /// An event that is retried gets no first try. Its delivery isn't stored yet when the next one has ended.
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_first_try_overtakes_no_hand_over_of_its_run() {
     for call in [Duration::ZERO, Duration::from_millis(2)] {
         let (ledger, log) = (Ledger::new(|_, _| Fate::Succeeds), Log::default());
@@ -264,7 +264,7 @@ async fn a_first_try_overtakes_no_hand_over_of_its_run() {
 }
 
 /// The second event is retried, and waits with the third for the first try of the first.
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_row_without_a_first_try_ends_the_tries_of_its_run() {
     let ledger = Ledger::new(|_, _| Fate::Succeeds);
     ledger.append(0..3, 1);
@@ -281,7 +281,7 @@ async fn a_row_without_a_first_try_ends_the_tries_of_its_run() {
     assert_eq!(ledger.tries(), [[0]]);
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_commit_without_an_answer_counts_once_before_and_after_the_hand_over() {
     let (soon, late) = (Duration::ZERO, Duration::from_secs(5));
     for fate in [Fate::LosesAnswer, Fate::CommitsAfter(soon), Fate::CommitsAfter(late)] {
@@ -298,7 +298,7 @@ async fn a_commit_without_an_answer_counts_once_before_and_after_the_hand_over()
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn an_uncertain_first_try_is_not_repeated_and_blocks_only_its_handler() {
     let (ledger, log) = (Ledger::whose_try(Fate::IsUncertain), Log::default());
     ledger.append(0..6, 2);
@@ -316,7 +316,7 @@ async fn an_uncertain_first_try_is_not_repeated_and_blocks_only_its_handler() {
     relay.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn the_dead_letter_of_an_uncertain_first_try_is_reported_with_its_class_and_handler() {
     let (ledger, (sender, mut letters)) = (Ledger::whose_try(Fate::IsUncertain), unbounded_channel());
     ledger.append(0..1, 1);
@@ -330,7 +330,7 @@ async fn the_dead_letter_of_an_uncertain_first_try_is_reported_with_its_class_an
     assert!(class == ErrorClass::Uncertain && error.contains("no answer of the bank"), "{error}");
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_batch_commits_once_while_another_handler_retries_and_is_replayed() {
     let (ledger, log) = (Ledger::new(|_, _| Fate::Succeeds), Log::default());
     log.set(INDEX, Behaviour::Fail);
@@ -353,7 +353,7 @@ async fn a_batch_commits_once_while_another_handler_retries_and_is_replayed() {
     assert_eq!(booked, [0, 2, 4, 1, 3, 5]);
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_slow_handler_gets_deliveries_until_it_is_fast_again() {
     let slow = Fate::Takes(Duration::from_secs(2));
     let ledger = Ledger::new(move |numbers, _| if numbers[0] < 3 { slow } else { Fate::Succeeds });
@@ -367,7 +367,7 @@ async fn a_slow_handler_gets_deliveries_until_it_is_fast_again() {
 }
 
 /// The calls outlast the lease. Meanwhile, the rows of later batches wait, and the first try of a second handler ends.
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_slow_first_try_is_not_cancelled_and_no_call_is_repeated() {
     let ledger = Ledger::whose_try(Fate::Takes(Duration::from_secs(29)));
     let log = Log::default();
@@ -383,7 +383,7 @@ async fn a_slow_first_try_is_not_cancelled_and_no_call_is_repeated() {
     assert!(ledger.store.rows().iter().all(|row| row.claims == 1));
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_first_try_that_is_still_running_stops_further_ones() {
     let ledger = Ledger::whose_try(Fate::Hangs);
     ledger.append(0..1, 2);
@@ -395,7 +395,7 @@ async fn a_first_try_that_is_still_running_stops_further_ones() {
     assert_eq!(ledger.tries(), [[0]]);
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_handler_with_a_long_timeout_gets_no_first_try() {
     let [short, long] = [30, 31].map(Duration::from_secs);
     for (router, handler_timeout) in
@@ -411,7 +411,7 @@ async fn a_handler_with_a_long_timeout_gets_no_first_try() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn observers_see_a_failed_first_try() {
     for (fate, class) in [(Fate::Fails, ErrorClass::Transient), (Fate::Hangs, ErrorClass::Timeout)] {
         let ledger = Ledger::whose_try(fate);
@@ -430,7 +430,7 @@ async fn observers_see_a_failed_first_try() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_stop_that_interrupts_a_first_try_keeps_the_results_of_the_others() {
     let ledger = Ledger::new(|numbers, _| if numbers[0] == 0 { Fate::Hangs } else { Fate::IsUncertain });
     ledger.append(0..20, 2);
@@ -441,7 +441,7 @@ async fn a_stop_that_interrupts_a_first_try_keeps_the_results_of_the_others() {
     assert_eq!(errors.map(|(class, _)| class).collect::<Vec<_>>(), [ErrorClass::Uncertain]);
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_paused_handler_gets_no_first_try() {
     let ledger = Ledger::new(|_, _| Fate::Succeeds);
     ledger.run(Router::builder()).await.stop().await;
@@ -454,7 +454,7 @@ async fn a_paused_handler_gets_no_first_try() {
 }
 
 /// Only the store may delete an event, because it knows whether that has to be archived first.
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_first_try_leaves_the_deletion_of_its_events_to_the_marks() {
     let ledger = Ledger::new(|_, _| Fate::Succeeds);
     ledger.append(0..30, 3);
@@ -468,7 +468,7 @@ async fn a_first_try_leaves_the_deletion_of_its_events_to_the_marks() {
 }
 
 /// The first event is one for another handler, so the relay writes its mark.
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_commit_marks_no_row_before_the_earlier_ones_of_its_key() {
     let ledger = Ledger::new(|_, _| Fate::Succeeds);
     let mut other = placed(1);

@@ -47,7 +47,7 @@ async fn idle_relay(store: &MemoryStore) -> (Running, Arc<Mutex<BTreeMap<&'stati
     (running, calls)
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn an_idle_hour_follows_poll_max_and_writes_the_registry_once_a_minute() {
     let (running, calls) = idle_relay(&MemoryStore::default()).await;
     sleep(Duration::from_hours(1)).await;
@@ -59,7 +59,7 @@ async fn an_idle_hour_follows_poll_max_and_writes_the_registry_once_a_minute() {
     running.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn commits_to_other_outboxes_cause_few_claims() {
     let (running, calls) = idle_relay(&MemoryStore::default()).await;
     for _ in 0..1_000 {
@@ -71,7 +71,7 @@ async fn commits_to_other_outboxes_cause_few_claims() {
     running.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_pause_of_an_idle_relay_takes_effect_before_the_next_event() {
     for pause in [Pause::All, Pause::Event(OrderPlaced::NAME.name.to_string())] {
         let store = MemoryStore::default();

@@ -98,7 +98,7 @@ async fn a_new_handler_catches_up_while_events_keep_coming(database: &TestDataba
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_hanging_or_paused_independent_handler_takes_no_slots_from_others() {
     let (store, log) = (MemoryStore::default(), Log::default());
     log.set("crm.sync", Behaviour::Take(Duration::MAX));
@@ -111,7 +111,7 @@ async fn a_hanging_or_paused_independent_handler_takes_no_slots_from_others() {
     relay.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_dead_delivery_is_reported_with_its_handler_and_blocks_only_that() {
     let (store, log, letters) = (MemoryStore::default(), Log::default(), Arc::new(Mutex::new(Vec::new())));
     log.set("mail.send", Behaviour::Reject(1));
@@ -135,7 +135,7 @@ async fn a_dead_delivery_is_reported_with_its_handler_and_blocks_only_that() {
     assert_eq!((log.calls("mail.send"), log.count("search.index")), (vec![0, 1, 2, 3], 4));
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn an_uncertain_result_stays_a_dead_letter_when_its_event_is_too_late() {
     let store = MemoryStore::default();
     store.append(CodeRequested { account_id: 1 });

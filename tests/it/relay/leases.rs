@@ -85,7 +85,7 @@ fn two_relays(store: &MemoryStore, router: impl Fn() -> Router) -> [Running; 2] 
     })
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_handler_that_runs_for_five_leases_runs_once() {
     let store = MemoryStore::default();
     store.append_envelopes(&[placed(1)]).unwrap();
@@ -101,7 +101,7 @@ async fn a_handler_that_runs_for_five_leases_runs_once() {
     assert_eq!((row.attempts, row.claims, gate.calls.load(SeqCst)), (1, 1, 1));
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn many_rows_of_a_crashed_relay_wait_only_for_free_slots() {
     let store = MemoryStore::default();
     store.append_envelopes(&placed_many(100)).unwrap();
@@ -124,7 +124,7 @@ async fn many_rows_of_a_crashed_relay_wait_only_for_free_slots() {
     other.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_batch_that_takes_longer_than_its_lease_is_handled_once_by_two_relays() {
     let store = MemoryStore::default();
     store.append_envelopes(&placed_many(10)).unwrap();
@@ -150,7 +150,7 @@ async fn a_batch_that_takes_longer_than_its_lease_is_handled_once_by_two_relays(
     assert!(store.rows().iter().all(|row| row.attempts == 1));
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_stopping_relay_renews_the_leases_of_running_rows() {
     let store = MemoryStore::default();
     store.append_envelopes(&[placed(1)]).unwrap();
@@ -382,7 +382,7 @@ async fn live_relays_announce_their_handlers(database: &TestDatabase) {
     assert_eq!(relays().await, []);
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_handler_is_cancelled_if_its_lease_cannot_be_renewed() {
     let store = MemoryStore::default();
     store.append_envelopes(&[placed(1)]).unwrap();
@@ -425,7 +425,7 @@ async fn a_lost_row_is_not_recovered_while_its_event_is_paused(database: &TestDa
 }
 
 /// For the relay, a lease begins before the claim is sent, so that it ends no later than in the database.
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_lease_counts_from_before_the_claim_was_sent() {
     let store = MemoryStore::default();
     store.append_envelopes(&placed_many(2)).unwrap();

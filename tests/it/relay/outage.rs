@@ -106,7 +106,7 @@ async fn a_relay_on_a_standby_is_unhealthy_until_the_standby_is_promoted(databas
     server.close().await.unwrap();
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn during_an_outage_a_relay_is_unhealthy_and_tries_at_most_once_a_second() {
     let store = MemoryStore::default();
     let (away, asked) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Vec::new())));
@@ -142,7 +142,7 @@ async fn during_an_outage_a_relay_is_unhealthy_and_tries_at_most_once_a_second()
 }
 
 /// What the relay sends reaches the server, but neither an answer nor an error comes back.
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_relay_goes_on_after_its_database_stopped_answering() {
     for lost in ["claimed", "claimed-ordered", "recovered", "marked"] {
         let (store, is_silent) = (MemoryStore::default(), Arc::new(AtomicBool::new(false)));
@@ -176,7 +176,7 @@ async fn a_relay_goes_on_after_its_database_stopped_answering() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_failed_renewal_counts_only_while_its_handler_runs() {
     let store = MemoryStore::default();
     store.append_envelopes(&[placed(1)]).unwrap();
@@ -195,7 +195,7 @@ async fn a_failed_renewal_counts_only_while_its_handler_runs() {
     running.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_purge_that_fails_is_not_hidden_by_others() {
     let purges = AtomicUsize::new(0);
     let judge = move |asked: Asked<'_>| {
@@ -211,7 +211,7 @@ async fn a_purge_that_fails_is_not_hidden_by_others() {
     running.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_purge_that_met_an_outage_is_repeated_within_ten_seconds() {
     let is_first = AtomicBool::new(true);
     let judge = move |asked: Asked<'_>| {
@@ -226,7 +226,7 @@ async fn a_purge_that_met_an_outage_is_repeated_within_ten_seconds() {
     running.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_purge_that_runs_out_of_time_is_not_repeated_early() {
     let purges = Arc::new(AtomicUsize::new(0));
     let loses = {
@@ -245,7 +245,7 @@ async fn a_purge_that_runs_out_of_time_is_not_repeated_early() {
     running.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_failed_request_counts_only_while_its_handler_can_be_called() {
     let second = Duration::from_secs(1);
     for (fails, is_independent) in [("take-permits", false), ("take-permits", true), ("claim", true)] {
@@ -276,7 +276,7 @@ async fn a_failed_request_counts_only_while_its_handler_can_be_called() {
     }
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_relay_whose_task_was_aborted_is_not_healthy() {
     let relay = Relay::new(MemoryStore::default(), accepting());
     let health = relay.health();

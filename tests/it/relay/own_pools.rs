@@ -165,7 +165,7 @@ async fn a_transaction_on_the_only_connection_never_meets_the_relay(database: &T
     relay.shutdown().await.unwrap();
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_database_in_memory_works_whether_or_not_connections_share_it() {
     for url in ["sqlite::memory:", "sqlite::memory:?cache=private"] {
         let db = Database::connect(url).await.unwrap();

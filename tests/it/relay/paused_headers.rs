@@ -24,7 +24,7 @@ fn tenant(number: u32) -> Pause {
     Pause::Header(HeaderFilter::new("tenant", &number.to_string()))
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn no_kind_of_handler_is_called_for_a_paused_header_until_it_is_resumed() {
     let (store, log, broker) = (MemoryStore::default(), Log::default(), MemoryBroker::default());
     let batched = Arc::new(Mutex::new(Vec::new()));
@@ -60,7 +60,7 @@ async fn no_kind_of_handler_is_called_for_a_paused_header_until_it_is_resumed() 
     relay.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn rows_of_a_paused_header_are_rarely_claimed_and_are_due_when_it_is_resumed() {
     let (store, log) = (MemoryStore::default(), Log::default());
     for paused in [0, 1] {

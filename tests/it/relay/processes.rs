@@ -140,7 +140,7 @@ async fn workers_with_different_handlers_share_an_outbox(database: &TestDatabase
     assert!(error.contains("mail.send") && error.contains("processes.rs"), "{error}");
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_consumer_stores_the_events_of_a_worker_that_has_not_started_yet() {
     let database = TestDatabase::empty(Backend::Sqlite, "relay::processes::later_worker").await;
     create_calls(&database.db).await;
@@ -166,7 +166,7 @@ async fn a_consumer_stores_the_events_of_a_worker_that_has_not_started_yet() {
     database.drop().await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn discover_only_replaces_the_default_of_running_all_handlers() {
     const ACCEPT: &str = "router-tests.accept-ping";
     let db = connect("sqlite::memory:", 1).await;
@@ -183,7 +183,7 @@ async fn discover_only_replaces_the_default_of_running_all_handlers() {
     );
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_wildcard_gives_a_consumer_no_publication() {
     let db = connect("sqlite::memory:", 1).await;
     let broker = MemoryBroker::default();
@@ -239,7 +239,7 @@ impl Source for Rejecting {
     }
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_rejected_subscription_fails_the_start_and_stops_nothing_later() {
     let database = TestDatabase::empty(Backend::Sqlite, "relay::processes::rejected").await;
     create_calls(&database.db).await;
@@ -268,7 +268,7 @@ async fn a_rejected_subscription_fails_the_start_and_stops_nothing_later() {
     database.drop().await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn the_tables_of_consumers_follow_those_of_the_outbox() {
     let db = connect("sqlite::memory:", 1).await;
     let options = |prefix| {
@@ -312,6 +312,22 @@ async fn a_test_relay_has_the_handlers_states_and_settings_of_production(databas
     consumer.receive(OrderPlaced { order_id: 2, total_cents: 1 }).await;
     consumer.drain().await.assert_all_dispatched();
     assert_eq!((database.count("calls").await, database.count("calls WHERE order_id = 2").await), (1, 1));
+}
+
+/// A simulated crash does that if it cancels a task that is acquiring the connection.
+#[outbox_tests::test]
+async fn a_test_relay_keeps_a_database_in_memory_whose_only_connection_is_closed() {
+    for is_consumer in [false, true] {
+        let db = connect("sqlite::memory:", 1).await;
+        create_calls(&db).await;
+        let options = with_handlers(["own.record", "received.record"])
+            .consume(MemoryBroker::default().subscribe("eu", "eu"), ["received.*"]);
+        let relay =
+            if is_consumer { options.test_consumer(&db).await } else { options.test_relay(&db).await };
+        db.get_sqlite_connection_pool().acquire().await.unwrap().close().await.unwrap();
+        relay.unwrap().drain().await.assert_all_dispatched();
+        db.execute_unprepared("SELECT * FROM calls").await.unwrap();
+    }
 }
 
 async fn consumers_and_wakeups_stay_within_the_budget(database: &TestDatabase) {

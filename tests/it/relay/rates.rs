@@ -82,7 +82,7 @@ fn most_in_a_second(calls: &[(Instant, u32, i64)]) -> usize {
     calls.iter().map(from).max().unwrap()
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn three_relays_keep_a_rate_and_claim_few_rows_in_vain() {
     for (rate, keys) in [(10, 1), (10, 1_000), (200, 1_000)] {
         let (store, calls, mut relays) = (MemoryStore::default(), Calls::default(), Vec::new());
@@ -107,7 +107,7 @@ async fn three_relays_keep_a_rate_and_claim_few_rows_in_vain() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn rows_that_waited_for_a_slow_call_do_not_start_at_once() {
     let (store, calls) = (MemoryStore::default(), Calls::default());
     let router = timed(&calls, |number| if number == 0 { SECOND * 10 } else { Duration::ZERO });
@@ -118,7 +118,7 @@ async fn rows_that_waited_for_a_slow_call_do_not_start_at_once() {
     assert!(most_in_a_second(&calls.lock().unwrap()) <= 11);
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_handler_with_a_rate_continues_after_an_outage() {
     let (store, log) = (MemoryStore::default(), Log::default());
     log.set("crm.sync", Behaviour::BeDown);
@@ -131,7 +131,7 @@ async fn a_handler_with_a_rate_continues_after_an_outage() {
     log.assert_in_order("crm.sync", 0..5, 2);
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn rows_of_a_crashed_relay_come_before_the_backlog() {
     let (store, calls) = (MemoryStore::default(), Arc::new(Mutex::new(Vec::new())));
     let router = |hangs: bool| {
@@ -150,7 +150,7 @@ async fn rows_of_a_crashed_relay_come_before_the_backlog() {
     assert_eq!(*calls.lock().unwrap(), [1, 2, 1, 3]);
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_test_relay_ignores_rates() {
     let (store, log) = (MemoryStore::default(), Log::default());
     store.append_envelopes(&steps(0..5, 2)).unwrap();

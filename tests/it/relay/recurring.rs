@@ -128,7 +128,7 @@ fn without_overlap_needs_its_schedule() {
     assert!(errors.to_string().contains("\"reports.other\" at tests/it/relay/recurring.rs"), "{errors}");
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_published_occurrence_has_its_own_time_by_the_current_rules_of_its_zone() {
     for (expression, zone, first) in [
         ("0 9 * * *", "America/Vancouver", "01 16:00"),
@@ -153,7 +153,7 @@ async fn a_published_occurrence_has_its_own_time_by_the_current_rules_of_its_zon
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn without_overlap_slow_runs_follow_each_other_in_three_relays() {
     let store = MemoryStore::default();
     let runs = Arc::new(Mutex::new(Vec::new()));
@@ -179,7 +179,7 @@ async fn without_overlap_slow_runs_follow_each_other_in_three_relays() {
     assert!(gaps.len() >= 8 && gaps.iter().all(|gap| (25..=36).contains(gap)), "{gaps:?}");
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn restarts_skip_and_repeat_nothing_with_a_retention_of_zero() {
     let store = MemoryStore::default();
     let received = Received::default();
@@ -204,7 +204,7 @@ async fn restarts_skip_and_repeat_nothing_with_a_retention_of_zero() {
     );
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_test_advances_the_clock_and_downtime_causes_no_flood() {
     let received = Received::default();
     let mut relay = TestRelay::new(MemoryStore::default(), received.router(&daily(), "UTC").build().unwrap());
@@ -215,7 +215,7 @@ async fn a_test_advances_the_clock_and_downtime_causes_no_flood() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_clock_that_is_set_back_repeats_no_occurrence() {
     let received = Received::default();
     let retention = Retention { dispatched: Some(Duration::ZERO), ..Retention::default() };
@@ -227,7 +227,7 @@ async fn a_clock_that_is_set_back_repeats_no_occurrence() {
     assert_eq!(received.take().len(), 1);
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_deploy_and_its_rollback_replace_the_next_occurrence_once_the_other_relay_has_stopped() {
     let store = MemoryStore::default();
     let expression = daily();
@@ -249,7 +249,7 @@ async fn a_deploy_and_its_rollback_replace_the_next_occurrence_once_the_other_re
     old.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn neither_a_failing_handler_nor_a_broken_schedule_stops_occurrences() {
     let store = MemoryStore::default();
     let router = Router::builder()
@@ -270,7 +270,7 @@ async fn neither_a_failing_handler_nor_a_broken_schedule_stops_occurrences() {
     );
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_new_time_that_passes_during_the_deploy_is_not_lost() {
     let store = MemoryStore::default();
     let received = Received::default();
@@ -285,7 +285,7 @@ async fn a_new_time_that_passes_during_the_deploy_is_not_lost() {
     assert_eq!((received.take().len(), store.rows().len()), (1, 2));
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_drain_ends_although_the_handler_keeps_failing() {
     let fail = async |_: NoteTaken| Err::<(), _>(HandlerError::transient("it is down"));
     let router = Router::builder().recurring(NAME, &daily(), "UTC", note).on("reports.send", fail);

@@ -8,7 +8,7 @@ use outbox_tests::wait::until;
 use std::time::Duration;
 use tokio::time::sleep;
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_renamed_handler_continues_and_can_be_rolled_back() {
     let (store, log) = (MemoryStore::default(), Log::default());
     let old = || log.router(&["billing.book", "mail.send"]).independent("billing.book");
@@ -37,7 +37,7 @@ async fn a_renamed_handler_continues_and_can_be_rolled_back() {
     log.assert_in_order("billing.book", 4..8, 2);
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_pause_from_before_a_rename_outlasts_its_rollback() {
     let (store, log) = (MemoryStore::default(), Log::default());
     let old = || relay(&store, "shop", log.router(&["billing.book"]));
@@ -53,7 +53,7 @@ async fn a_pause_from_before_a_rename_outlasts_its_rollback() {
     assert_eq!(log.count("billing.book"), 1);
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_rename_that_contradicts_the_registry_does_not_start() {
     let (store, log) = (MemoryStore::default(), Log::default());
     let pass = async |router: RouterBuilder| relay(&store, "shop", router).pass().await.map(drop);
@@ -98,7 +98,7 @@ fn unknown_and_used_ids_are_errors_of_the_router() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_deleted_handler_collects_deliveries_until_it_is_retired() {
     let (store, log) = (MemoryStore::default(), Log::default());
     let old = run(&store, "shop", log.router(&["fax.send", "mail.send"])).await;
@@ -125,7 +125,7 @@ async fn a_deleted_handler_collects_deliveries_until_it_is_retired() {
     assert!(unknown.ends_with(r#"did you mean "fax.send"?"#), "{unknown}");
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_retired_handler_gets_its_events_as_long_as_a_relay_has_it() {
     let (store, log) = (MemoryStore::default(), Log::default());
     let old = run(&store, "shop", log.router(&["fax.send"])).await;
@@ -140,7 +140,7 @@ async fn a_retired_handler_gets_its_events_as_long_as_a_relay_has_it() {
     assert_eq!((log.count("mail.send"), store.deliveries().len()), (20, 0));
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn an_ignored_event_ends_for_the_routers_own_handlers_after_ten_minutes() {
     use outbox_tests::events::OrderPlaced;
     let (store, log) = (MemoryStore::default(), Log::default());

@@ -308,7 +308,7 @@ async fn a_handler_that_exceeds_the_shutdown_timeout_is_interrupted_and_the_atte
     assert_eq!(relay(database, gate.router()).pass().await.unwrap().dispatched, 1);
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_row_that_waits_too_long_for_a_slot_is_released_in_time() {
     let store = MemoryStore::default();
     store.append_envelopes(&placed_many(3)).unwrap();
@@ -334,7 +334,7 @@ async fn a_row_that_waits_too_long_for_a_slot_is_released_in_time() {
     assert_eq!(store.history(), []);
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn events_that_were_not_started_use_no_attempt_even_if_the_relay_must_stop_at_once() {
     let store = MemoryStore::default();
     store.append_envelopes(&placed_many(3)).unwrap();
@@ -391,7 +391,7 @@ async fn a_relay_with_older_tables_says_what_to_do(database: &TestDatabase) {
     );
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_relay_without_a_database_returns_an_error() {
     // SQLite has no server.
     for url in ["postgres://nobody@127.0.0.1:9/none", "mysql://nobody@127.0.0.1:9/none"] {
@@ -406,7 +406,7 @@ async fn a_relay_without_a_database_returns_an_error() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_relay_that_is_still_starting_can_be_stopped() {
     let silent = Interposed::without_answers(MemoryStore::default(), |asked| matches!(asked, Asked::Control));
     let config = RelayConfig { shutdown_timeout: Duration::from_secs(1), ..fast() };
@@ -414,7 +414,7 @@ async fn a_relay_that_is_still_starting_can_be_stopped() {
     relay.run(tokio::time::sleep(Duration::from_secs(1))).await.unwrap();
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_relay_with_an_invalid_configuration_does_not_start() {
     let store = MemoryStore::default();
     let relay = Relay::new(store, seeing(&Seen::default()))

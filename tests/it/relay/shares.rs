@@ -25,7 +25,7 @@ async fn accept(_: OrderPlaced) -> Result<(), HandlerError> {
     Ok(())
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn slow_events_leave_room_for_others() {
     let store = MemoryStore::default();
     store.append_envelopes(&(0..3_000).map(|_| note()).collect::<Vec<_>>()).unwrap();
@@ -50,7 +50,7 @@ async fn slow_events_leave_room_for_others() {
     drop(running);
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn one_event_gets_three_quarters_of_a_claim() {
     let store = MemoryStore::default();
     store.append_envelopes(&placed_many(100)).unwrap();
@@ -59,7 +59,7 @@ async fn one_event_gets_three_quarters_of_a_claim() {
     assert_eq!(Relay::new(store, router).pass().await.unwrap().claimed, 75);
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_batch_of_two_has_room_for_two_events() {
     let store = MemoryStore::default();
     store.append_envelopes(&[note()]).unwrap();
@@ -73,7 +73,7 @@ async fn a_batch_of_two_has_room_for_two_events() {
     running.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn max_running_limits_concurrent_calls_of_a_handler() {
     let store = MemoryStore::default();
     store.append_envelopes(&placed_many(20)).unwrap();
@@ -112,7 +112,7 @@ fn one_at_a_time(store: &MemoryStore, name: &str, takes: Duration, poll: Duratio
     Running::start(Relay::new(store.clone(), router).with_config(config))
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn events_that_wait_for_max_running_leave_room_for_others() {
     async fn slow<E>(_: E) -> Result<(), HandlerError> {
         sleep(Duration::from_secs(4)).await;
@@ -143,7 +143,7 @@ async fn events_that_wait_for_max_running_leave_room_for_others() {
 }
 
 /// Each event has less than half of a batch, and together they have most of it.
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn events_that_wait_for_max_running_leave_room_in_the_next_claim() {
     async fn endless<E>(_: E) -> Result<(), HandlerError> {
         std::future::pending().await
@@ -164,7 +164,7 @@ async fn events_that_wait_for_max_running_leave_room_in_the_next_claim() {
     drop(running);
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn events_that_wait_for_max_running_are_left_to_other_relays() {
     let store = MemoryStore::default();
     store.append_envelopes(&placed_many(3)).unwrap();
@@ -179,7 +179,7 @@ async fn events_that_wait_for_max_running_are_left_to_other_relays() {
     drop(busy);
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_stopping_relay_starts_no_calls_that_wait_for_max_running() {
     let store = MemoryStore::default();
     store.append_envelopes(&placed_many(5)).unwrap();
@@ -208,7 +208,7 @@ impl Publisher for SlowBroker {
 }
 
 /// A publication takes no slot, so its rows wait only for its other calls.
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_publication_waits_for_max_running_until_half_a_lease_is_over_or_the_relay_stops() {
     let relay = |store: &MemoryStore, lease| {
         store.append_envelopes(&placed_many(3)).unwrap();
@@ -238,7 +238,7 @@ fn max_running_needs_a_known_handler_and_a_positive_limit() {
     assert!(Router::builder().on("tests.call", accept).max_running("tests.call", usize::MAX).build().is_ok());
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn max_payload_bytes_limits_the_payload_of_claimed_rows() {
     // Fast calls make claims grow, and slow ones keep their rows during the next claims.
     for call in [Duration::ZERO, Duration::from_millis(100)] {

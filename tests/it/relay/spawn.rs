@@ -2,14 +2,14 @@ use super::builds::{Log, relay, steps};
 use outbox_core::{HealthStatus, OutboxStore, RelayConfig, RelayError, testing::MemoryStore};
 use outbox_tests::wait::{polls, until};
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_spawned_relay_returns_the_error_of_its_start() {
     let relay = relay(&MemoryStore::default(), "shop", Log::default().router(&["mail.send"]));
     let started = relay.with_config(RelayConfig { batch_size: 0, ..RelayConfig::default() }).spawn().await;
     assert!(matches!(started, Err(RelayError::Config(_))), "{started:?}");
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_spawned_relay_runs_until_it_is_shut_down_also_without_a_handle() {
     let (store, log) = (MemoryStore::default(), Log::default());
     let spawn = async || relay(&store, "shop", log.router(&["mail.send"])).spawn().await.unwrap();
@@ -25,7 +25,7 @@ async fn a_spawned_relay_runs_until_it_is_shut_down_also_without_a_handle() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_start_that_is_cancelled_leaves_no_relay() {
     let relay = relay(&MemoryStore::default(), "shop", Log::default().router(&["mail.send"]));
     assert!(polls(1, relay.spawn()).await.is_none());

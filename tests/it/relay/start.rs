@@ -69,7 +69,7 @@ async fn one_call_starts_everything_and_the_previous_build_still_migrates(ready:
     database.drop().await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_mistake_in_the_router_changes_no_table() {
     let database = TestDatabase::empty(Backend::Sqlite, "relay::start::mistake").await;
     let tables = TableNames::new().prefix("app_");

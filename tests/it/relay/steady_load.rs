@@ -64,7 +64,7 @@ impl Service {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn under_a_steady_load_rows_share_claims_and_wait_at_most_poll_min() {
     for (poll_min, most_claims) in [(50, 300), (10, 450)] {
         let poll_min = poll_min * MILLISECOND;
@@ -79,7 +79,7 @@ async fn under_a_steady_load_rows_share_claims_and_wait_at_most_poll_min() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_light_load_waits_for_no_pause_even_if_each_save_has_many_events() {
     let service = Service::start(RelayConfig::default()).await;
     // Each request saves three times.
@@ -88,7 +88,7 @@ async fn a_light_load_waits_for_no_pause_even_if_each_save_has_many_events() {
     service.relay.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn claims_for_freed_keys_keep_no_unordered_event_of_another_process_waiting() {
     let service = Service::start(RelayConfig { batch_size: 1, ..RelayConfig::default() }).await;
     service.store.append_envelopes(&steps(0..2_000, 1)).unwrap();

@@ -116,7 +116,7 @@ async fn a_tenant_that_is_down_holds_up_no_other_and_uses_no_attempts(database: 
     assert_eq!(endpoints.seen().received.len(), 120);
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn no_kind_of_trouble_holds_up_other_tenants_and_all_is_delivered_after_it() {
     use Trouble::{Delayed, Hang, Panic, Slow, Transient, Unavailable};
     for trouble in [Unavailable, Transient, Delayed, Panic, Hang, Slow] {
@@ -137,7 +137,7 @@ async fn no_kind_of_trouble_holds_up_other_tenants_and_all_is_delivered_after_it
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn the_probes_of_many_hanging_tenants_leave_slots_for_others() {
     let (store, endpoints) = (MemoryStore::default(), Endpoints::with(Trouble::Hang));
     store
@@ -153,7 +153,7 @@ async fn the_probes_of_many_hanging_tenants_leave_slots_for_others() {
     relay.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_tenant_that_is_down_does_not_use_up_a_rate() {
     let (store, endpoints) = (MemoryStore::default(), Endpoints::with(Trouble::Unavailable));
     store.append_envelopes(&[events(0, 300), events(HEALTHY, 20)].concat()).unwrap();
@@ -167,7 +167,7 @@ async fn a_tenant_that_is_down_does_not_use_up_a_rate() {
     assert!(endpoints.seen().troubled_calls < 10);
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn without_circuit_by_probes_find_the_events_that_can_succeed() {
     for delay in [Duration::ZERO, SECOND * 5] {
         let (store, endpoints) = (MemoryStore::default(), Endpoints::with(Trouble::Unavailable));
@@ -181,7 +181,7 @@ async fn without_circuit_by_probes_find_the_events_that_can_succeed() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_relay_whose_only_tenant_is_down_is_blocked_until_another_gets_an_event() {
     let (store, endpoints) = (MemoryStore::default(), Endpoints::with(Trouble::Transient));
     let relay = relay(&store, "shop", endpoints.by_tenant());
@@ -193,7 +193,7 @@ async fn a_relay_whose_only_tenant_is_down_is_blocked_until_another_gets_an_even
     relay.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_panic_while_finding_the_tenant_fails_only_its_event() {
     let (store, endpoints) = (MemoryStore::default(), Endpoints::default());
     store.append_envelopes(&[events(0, 1), events(HEALTHY, 1)].concat()).unwrap();
@@ -223,7 +223,7 @@ impl Publisher for PartlyDown {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_destination_that_is_down_holds_up_no_other() {
     let (store, broker) = (MemoryStore::default(), MemoryBroker::default());
     let publication = Publication::new("broker.steps", PartlyDown(broker.clone())).event::<Step>();

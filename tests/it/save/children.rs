@@ -5,7 +5,8 @@ use outbox_tests::{
 use sea_orm::{ConnectionTrait, TransactionTrait};
 
 /// Otherwise two requests that each add a child and then save the parent would deadlock.
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_save_does_not_wait_for_new_children_of_its_root_on_postgres() {
     let database = TestDatabase::ready(Backend::Postgres, "new_children").await;
     let db = &database.db;

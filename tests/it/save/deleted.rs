@@ -89,7 +89,8 @@ async fn a_producer_that_may_not_read_the_deletions_takes_a_missing_event_for_a_
 }
 
 /// A second save would try to store the order again.
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_save_without_an_answer_is_not_repeated_after_its_events_are_deleted() {
     let database = TestDatabase::ready(Backend::Postgres, "without_an_answer").await;
     let (proxy, mut order) = (Proxy::before(&database.url).await, Order::place("A-1"));

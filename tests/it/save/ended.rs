@@ -26,7 +26,7 @@ async fn assert_later_writes_are_stored(database: TestDatabase, db: DatabaseConn
     database.drop().await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn nothing_is_stored_after_sqlite_has_ended_an_outbox_transaction() {
     let (database, db) = with_rollback_trigger("ended_transaction").await;
     for step in ["trigger", "conflict", "save"] {
@@ -48,7 +48,7 @@ async fn nothing_is_stored_after_sqlite_has_ended_an_outbox_transaction() {
     assert_later_writes_are_stored(database, db).await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn nothing_is_appended_after_sqlite_has_ended_a_plain_transaction() {
     let (database, db) = with_rollback_trigger("ended_plain_transaction").await;
     let tx = db.begin().await.unwrap();
@@ -73,7 +73,8 @@ async fn assert_appends_fail(tx: &DatabaseTransaction) {
     }
 }
 
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs MariaDB or MySQL"]
 async fn nothing_is_stored_after_a_deadlock_has_ended_a_plain_transaction_on_mysql() {
     let database = TestDatabase::ready(Backend::MySql, "ended_by_deadlock").await;
     let db = &database.db;
@@ -93,7 +94,8 @@ async fn nothing_is_stored_after_a_deadlock_has_ended_a_plain_transaction_on_mys
 }
 
 /// A client gets the same error if the session ends just after the commit is on disk.
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_session_that_ends_during_the_commit_has_an_unknown_outcome() {
     let database = TestDatabase::ready(Backend::Postgres, "ended_commit").await;
     let trigger = "CREATE FUNCTION leave() RETURNS trigger LANGUAGE plpgsql AS

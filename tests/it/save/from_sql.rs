@@ -190,7 +190,8 @@ async fn it_waits_for_a_writer_of_the_same_key_in_both_directions(database: &Tes
     assert_eq!(database.count("outbox WHERE ordering_key = 'customer_id=7'").await, 4);
 }
 
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs PostgreSQL"]
 async fn the_function_belongs_to_its_tables_and_checks_headers() {
     let database = TestDatabase::ready(Backend::Postgres, "from_sql::tables").await;
     database.db.execute_unprepared("CREATE SCHEMA other").await.unwrap();

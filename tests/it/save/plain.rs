@@ -351,7 +351,8 @@ async fn concurrent_saves_see_the_row_that_the_other_one_has_written(database: &
     assert_eq!((events.len(), names(database).await), (9, vec![name]));
 }
 
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs PostgreSQL"]
 async fn an_update_needs_the_statements_that_the_manual_names() {
     let database = TestDatabase::ready(Backend::Postgres, "save::plain::statements").await;
     let (model, order) = (ann(&database).await, Order::place("a").save(&database.db).await.unwrap());

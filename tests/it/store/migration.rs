@@ -18,6 +18,7 @@ for_each_empty_database! {
     ten_processes_migrate_an_empty_database_at_once,
     ten_processes_migrate_an_older_database_at_once,
     two_outboxes_live_in_one_database,
+    a_failed_user_migration_is_rolled_back_where_ddl_is_transactional on [sqlite, postgres],
 }
 
 for_each_database! {
@@ -72,7 +73,7 @@ async fn migrations_can_be_reverted_and_run_again(database: &TestDatabase) {
     }
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_migration_waits_longer_for_a_locked_file_than_sqlite_does() {
     let database = TestDatabase::empty(Backend::Sqlite, "migration::locked_file").await;
     let impatient = async || {
@@ -180,18 +181,11 @@ async fn no_index_names_a_column_that_a_claim_changes(database: &TestDatabase) {
     }
 }
 
-#[tokio::test]
-async fn a_failed_user_migration_is_rolled_back_where_ddl_is_transactional() {
-    for (backend, name) in
-        [(Backend::Sqlite, "users_migration_sqlite"), (Backend::Postgres, "users_migration_postgres")]
-    {
-        let database = TestDatabase::empty(backend, name).await;
-        let failed = exclusively(&database.db, async |tx| {
-            Migrator::up(tx, None).await?;
-            Err(DbErr::Custom("mine".to_owned()))
-        });
-        assert_eq!(failed.await, Err(DbErr::Custom("mine".to_owned())));
-        assert!(count(&database.db, "outbox").await.is_err());
-        database.drop().await;
-    }
+async fn a_failed_user_migration_is_rolled_back_where_ddl_is_transactional(database: &TestDatabase) {
+    let failed = exclusively(&database.db, async |tx| {
+        Migrator::up(tx, None).await?;
+        Err(DbErr::Custom("mine".to_owned()))
+    });
+    assert_eq!(failed.await, Err(DbErr::Custom("mine".to_owned())));
+    assert!(count(&database.db, "outbox").await.is_err());
 }

@@ -35,7 +35,7 @@ for_each_database! {
 type Fine = Result<(), HandlerError>;
 
 /// Each event is due a moment after the clock of the test, so it can become due while a pass runs.
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_drain_handles_events_that_become_due_meanwhile() {
     let router =
         Router::builder().on("tests.accept", |_: OrderPlaced| async { Fine::Ok(()) }).build().unwrap();
@@ -49,22 +49,22 @@ async fn a_drain_handles_events_that_become_due_meanwhile() {
 
 /// Runs the same tests on the in-memory store.
 mod memory {
-    #[tokio::test]
+    #[outbox_tests::test]
     async fn a_drain_skips_backoffs() {
         super::passes_the_backoff(&super::Memory::default()).await;
     }
 
-    #[tokio::test]
+    #[outbox_tests::test]
     async fn a_drain_reports_unfinished_rows() {
         super::says_what_is_left(&super::Memory::default()).await;
     }
 
-    #[tokio::test]
+    #[outbox_tests::test]
     async fn a_simulated_crash_leaves_the_state_of_a_real_one() {
         super::leaves_what_a_dead_process_would(&super::Memory::default()).await;
     }
 
-    #[tokio::test]
+    #[outbox_tests::test]
     async fn a_drain_keeps_the_order_despite_retries_and_crashes() {
         super::keeps_the_order(&super::Memory::default()).await;
     }
@@ -249,7 +249,7 @@ fn raised_events_can_be_inspected() {
     raised_without_model(&order).assert_none();
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn stored_events_can_be_inspected() {
     let store = MemoryStore::default();
     Stored::of(&store).await.assert_none();

@@ -19,7 +19,10 @@ use std::{
 use tokio::net::TcpListener;
 use tracing_subscriber::{filter::LevelFilter, prelude::*};
 
-for_each_empty_database!(all_tools_agree_with_the_calls_of_the_mail_handler);
+for_each_empty_database! {
+    #[ignore = "needs Chromium"]
+    all_tools_agree_with_the_calls_of_the_mail_handler,
+}
 
 const HANDLER: &str = "mail.verify-address";
 const FAILURES: usize = 3;

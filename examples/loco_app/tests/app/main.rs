@@ -45,6 +45,7 @@ async fn the_mail_survives_on_sqlite() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn the_mail_survives_on_postgres() {
     the_mail_survives_a_kill_and_a_mail_server_that_is_down(Site::postgres("survives").await).await;
 }
@@ -82,6 +83,7 @@ async fn the_mail_survives_a_kill_and_a_mail_server_that_is_down(site: Site) {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_worker_sends_the_mail_of_a_server_without_a_relay() {
     let site = Site::postgres("worker").await;
     let (server, _smtp) = (site.serve(&[("OUTBOX_RELAY", "false")]).await, site.smtp());

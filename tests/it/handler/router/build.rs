@@ -84,7 +84,7 @@ fn an_expected_handler_that_is_not_linked_is_an_error() {
     assert_eq!(errors(Router::builder().expect(ids)).len(), 3);
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_relay_does_not_start_if_a_handler_was_forgotten() {
     let publishing = || {
         let pings = Publication::new("broker.pings", MemoryBroker::default()).event::<PingSent>();

@@ -8,7 +8,7 @@ use outbox_core::{
 use outbox_tests::{conformance::at, events::OrderPlaced};
 use std::{fmt, future, num::ParseIntError, time::Duration};
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_struct_can_be_a_handler() {
     let counter = Counter::default();
     let trial = Trial::new(Router::builder().on_struct("stats.count-orders", counter.clone()), placed());
@@ -16,7 +16,7 @@ async fn a_struct_can_be_a_handler() {
     assert_eq!((trial.row().status, counter.calls()), (Status::Dispatched, 1));
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn extractors_work_in_any_order() {
     let first =
         |event: OrderPlaced, cx: MessageContext, Tenant(tenant): Tenant, State(mailer): State<Mailer>| {
@@ -40,7 +40,7 @@ async fn extractors_work_in_any_order() {
     assert_eq!(errors, expected);
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_handler_function_takes_extractors_by_value_and_by_reference() {
     let envelope = Envelope::new(&PingSent { number: 7 }).unwrap().with_header("tenant", "acme");
     let trial = Trial::new(Router::builder().discover(), envelope);
@@ -52,7 +52,7 @@ async fn a_handler_function_takes_extractors_by_value_and_by_reference() {
     assert_eq!(row.progress["router-tests.accept-ping"], HandlerState::Done);
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_failed_extractor_fails_its_handler() {
     let called = |_: OrderPlaced, _: Tenant| async { Err::<(), _>(HandlerError::transient("was called")) };
     let trial = Trial::new(Router::builder().on("tests.need-tenant", called), placed());
@@ -63,7 +63,7 @@ async fn a_failed_extractor_fails_its_handler() {
     );
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn the_context_has_everything_but_the_payload() {
     let cause = MessageId::new();
     let envelope = placed().with_aggregate("order", "42").with_header("tenant", "acme");
@@ -89,7 +89,7 @@ async fn the_context_has_everything_but_the_payload() {
 
 // Failures.
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn any_error_is_retried_after_a_backoff() {
     async fn parse(_: OrderPlaced) -> Result<(), ParseIntError> {
         "x".parse::<u32>()?;
@@ -105,7 +105,7 @@ async fn any_error_is_retried_after_a_backoff() {
     assert_eq!(trial.pass(0).await.claimed, 0, "not before it is due");
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_terminal_error_makes_a_dead_letter_at_once() {
     let refuse = |_: OrderPlaced| async { Err::<(), _>("no such order").terminal() };
     let trial = Trial::new(Router::builder().on("tests.refuse-order", refuse), placed());
@@ -116,7 +116,7 @@ async fn a_terminal_error_makes_a_dead_letter_at_once() {
     assert_eq!(trial.pass(1_000_000).await.claimed, 0);
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_handler_can_choose_the_retry_delay() {
     let wait = |_: OrderPlaced| async {
         let answer = Err::<(), _>("429");
@@ -128,7 +128,7 @@ async fn a_handler_can_choose_the_retry_delay() {
     assert_eq!(trial.error(), (ErrorClass::Delayed, "429".into()));
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_handler_that_always_fails_uses_all_attempts() {
     let counter = Counter { failures: u32::MAX, ..Counter::default() };
     let retry = RetryPolicy { max_attempts: 3, ..RetryPolicy::default() };
@@ -142,7 +142,7 @@ async fn a_handler_that_always_fails_uses_all_attempts() {
     assert_eq!(trial.failures(), [failure], "equal failures share an entry");
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn stored_errors_include_causes_and_are_truncated() {
     #[derive(Debug)]
     struct Outer(std::io::Error);
@@ -166,7 +166,7 @@ async fn stored_errors_include_causes_and_are_truncated() {
 
 // Several handlers for one event.
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn only_unfinished_handlers_run_again() {
     let [first, flaky, last] = [0, 2, 0].map(|failures| Counter { failures, ..Counter::default() });
     let builder = Router::builder()
@@ -185,7 +185,7 @@ async fn only_unfinished_handlers_run_again() {
     assert_eq!((row.status, row.attempts, row.last_error), (Status::Dispatched, 3, None));
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_terminal_error_of_one_handler_does_not_stop_the_others() {
     let refusing = Counter { refuses: true, ..Counter::default() };
     let [done, flaky] = [0, 1].map(|failures| Counter { failures, ..Counter::default() });
@@ -208,7 +208,7 @@ async fn a_terminal_error_of_one_handler_does_not_stop_the_others() {
     assert_eq!(trial.error(), (ErrorClass::Terminal, "refused".into()));
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_dead_letter_names_the_terminal_error_not_an_earlier_failure() {
     let flaky = Counter { failures: 1, ..Counter::default() };
     let refusing = Counter { refuses: true, ..Counter::default() };
@@ -220,7 +220,7 @@ async fn a_dead_letter_names_the_terminal_error_not_an_earlier_failure() {
     assert_eq!(trial.error(), (ErrorClass::Terminal, "refused".into()));
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_panic_of_one_handler_does_not_stop_the_next() {
     let counter = Counter::default();
     let builder = Router::builder()

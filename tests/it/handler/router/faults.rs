@@ -53,7 +53,7 @@ impl Drop for PanicsInDrop {
     }
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_panic_before_an_await_is_a_failed_attempt() {
     async fn before(event: OrderPlaced) -> Fine {
         panic!("order {} before an await", event.order_id)
@@ -61,7 +61,7 @@ async fn a_panic_before_an_await_is_a_failed_attempt() {
     assert_eq!(panics(before).await, "order 42 before an await");
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_panic_after_an_await_is_a_failed_attempt() {
     async fn after(_: OrderPlaced) -> Fine {
         tokio::task::yield_now().await;
@@ -70,19 +70,19 @@ async fn a_panic_after_an_await_is_a_failed_attempt() {
     assert_eq!(panics(after).await, "after an await");
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_panic_before_the_future_exists_is_a_failed_attempt() {
     let sync = |_: OrderPlaced| -> future::Ready<Fine> { panic!("before there is a future") };
     assert_eq!(panics(sync).await, "before there is a future");
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_panic_of_an_extractor_is_a_failed_attempt() {
     let takes = |_: OrderPlaced, _: State<Fragile>| async { Fine::Ok(()) };
     assert_eq!(panics(takes).await, "while a state was cloned");
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_panic_when_the_future_is_dropped_is_a_failed_attempt() {
     struct Ends(#[expect(dead_code, reason = "only its drop matters")] PanicsInDrop);
     impl Future for Ends {
@@ -94,13 +94,13 @@ async fn a_panic_when_the_future_is_dropped_is_a_failed_attempt() {
     assert_eq!(panics(|_: OrderPlaced| Ends(PanicsInDrop("a future"))).await, "while a future was dropped");
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_panic_with_a_non_string_value_is_a_failed_attempt() {
     let text = panics(|_: OrderPlaced| async { if true { panic_any(42_u8) } else { Fine::Ok(()) } }).await;
     assert_eq!(text, "the handler panicked with a value that is not a string");
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_long_panic_message_is_truncated() {
     let text = panics(|_: OrderPlaced| async {
         if true { panic_any(format!("\0{}", "ü".repeat(1_000_000))) } else { Fine::Ok(()) }
@@ -108,7 +108,7 @@ async fn a_long_panic_message_is_truncated() {
     assert_eq!(text.await, "ü".repeat(2_000));
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_panic_value_that_panics_when_dropped_is_a_failed_attempt() {
     let text = panics(|_: OrderPlaced| async {
         if true { panic_any(PanicsInDrop("a panic's value")) } else { Fine::Ok(()) }
@@ -128,13 +128,13 @@ impl fmt::Display for Hostile {
 
 impl std::error::Error for Hostile {}
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn an_error_whose_display_panics_is_a_failed_attempt() {
     let text = panics(|_: OrderPlaced| async { Err::<(), _>(Hostile(None)) }).await;
     assert_eq!(text, "while an error was written");
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn an_error_that_panics_when_dropped_is_a_failed_attempt() {
     let (class, text) =
         fails(|_: OrderPlaced| async { Err::<(), _>(Hostile(Some(PanicsInDrop("an error")))) }).await;
@@ -143,7 +143,7 @@ async fn an_error_that_panics_when_dropped_is_a_failed_attempt() {
     assert!(recorded.contains(&(class, &text)), "{class}: {text}");
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn an_extractor_error_whose_display_panics_is_a_failed_attempt() {
     struct Takes;
     impl FromMessage for Takes {
@@ -155,7 +155,7 @@ async fn an_extractor_error_whose_display_panics_is_a_failed_attempt() {
     assert_eq!(text, "while an error was written");
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_handler_that_times_out_is_retried() {
     let counter = Counter::default();
     let builder = Router::builder()
@@ -174,7 +174,7 @@ async fn a_handler_that_times_out_is_retried() {
     );
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_handler_can_have_its_own_time_limit() {
     let limit = Duration::from_mins(10);
     let slow = move |_: OrderPlaced, cx: MessageContext| async move {
@@ -192,7 +192,7 @@ async fn a_handler_can_have_its_own_time_limit() {
     assert_eq!(failed, ["tests.never-end"]);
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_handler_that_panics_when_it_times_out_is_recorded_as_timeout() {
     let endless = |_: OrderPlaced| async {
         let _guard = PanicsInDrop("a handler");
@@ -203,7 +203,7 @@ async fn a_handler_that_panics_when_it_times_out_is_recorded_as_timeout() {
     assert_eq!((trial.pass(0).await.retried, trial.error().0), (1, ErrorClass::Timeout));
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn an_unreadable_payload_makes_a_dead_letter_that_does_not_quote_it() {
     let payloads = [
         r#"{"order_id":"alice@example.com","total_cents":1}"#,

@@ -149,7 +149,8 @@ async fn all_connections_return_to_the_pool(database: &TestDatabase) {
 }
 
 /// The deferred check fails with the code of the relay's own one.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn an_error_of_the_commit_is_no_lost_lease() {
     let database = TestDatabase::ready(Backend::Postgres, "tx::busy::deferred").await;
     let effects = backlog(&database).await;

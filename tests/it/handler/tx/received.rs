@@ -56,7 +56,7 @@ async fn a_copy_is_recognised_although_rows_are_deleted_at_once(database: &TestD
     assert_eq!(database.count("outbox_inbox WHERE consumer = 'own'").await, 8);
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn the_store_in_memory_recognises_the_same_copies() {
     let (calls, called) = std::sync::mpsc::channel();
     let note = move |_: OrderPlaced| std::future::ready(calls.send(()).map_err(HandlerError::transient));

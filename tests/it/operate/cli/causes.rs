@@ -14,10 +14,13 @@ use outbox_tests::{
 use serde_json::{Value, json};
 
 for_each_database! {
+    #[ignore = "needs bash"]
     each_failing_handler_and_tenant_has_its_backlog_and_its_error,
     an_outage_is_on_the_first_screen_among_400_event_names on [sqlite],
     no_stored_character_controls_the_terminal on [sqlite],
+    #[ignore = "needs bash"]
     a_printed_command_survives_any_name on [sqlite],
+    #[ignore = "needs bash"]
     an_event_from_a_clock_that_was_ahead_is_reported,
 }
 

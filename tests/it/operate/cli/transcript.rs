@@ -85,7 +85,7 @@ fn quoted(argument: &&str) -> String {
     if argument.contains(' ') { format!("'{argument}'") } else { (*argument).to_owned() }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_examples_in_the_docs_are_real_output() {
     let path = concat!(module_path!(), "::transcript");
     let database = TestDatabase::ready(Backend::Sqlite, path).await;

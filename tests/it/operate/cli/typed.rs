@@ -83,7 +83,7 @@ async fn words_and_spans_are_read_in_any_spelling(database: &TestDatabase) {
     outbox_at(&format!("\"{}:{rest}\"\r", scheme.to_uppercase()), &["status"]).await.success();
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn databases_have_several_names() {
     let sql = async |name| finish(command(&["migrate", "sql", name])).await.success().out;
     for (typed, own) in

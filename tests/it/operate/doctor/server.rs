@@ -115,7 +115,7 @@ async fn checks_that_the_login_may_not_run_are_reported(database: &TestDatabase)
     assert!(diagnosis.checked.contains(&"indexes") && diagnosis.checked.contains(&"dead letters"));
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn sqlite_without_a_write_ahead_log_is_reported() {
     let file = std::env::temp_dir().join(format!("obx_journal_{}.sqlite", std::process::id()));
     drop(std::fs::remove_file(&file));
@@ -167,7 +167,8 @@ async fn an_unreachable_database_is_an_error(database: &TestDatabase) {
 }
 
 /// Few servers allow them, and on a shared one it would keep other tests from vacuuming.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn prepared_transactions_are_reported() {
     let server = OwnServer::start("postgres");
     let db = connect(&server.url, 1).await;

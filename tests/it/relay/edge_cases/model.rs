@@ -40,7 +40,7 @@ async fn crash_with_an_order(store: &MemoryStore, lease: Duration) -> LeaseToken
     token
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn an_open_circuit_without_rows_to_probe_with_does_not_starve_other_events() {
     let store = MemoryStore::default();
     let order = store.append_envelopes(&[placed(1)]).unwrap()[0];
@@ -54,7 +54,7 @@ async fn an_open_circuit_without_rows_to_probe_with_does_not_starve_other_events
     running.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_row_with_an_expired_lease_behind_an_open_circuit_is_not_stranded() {
     let store = MemoryStore::default();
     store.append_envelopes(&placed_many(2)).unwrap();
@@ -83,7 +83,7 @@ async fn a_row_with_an_expired_lease_behind_an_open_circuit_is_not_stranded() {
     running.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn rows_that_wait_for_a_long_probe_are_not_claimed_again_and_again() {
     let store = MemoryStore::default();
     store.append_envelopes(&placed_many(5)).unwrap();
@@ -129,7 +129,7 @@ async fn share_of_health(refuse: fn(Asked<'_>) -> Option<StoreErrorKind>) -> u32
     healthy
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_relay_whose_claims_fail_is_not_healthy() {
     let refused = |asked: Asked<'_>| {
         matches!(asked, Asked::Claim | Asked::ClaimOrdered | Asked::Recover).then_some(StoreErrorKind::Other)
@@ -138,7 +138,7 @@ async fn a_relay_whose_claims_fail_is_not_healthy() {
     assert_eq!(healthy, 0, "healthy in some of 600 checks, though all claims failed");
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_relay_on_a_standby_that_only_reads_is_not_healthy() {
     let reads_only = |asked: Asked<'_>| {
         let writes = !matches!(asked, Asked::Check | Asked::Control | Asked::Announce);
@@ -148,7 +148,7 @@ async fn a_relay_on_a_standby_that_only_reads_is_not_healthy() {
     assert_eq!(healthy, 0, "healthy in some of 600 checks, though all writes failed");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_handler_that_succeeds_while_it_is_aborted_leaves_no_dead_letter() {
     let store = MemoryStore::default();
     store.append_envelopes(&placed_many(1)).unwrap();

@@ -44,7 +44,7 @@ async fn time_spans_of_any_length_work_in_purges_and_lists(database: &TestDataba
     }
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn time_spans_of_any_length_work_in_purges_and_lists_in_memory() {
     spans(&Memory::default()).await;
 }
@@ -98,7 +98,7 @@ async fn impossible_names_are_rejected_or_find_nothing(database: &TestDatabase) 
     odd_names(&Sql::new(database)).await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn impossible_names_are_rejected_or_find_nothing_in_memory() {
     odd_names(&Memory::default()).await;
 }

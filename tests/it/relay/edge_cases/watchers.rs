@@ -37,7 +37,7 @@ fn accepting() -> Router {
         .unwrap()
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn an_observer_whose_panic_payload_panics_does_not_end_the_relay() {
     let store = MemoryStore::default();
     let relay = Relay::new(store.clone(), accepting()).observe(|_| panic_any(Bomb));
@@ -47,7 +47,7 @@ async fn an_observer_whose_panic_payload_panics_does_not_end_the_relay() {
     running.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_hook_whose_panic_payload_panics_does_not_end_the_monitor() {
     let looks = Arc::new(AtomicUsize::new(0));
     let monitor = {
@@ -62,7 +62,7 @@ async fn a_hook_whose_panic_payload_panics_does_not_end_the_monitor() {
     running.abort();
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn a_monitor_accepts_the_longest_interval() {
     let looks = Arc::new(AtomicUsize::new(0));
     let monitor = {
@@ -78,7 +78,7 @@ async fn a_monitor_accepts_the_longest_interval() {
     running.abort();
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn extreme_values_of_retry_after_do_not_stop_the_relay() {
     // The longest delay is a day.
     for (wait, hours) in [(Duration::ZERO, 1), (Duration::from_nanos(1), 1), (Duration::MAX, 25)] {
@@ -104,7 +104,7 @@ async fn extreme_values_of_retry_after_do_not_stop_the_relay() {
     }
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn the_clock_of_a_test_relay_can_be_advanced_by_any_duration() {
     for by in [Duration::from_hours(24 * 365 * 100), Duration::from_secs(u64::from(u32::MAX)), Duration::MAX]
     {
@@ -118,7 +118,7 @@ async fn the_clock_of_a_test_relay_can_be_advanced_by_any_duration() {
 }
 
 /// The simplest setup: one database in memory, and one pool for everything.
-#[tokio::test]
+#[outbox_tests::test]
 async fn handlers_with_a_transaction_and_their_relay_can_share_a_database_in_memory() {
     async fn count(event: OrderPlaced, tx: Tx) -> Result<(), HandlerError> {
         let sql = format!("INSERT INTO effects (id) VALUES ({})", event.order_id);
@@ -152,7 +152,7 @@ async fn handlers_with_a_transaction_and_their_relay_can_share_a_database_in_mem
     running.stop().await;
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn one_relay_that_runs_twice_at_once_handles_each_row_once() {
     let store = MemoryStore::default();
     let calls = Arc::new(AtomicUsize::new(0));
@@ -197,7 +197,7 @@ impl std::error::Error for Round {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[outbox_tests::test(start_paused = true)]
 async fn an_error_that_is_its_own_source_is_recorded_like_any_other() {
     for is_layered in [false, true] {
         let store = MemoryStore::default();

@@ -1,4 +1,4 @@
-use super::{File, code, files, none, sources};
+use super::{File, code, files, lines_with, none, sources};
 use std::collections::BTreeMap;
 
 /// Joins two halves of a word that must not appear in this file.
@@ -19,14 +19,23 @@ fn no_comment_is_a_reminder() {
     none("reminders in comments", &found);
 }
 
+/// `scripts/test.sh` runs the ignored tests too.
 #[test]
-fn no_test_is_ignored() {
+fn an_ignored_test_says_what_it_needs() {
     let mut found = Vec::new();
     for File { path, text } in files("", &[".rs"]) {
-        let off = code(&text).filter(|(_, line)| line.contains(word!("#[ign" "ore")));
-        found.extend(off.map(|(number, _)| format!("{path}:{number}")));
+        let ignored = code(&text).filter(|(_, line)| line.contains(word!("#[ign" "ore")));
+        let unexplained = ignored.filter(|(_, line)| !line.contains(" = \"needs "));
+        found.extend(unexplained.map(|(number, _)| format!("{path}:{number}")));
     }
-    none("ignored tests", &found);
+    none("ignored for another reason than what they need", &found);
+}
+
+#[test]
+fn asynchronous_tests_have_processes_of_their_own() {
+    let files = ["tests/it", "tests/logging", "tests/released_data"].map(|folder| files(folder, &[".rs"]));
+    let shared = lines_with(files.into_iter().flatten(), &[word!("#[tokio" "::test")]);
+    none("under `cargo test`, other tests would wake their relays; use `#[outbox_tests::test]`", &shared);
 }
 
 /// The parts of an identifier: `DeadLetter` and `dead_letter` are `dead` and `letter`.

@@ -38,7 +38,8 @@ async fn many_events_are_appended_with_few_statements(database: &TestDatabase) {
     assert_eq!((statements.take().len(), database.count("outbox").await), (9, 2000));
 }
 
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs PostgreSQL"]
 async fn an_event_can_be_stored_with_the_sql_of_the_docs() {
     let path = concat!(module_path!(), "::sql_of_the_docs");
     let database = TestDatabase::ready(Backend::Postgres, path).await;

@@ -201,7 +201,7 @@ async fn an_upsert_writes_only_the_row_of_its_conflict(database: &TestDatabase) 
     assert!(error.to_string().contains("can't write version"), "{error}");
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_row_that_its_key_does_not_find_has_no_event() {
     let database = TestDatabase::ready(Backend::Sqlite, "save::on_save::key_form").await;
     let db = &database.db;
@@ -216,7 +216,8 @@ async fn a_row_that_its_key_does_not_find_has_no_event() {
     database.drop().await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs MariaDB or MySQL"]
 async fn the_subquery_of_a_filter_spares_a_row_although_the_snapshot_is_old_on_mysql() {
     let database = TestDatabase::ready(Backend::MySql, "save::on_save::subquery").await;
     let db = &database.db;
@@ -236,7 +237,8 @@ async fn the_subquery_of_a_filter_spares_a_row_although_the_snapshot_is_old_on_m
     database.drop().await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs MariaDB or MySQL"]
 async fn a_locking_subquery_of_a_filter_sees_the_latest_rows_on_mysql() {
     let database = TestDatabase::ready(Backend::MySql, "save::on_save::locking_subquery").await;
     create_tables(&database.db).await;

@@ -134,7 +134,8 @@ async fn a_cascading_delete_raises_the_events_of_its_links(database: &TestDataba
     assert_eq!(events(database).await[5..], ["link/1/1 -", "link/1/2 -", "quote/1/2 -", "quote/2/1 -"]);
 }
 
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs MariaDB or MySQL"]
 async fn a_link_that_another_transaction_changes_has_true_events_on_mysql() {
     let database = TestDatabase::ready(Backend::MySql, "save::on_save::links").await;
     let db = database.db.clone();
@@ -159,7 +160,8 @@ async fn a_link_that_another_transaction_changes_has_true_events_on_mysql() {
     database.drop().await;
 }
 
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs MariaDB or MySQL"]
 async fn a_removed_link_is_reported_as_it_was_stored_on_mysql() {
     let database = TestDatabase::ready(Backend::MySql, "save::on_save::removed_link").await;
     let db = &database.db;

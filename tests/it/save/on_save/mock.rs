@@ -40,7 +40,7 @@ fn texts(capture: &Capture) -> Vec<String> {
     capture.raised().all::<Changed>().into_iter().map(|event| event.0).collect()
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_mock_gets_the_same_statements_as_without_events() {
     let (db, plain) = (mock(), mock());
     four_saves(&db).await;
@@ -48,7 +48,7 @@ async fn a_mock_gets_the_same_statements_as_without_events() {
     assert_eq!(db.into_transaction_log(), plain.into_transaction_log());
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn a_capture_has_the_events_also_in_a_transaction() {
     let (db, plain, capture) = (mock(), mock(), Capture::new());
     let (tx, plain_tx) = (db.begin().await.unwrap(), plain.begin().await.unwrap());
@@ -60,7 +60,7 @@ async fn a_capture_has_the_events_also_in_a_transaction() {
     assert_eq!(texts(&capture), ["+a:new", "a:new>a:paid", "a:paid>a:sent", "-a:sent"]);
 }
 
-#[tokio::test]
+#[outbox_tests::test]
 async fn the_old_row_is_given_or_assumed_and_a_failed_save_has_no_event() {
     for (capture, event) in [
         (Capture::new(), ">paid"),

@@ -129,7 +129,12 @@ async fn open_session(database: &TestDatabase, is_strict: bool) -> DatabaseConne
         Backend::Postgres if is_strict => "default_transaction_isolation = 'repeatable read'".to_owned(),
         // Only MariaDB runs this comment.
         Backend::MySql => format!("autocommit = 1 /*M! , innodb_snapshot_isolation = {is_strict} */"),
-        _ => return db,
+        Backend::Postgres => return db,
+        Backend::Sqlite => {
+            // Writers don't queue, so on a busy machine one can wait until the others have finished.
+            db.execute_unprepared("PRAGMA busy_timeout = 180000").await.unwrap();
+            return db;
+        }
     };
     db.execute_unprepared(&format!("SET {setting}")).await.unwrap();
     db

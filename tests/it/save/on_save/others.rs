@@ -24,7 +24,8 @@ for_each_database! {
     an_error_in_the_hook_of_another_entity_says_what_is_stored,
 }
 
-#[tokio::test]
+#[outbox_tests::test]
+#[ignore = "needs MariaDB or MySQL"]
 async fn events_have_the_stored_row_and_not_that_of_an_old_snapshot_on_mysql() {
     let database = TestDatabase::ready(Backend::MySql, "save::on_save::snapshot").await;
     let db = &database.db;
