@@ -1,7 +1,7 @@
 //! Starts everything that delivers events, in one call.
 
 #[cfg(feature = "testing")]
-use crate::testing::TestRelay;
+use crate::{connection::MemoryDatabaseGuard, testing::TestRelay};
 use crate::{
     connection::is_same_pool, handler_pool::HandlerPool, sql::names::TableNames, store::SeaOrmStore,
 };
@@ -152,6 +152,8 @@ impl StartOptions {
     /// Creates the tables, and returns a relay that a test controls, with the same handlers, states, settings and observers as
     /// [`start`](Self::start). It uses only `db`, and no consumer connects. Needs the feature `testing`.
     ///
+    /// A SQLite database in memory gets one more connection, which keeps it alive through simulated crashes.
+    ///
     /// # Errors
     ///
     /// If the handlers or the settings are invalid, or the tables can't be migrated.
@@ -161,7 +163,7 @@ impl StartOptions {
         db: &DatabaseConnection,
     ) -> impl Future<Output = Result<TestRelay<SeaOrmStore>, StartError>> + Send + use<> {
         let db = db.clone();
-        Box::pin(async move { Ok(self.for_test().prepare(&db).await?.into_test_relay()) })
+        Box::pin(async move { Ok(self.prepare_test(&db).await?.into_test_relay()) })
     }
 
     /// As [`test_relay`](Self::test_relay), for the handlers of consumers. The test passes them events with [`TestRelay::receive`].
@@ -175,17 +177,18 @@ impl StartOptions {
         db: &DatabaseConnection,
     ) -> impl Future<Output = Result<TestRelay<SeaOrmStore>, StartError>> + Send + use<> {
         let db = db.clone();
-        Box::pin(async move { Ok(self.for_test().prepare(&db).await?.into_test_consumer()) })
+        Box::pin(async move { Ok(self.prepare_test(&db).await?.into_test_consumer()) })
     }
 
     #[cfg(feature = "testing")]
-    fn for_test(mut self) -> Self {
+    async fn prepare_test(mut self, db: &DatabaseConnection) -> Result<Assembled<SeaOrmStore>, StartError> {
         self.startup.runs_handlers = true;
         self.startup.migrates = true;
-        Self { wakes_across_processes: false, ..self.shared_pool() }
+        // A simulated crash can close the pool's only connection. As a state, the guard lives as long as the test's relay.
+        let options = self.shared_pool().state(MemoryDatabaseGuard::open(db).await);
+        Self { wakes_across_processes: false, ..options }.prepare(db).await
     }
 
-    /// Checks the options, chooses the pools, and migrates the tables.
     async fn prepare(self, db: &DatabaseConnection) -> Result<Assembled<SeaOrmStore>, StartError> {
         self.startup.validate().map_err(RelayError::from)?;
         let received_tables = self.tables_of_consumers().map_err(RelayError::from)?;

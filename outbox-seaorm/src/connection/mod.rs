@@ -5,6 +5,8 @@ mod budget;
 mod close;
 mod demand;
 mod driver;
+#[cfg(feature = "testing")]
+mod memory;
 mod own_pools;
 mod permits;
 mod pool;
@@ -18,6 +20,8 @@ pub(crate) use budget::LiveDemands;
 pub(crate) use close::{Closing, begin_on, cancel_safe};
 pub(crate) use demand::{ConnectionDemand, ConnectionLimit, LimitScope, Shortage};
 pub(crate) use driver::login;
+#[cfg(feature = "testing")]
+pub(crate) use memory::MemoryDatabaseGuard;
 pub(crate) use own_pools::{OwnPools, is_same_pool};
 pub(crate) use permits::{TransactionPermit, TransactionPermits};
 pub(crate) use pool::WatchedPool;
