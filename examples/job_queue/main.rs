@@ -11,12 +11,8 @@
 
 use apalis::prelude::{BackendExt, BoxDynError, TaskBuilder, TaskSink, WorkerBuilder, WorkerContext};
 use apalis_sqlite::{SqlitePool, SqliteStorage};
-use outbox_seaorm::{
-    HandlerError, MessageContext, OutboxEvent, Relay, Router, SeaOrmStore, State, append, migrate,
-};
-use schemars::JsonSchema;
+use outbox_seaorm::{StartOptions, State, append, prelude::*};
 use sea_orm::{Database, DatabaseConnection, TransactionTrait};
-use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
@@ -30,10 +26,11 @@ struct RenderInvoice {
     order_id: i32,
 }
 
+#[handler(id = "invoices.enqueue")]
 async fn enqueue(
     event: OrderPlaced,
     State(jobs): State<SqlitePool>,
-    message: MessageContext,
+    message: &MessageContext,
 ) -> Result<(), HandlerError> {
     let job = TaskBuilder::new(RenderInvoice { order_id: event.order_id });
     // After a crash the handler runs again, and apalis ignores the second job.
@@ -46,23 +43,25 @@ async fn render(job: RenderInvoice, worker: WorkerContext) -> Result<(), BoxDynE
     Ok(worker.stop()?) // a service lets it run
 }
 
-/// An outbox with one event, and the database of the jobs.
+/// The database of the service, and the database of the jobs.
 async fn databases() -> Result<(DatabaseConnection, SqlitePool), BoxDynError> {
     let (db, jobs) =
         (Database::connect("sqlite::memory:").await?, SqlitePool::connect("sqlite::memory:").await?);
-    migrate(&db).await?;
     SqliteStorage::setup(&jobs).await?;
+    Ok((db, jobs))
+}
+
+async fn place_order(db: &DatabaseConnection) -> Result<(), BoxDynError> {
     let tx = db.begin().await?;
     append(&tx, OrderPlaced { order_id: 42 }).await?; // next to the changes of your service
-    tx.commit().await?;
-    Ok((db, jobs))
+    Ok(tx.commit().await?)
 }
 
 #[tokio::main]
 async fn main() -> Result<(), BoxDynError> {
     let (db, jobs) = databases().await?;
-    let router = Router::builder().state(jobs.clone()).on("invoices.enqueue", enqueue).build()?;
-    let relay = Relay::new(SeaOrmStore::new(db), router).spawn().await?;
+    let relay = StartOptions::new().state(jobs.clone()).start(&db).await?;
+    place_order(&db).await?;
     let queue = SqliteStorage::new(&jobs).poll_with_interval(Duration::from_millis(100));
     WorkerBuilder::new("invoices").backend(queue).build(render).run().await?;
     Ok(relay.shutdown().await?)
@@ -74,12 +73,14 @@ fn the_job_runs() {
 }
 
 #[tokio::test]
-async fn a_repeated_call_stores_one_job() {
-    let (db, jobs) = databases().await.unwrap();
-    let router =
-        Router::builder().state(jobs.clone()).on("invoices.first", enqueue).on("invoices.second", enqueue);
-    let report = Relay::new(SeaOrmStore::new(db), router.build().unwrap()).pass().await.unwrap();
-    let stored: i64 =
-        sea_orm::sqlx::query_scalar("SELECT COUNT(*) FROM Jobs").fetch_one(&jobs).await.unwrap();
-    assert_eq!((report.dispatched, stored), (1, 1));
+async fn a_repeated_call_stores_one_job() -> Result<(), BoxDynError> {
+    let (db, jobs) = databases().await?;
+    let mut relay = StartOptions::new().state(jobs.clone()).test_relay(&db).await?;
+    place_order(&db).await?;
+    relay.crash_at(outbox_seaorm::testing::FaultPoint::AfterHandler);
+    let drained = relay.drain().await;
+    drained.assert_all_dispatched();
+    let stored: i64 = sea_orm::sqlx::query_scalar("SELECT COUNT(*) FROM Jobs").fetch_one(&jobs).await?;
+    assert_eq!((drained.crashes, stored), (1, 1));
+    Ok(())
 }
