@@ -16,7 +16,7 @@ case $kind in
   mysql) id="UNHEX(LPAD(HEX(n), 32, '0'))" key="CONCAT('order-', n % 1000)" time='now()' ;;
 esac
 
-"$root/scripts/release.sh" build
+OUTBOX_TEST_RELEASES=all "$root/scripts/release.sh" build
 script=$("${OUTBOX:-outbox}" migrate sql "$kind" --from 1)
 "${CARGO_TARGET_DIR:-$root/target}/services/bcb0571/service" migrate "$url" '' '' bench
 

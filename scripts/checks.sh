@@ -8,6 +8,7 @@
 #   scripts/checks.sh mysql [ARGUMENT…]       the tests of the area `databases` on MySQL 8.4; arguments go to nextest
 #   scripts/checks.sh postgres [ARGUMENT…]    those on PostgreSQL 13 and 18, the oldest and the newest supported version
 #   scripts/checks.sh rabbitmq                the conformance suites of `outbox-amqp` on RabbitMQ 4
+#   scripts/checks.sh releases                the tests of the area `upgrade` with the relay of each release, not only the last
 #   scripts/checks.sh apalis                  the example with the job engine apalis, also as it was released
 #   scripts/checks.sh generated               entities that sea-orm-cli generates again keep their events, or don't compile
 #   scripts/checks.sh semver                  cargo-semver-checks finds no break since the newest release; needs jq
@@ -29,7 +30,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/programs.sh
 
-checks=(seeds handlers saves mysql postgres rabbitmq apalis generated semver features licences advisories msrv oldest newest outside providers drivers parallel packages docsrs spelling links)
+checks=(seeds handlers saves mysql postgres rabbitmq releases apalis generated semver features licences advisories msrv oldest newest outside providers drivers parallel packages docsrs spelling links)
 
 # For builds with other features or versions than the tests. Nothing in them runs, or runs for long, so C libraries aren't
 # optimised. That flag would make cargo build the dependencies of the tests again, if both had the same directory.
@@ -98,11 +99,14 @@ rabbitmq() {
   OUTBOX_TEST_AMQP=rabbitmq scripts/servers/with.sh rabbitmq 4 scripts/test.sh brokers -E 'test(/^conformance::.*::amqp$/)'
 }
 
+releases() {
+  OUTBOX_TEST_RELEASES=all scripts/test.sh upgrade --ignore-default-filter
+}
+
 apalis() {
   local selection=(--locked --features apalis)
   build_apart
-  # Only other programs of the releases need a server, and scripts/test.sh runs those.
-  cargo test "${selection[@]}" --package job-queue --package outbox-release-tests -- --skip ::postgres --skip ::mysql
+  cargo test "${selection[@]}" --package job-queue --package outbox-release-tests
   cargo clippy "${selection[@]}" --package job-queue --all-targets -- -D warnings
 }
 
@@ -170,7 +174,7 @@ msrv() {
   if rustup toolchain install "$version" --profile minimal --no-self-update; then
     cargo "+$version" check --locked --all-features "${published[@]}"
   else
-    [ -x "$tools/rust-$version/bin/cargo" ] || from_conda rust "$version"
+    from_conda rust "$version"
     export PATH=$tools/rust-$version/bin:$PATH
     rustc --version
     # conda-forge can lack the patch release that the SDK of AWS asks for.

@@ -57,17 +57,10 @@ join_beside() {
 
 tools=${XDG_CACHE_HOME:-$HOME/.cache}/outbox-tests
 
-# from_conda PACKAGE VERSION: installs it into $tools/PACKAGE-VERSION. Fails if there is no client for conda-forge.
-from_conda() {
-  local conda home=$tools/$1-$2
-  conda=$(command -v micromamba || command -v mamba || command -v conda) || return 1
-  echo "installing $1 $2 from conda-forge into $home" >&2
-  rm -rf "$home"
-  if ! "$conda" create --quiet --yes --prefix "$home" --override-channels --channel conda-forge "$1=$2" >&2; then
-    rm -rf "$home"
-    return 1
-  fi
-}
+. scripts/servers/conda.sh
+
+# from_conda PACKAGE VERSION: installs it into $tools/PACKAGE-VERSION.
+from_conda() { conda_install "$tools/$1-$2" "$1=$2"; }
 
 # need PROGRAM: puts a tool on the PATH. If it is missing, it is installed into the user's cache.
 need() {

@@ -2,7 +2,7 @@
 # The releases that the tests compare the current build with. tests/releases/list names them.
 #
 #   scripts/release.sh add COMMIT   add a release: freeze what is new in its programs and interfaces, and data that it writes
-#   scripts/release.sh build        build tests/releases/service with each release; the tests do that too
+#   scripts/release.sh build        build tests/releases/service with the last release, or with each if OUTBOX_TEST_RELEASES=all
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 command -v cargo >/dev/null || export PATH="${HOME:-}/.cargo/bin:$PATH"
@@ -70,7 +70,8 @@ add_service() { # RELEASE
 
 build() {
   local release releases
-  releases=$(cat tests/releases/list)
+  releases=$(tail -n 1 tests/releases/list)
+  if [ "${OUTBOX_TEST_RELEASES:-}" = all ]; then releases=$(cat tests/releases/list); fi
   mirror
   for release in $releases; do add_service "$release"; done
   cargo build --manifest-path "$services/workspace/Cargo.toml" --workspace --example 'service-*'
@@ -87,6 +88,8 @@ add() { # COMMIT
   fi
   # They exist if an earlier call has failed after this step.
   [ -e "tests/releases/$release/programs" ] || scripts/releases/programs.sh "$release"
+  git show "$release:outbox-seaorm/src/migration/steps.rs" | sed -n 's/^    format: \([0-9]*\),$/\1/p' |
+    tail -n 1 >"tests/releases/$release/format"
   grep -qx "$release" tests/releases/list || echo "$release" >>tests/releases/list
   OUTBOX_RELEASE_DATA=$release scripts/test.sh upgrade the_committed_data
   echo "Added $release. Commit tests/releases."

@@ -3,10 +3,12 @@
 #
 #   scripts/servers.sh run -- command args…          run a command with all servers
 #   scripts/servers.sh run build… -- command args…   the same; the first command runs while they are installed and start
+#   scripts/servers.sh try [build…] -- command args… the same with those that are available; fails at the end if one isn't
 #   scripts/servers.sh urls                          print what `run` would use, start nothing
 #
 # `run` sets a variable with the URL of each server, stops the servers that it started when the command ends, and exits
-# with the command's exit code. `run -- bash` opens a shell in which `cargo test` can be run many times.
+# with the command's exit code. `run -- bash` opens a shell in which `cargo test -- --include-ignored` can be run
+# many times. `try` tells the command in OUTBOX_TEST_MISSING which servers it lacks.
 #
 # For each server, it takes the first of these that exists:
 #
@@ -14,10 +16,11 @@
 #   2. the version that you ask for, as an image or as a directory;
 #   3. an installed server, started in a temporary directory on a free port. micromamba, mamba or conda installs MongoDB;
 #   4. a container, with docker or podman;
-#   5. as root on Debian and its relatives: packages, then as in 3.
+#   5. as root on Debian and its relatives: packages, then as in 3;
+#   6. conda-forge, with micromamba, mamba or conda, then as in 3. It has MySQL instead of MariaDB, and no PgBouncer or Chromium.
 #
-# A server that can't be found or started is an error. Tests are never skipped. A server that already runs on this machine
-# is used only if its variable names it.
+# A server that can't be found or started is an error. A server that already runs on this machine is used only if its variable
+# names it.
 #
 # Environment:
 #
@@ -55,10 +58,14 @@ groups=()     # process groups of the private servers, as name=id
 engine=       # docker or podman
 container=    # the name of the container that is being started. Podman sets this variable inside its own
 running=      # what `kill` needs to reach the running command: its id, or that of its group with a minus
+missing=()    # the servers that can't be found or started
+remedies=()   # what to do about each
+may_lack=     # whether the command runs without them
 
 say() { printf 'servers: %s\n' "$*" >&2; }
 
 . "$here/servers/tools.sh"
+. "$here/servers/conda.sh"
 for name in "${known[@]}"; do
   . "$here/servers/$name.sh"
 done
@@ -75,16 +82,35 @@ variable() { # NAME
 
 # ------------------------------------------------------------------------------ finding
 
+# lack NAME [REMEDY]: records that a server isn't available, and forgets the way to it.
+lack() {
+  local needs=it
+  if declare -F "$1_needs" >/dev/null; then needs=$("$1_needs"); fi
+  if "$1_image" >/dev/null; then needs+=', or Docker'; fi
+  if declare -F "$1_conda" >/dev/null && ! conda_client >/dev/null; then needs+=', or micromamba'; fi
+  missing+=("$1") remedies+=("no $("$1_title") for the tests: ${2:-install $needs, or set $(variable "$1")}")
+  printf -v "way_$1" missing
+}
+
+report_missing() {
+  local remedy
+  for remedy in ${remedies[@]+"${remedies[@]}"}; do say "$remedy"; done
+}
+
+exit_if_missing() {
+  [ ${#missing[@]} = 0 ] || { report_missing && exit 1; }
+}
+
 # find_server NAME: sets `way` to the way to get this server, `url` if it runs, and `from` to its description.
 find_server() {
-  local given image home needs=it
+  local given image home
   given=$(variable "$1") url='' from=''
   image=${given%URL}IMAGE home=${given%URL}HOME
   if [ -n "${!given:-}" ]; then
     way=given url=${!given} from="the server of $given"
     check_given "$given" "$("$1_usual_port")"
   elif [ -n "${!image:-}" ] && ! find_engine; then
-    say "$image needs Docker or Podman: start one, or unset the variable"
+    lack "$1" "$image needs Docker or Podman; start one, or unset the variable"
     return 1
   elif [ -n "${!image:-}" ]; then
     way=container from="a container of ${!image}, with $engine"
@@ -96,9 +122,10 @@ find_server() {
     way=container from="a container of $("$1_image"), with $engine"
   elif [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null && declare -F "$1_packages" >/dev/null; then
     way=packages from="a private server, after apt-get has installed $("$1_packages")"
+  elif declare -F "$1_conda" >/dev/null && conda_client >/dev/null; then
+    way=conda from="a private server, with $("$1_conda") from conda-forge"
   else
-    if declare -F "$1_needs" >/dev/null; then needs=$("$1_needs"); fi
-    say "no $("$1_title") for the tests: install $needs$("$1_image" >/dev/null && echo ' or Docker'), or set $given"
+    lack "$1"
     return 1
   fi
 }
@@ -120,17 +147,15 @@ check_given() { # VARIABLE USUAL_PORT
 
 # Finds all servers, so that one run reports all that are missing.
 find_servers() {
-  local name missing=
+  local name
   for name in "${servers[@]}"; do
     if find_server "$name"; then
       printf -v "way_$name" %s "$way"
       printf -v "url_$name" %s "$url"
       printf -v "from_$name" %s "$from"
-    else
-      missing=1
     fi
   done
-  [ -z "$missing" ] || exit 1
+  [ -n "$may_lack" ] || exit_if_missing
 }
 
 # ----------------------------------------------------------------------------- starting
@@ -138,7 +163,10 @@ find_servers() {
 # For the TLS of Kafka's client, for the clients in tests/broker_clients, for servers/npm.sh, for `ready`, and for the test of a backup.
 install_tools() {
   local packages=()
-  [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null || return 0
+  if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then
+    install_tools_from_conda
+    return
+  fi
   { pkg-config --exists openssl && command -v openssl; } >/dev/null 2>&1 || packages+=(libssl-dev openssl pkg-config)
   python3 -c 'import ensurepip' 2>/dev/null || packages+=(python3-venv)
   command -v curl >/dev/null || packages+=(ca-certificates curl)
@@ -149,20 +177,42 @@ install_tools() {
   if [ ${#packages[@]} != 0 ]; then install_packages "${packages[@]}"; fi
 }
 
-# Starts all servers that don't run yet, side by side.
-start_servers() {
+# If one stays missing, the few tests that need it fail and name it.
+install_tools_from_conda() {
+  command -v openssl >/dev/null || use_conda openssl 3 || :
+  python3 -c 'import ensurepip' 2>/dev/null || use_conda python 3.12 || :
+  command -v curl >/dev/null || use_conda curl 8 || :
+  command -v sqlite3 >/dev/null || use_conda sqlite 3 || :
+}
+
+install_servers() {
   local name way packages=()
   for name in "${servers[@]}"; do
     way=way_$name
     # shellcheck disable=SC2207 # package names have no spaces
     if [ "${!way}" = packages ]; then packages+=($("${name}_packages")); fi
+    if [ "${!way}" = conda ]; then
+      # shellcheck disable=SC2046 # a name and a version
+      use_conda $("${name}_conda") || lack "$name"
+      # It reads the variables that were just set.
+      . "$here/servers/$name.sh"
+    fi
   done
   if [ ${#packages[@]} != 0 ]; then install_packages "${packages[@]}"; fi
+  if [[ ${way_postgres:-} = missing && ! ${way_pgbouncer:-given} =~ given|missing ]]; then
+    lack pgbouncer 'it needs PostgreSQL'
+  fi
+  [ -n "$may_lack" ] || exit_if_missing
+}
+
+# Starts all servers that don't run yet, side by side.
+start_servers() {
+  local name way
   make_temporary
   for name in "${servers[@]}"; do
     way=way_$name
     case ${!way} in
-      given) continue ;;
+      given | missing) continue ;;
       container) way=start_container ;;
       *) way=start_private ;;
     esac
@@ -177,23 +227,25 @@ start_servers() {
 
 # Waits until all servers accept clients, and exports their URLs.
 await_servers() {
-  local entry name url from failed=
+  local entry name way url from
   for entry in ${groups[@]+"${groups[@]}"}; do
     name=${entry%%=*}
     while [ ! -e "$temporary/$name.url" ] && kill -0 "${entry#*=}" 2>/dev/null; do sleep 0.05; done
     if [ -e "$temporary/$name.url" ]; then
       printf -v "url_$name" %s "$(cat "$temporary/$name.url")"
     else
-      failed=1
+      lack "$name" "it didn't start, and the end of its log is above"
       from=from_$name
       say "cannot start $("${name}_title") (${!from}); the end of its log:"
       { grep -iE 'error|fatal|denied' "$temporary/$name.log" || cat "$temporary/$name.log"; } |
         tail -n 8 | sed 's/^/    /' >&2
     fi
   done
-  [ -z "$failed" ] || exit 1
+  [ -n "$may_lack" ] || exit_if_missing
+  export OUTBOX_TEST_MISSING=${missing[*]:-}
   for name in "${servers[@]}"; do
-    url=url_$name from=from_$name
+    way=way_$name url=url_$name from=from_$name
+    [ "${!way}" != missing ] || continue
     export "$(variable "$name")=${!url}"
     say "$("${name}_title"): ${!from}"
   done
@@ -294,21 +346,23 @@ finish() {
   local code=0
   [ -z "$running" ] || wait "${running#-}" || code=$?
   running=
-  [ "$code" = 0 ] || exit "$code"
+  [ "$code" = 0 ] || { report_missing && exit "$code"; }
 }
 
 # --------------------------------------------------------------------------------- main
 
 usage() {
-  say "usage: scripts/servers.sh run [build…] -- command args… | scripts/servers.sh urls"
+  say "usage: scripts/servers.sh run|try [build…] -- command args… | scripts/servers.sh urls"
   exit 2
 }
 
 print_urls() {
-  local name url from
+  local name way url from
   for name in "${servers[@]}"; do
-    url=url_$name from=from_$name
-    if [ -n "${!url}" ]; then
+    way=way_$name url=url_$name from=from_$name
+    if [ "${!way}" = missing ]; then
+      continue
+    elif [ -n "${!url}" ]; then
       printf "%s='%s' # %s\n" "$(variable "$name")" "${!url}" "${!from}"
     else
       printf '# %s: would start %s\n' "$(variable "$name")" "${!from}"
@@ -324,10 +378,13 @@ trap 'interrupted HUP 1' HUP
 case ${1:-} in
   urls)
     [ $# = 1 ] || usage
+    may_lack=1
     find_servers
     print_urls
+    exit_if_missing
     ;;
-  run)
+  run | try)
+    if [ "$1" = try ]; then may_lack=1; fi
     shift
     build=()
     while [ $# != 0 ] && [ "$1" != -- ]; do
@@ -337,14 +394,17 @@ case ${1:-} in
     [ $# -ge 2 ] || usage
     shift
     find_servers
+    report_missing
     install_tools
     if [ ${#build[@]} != 0 ]; then begin "${build[@]}"; fi
+    install_servers
     start_servers
     finish
     touch "$temporary/built"
     await_servers
     begin "$@"
     finish
+    exit_if_missing
     ;;
   *) usage ;;
 esac

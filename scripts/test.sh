@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Runs the tests. It builds what they need, and installs and starts their servers; scripts/servers.sh describes how.
+# `cargo test` runs the tests that need none.
 #
 #   scripts/test.sh             all tests
 #   scripts/test.sh quick       for daily work: unit tests, 300 seeds, and the fast tests on SQLite and PostgreSQL
@@ -10,9 +11,11 @@
 #   scripts/test.sh mongodb     the store on MongoDB
 #   scripts/test.sh browser     the console
 #   scripts/test.sh macros      what the compiler says about mistakes; builds all libraries
-#   scripts/test.sh upgrade     the data of each release, and its relay beside the current one
+#   scripts/test.sh upgrade     the data of each release, and the relay of the last one beside the current one
 #
 # Further arguments go to `cargo nextest run`: `scripts/test.sh quick claim` runs the tests with "claim" in their names.
+#
+# If a server is missing, a run of all tests leaves out those that need it, lists them, and fails.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/programs.sh
@@ -29,7 +32,7 @@ if [[ ${1:--} != -* ]]; then area=$1 && shift; fi
 # All areas give the dependencies the features of the whole workspace, so that each is built once.
 packages=(--workspace --exclude outbox-benches) targets=() only=() with=() profile=default
 case $area in
-  all) servers='' targets=(--tests) ;;
+  all) servers='' targets=(--tests --test browser) ;;
   quick)
     servers=postgres profile=quick targets=(--lib --test it --test log)
     # The last three have no library, so nothing of them is built. They only add the features.
@@ -52,7 +55,41 @@ case $area in
     exit 2
     ;;
 esac
+
+left_out=() # what doesn't run, and why
+unwanted='none()' ignored=all
+
+# leave_out WHAT REASON FILTER
+leave_out() {
+  left_out+=("$1: $2") unwanted+=" | $3"
+}
+
+# The client of Kafka is built from source, with TLS.
+can_build_kafka() { command -v make && command -v c++ && pkg-config --exists openssl; } >/dev/null 2>&1
+
+if [[ $area != quick ]] && ! can_build_kafka; then
+  packages+=(--exclude=outbox-{seaorm-kafka,broker-tests,release-tests})
+  if [[ $area =~ all|brokers|service-bus ]]; then
+    leave_out 'brokers, and the programs of releases' 'install make, a C++ compiler, pkg-config and the headers of OpenSSL' 'none()'
+  fi
+fi
 selection=(--locked "${packages[@]}" ${targets[@]+"${targets[@]}"})
+
+leave_out_what_lacks_a_server() {
+  local server
+  for server in ${OUTBOX_TEST_MISSING:-}; do
+    case $server in
+      postgres | mysql)
+        ignored=default
+        leave_out 'all tests on PostgreSQL and MySQL, brokers, the browser and relays of releases' "no $server" 'binary(/^(brokers|browser)$/)'
+        ;;
+      pgbouncer) leave_out 'the tests behind a pooler' "no $server" 'test(/pooler/)' ;;
+      mongodb) leave_out mongodb "no $server" 'binary(mongodb)' ;;
+      chromium) leave_out browser "no $server" 'binary(browser) | package(axum-service) & test(outage::)' ;;
+      *) leave_out brokers "no $server" 'binary(/^brokers$/)' ;;
+    esac
+  done
+}
 
 build() {
   timed Build cargo nextest run --no-run "${selection[@]}"
@@ -61,16 +98,28 @@ build() {
 
 run() {
   local code=0
-  if [[ $area =~ all|upgrade ]]; then timed 'Build of the releases' scripts/release.sh build || code=$?; fi
+  export OUTBOX_TEST_PACKAGES=${packages[*]}
+  leave_out_what_lacks_a_server
+  if [[ $area =~ all|upgrade ]] && ! timed 'Build of the releases' scripts/release.sh build; then
+    leave_out upgrade "the previous release wasn't built, which needs a full clone" 'binary(upgrade)'
+  fi
+  if [ ${#left_out[@]} != 0 ] && ! has_filter "$@"; then only+=(-E "not ($unwanted)"); fi
   # nextest doesn't run them.
   if [ "$area/$#" = all/0 ]; then
     beside timed 'Examples in the docs' cargo test --doc --no-fail-fast --quiet --locked "${packages[@]}"
   fi
-  timed 'Test run' cargo nextest run --profile "$profile" "${selection[@]}" ${only[@]+"${only[@]}"} "$@" || code=$?
+  timed 'Test run' cargo nextest run --profile "$profile" --run-ignored "$ignored" "${selection[@]}" ${only[@]+"${only[@]}"} "$@" || code=$?
   join_beside || code=$?
-  if [ "$area/$#" = all/0 ]; then timed 'Tests on MySQL' env -u OUTBOX_TIMES scripts/test.sh mysql || code=$?; fi
+  if [ "$area/$#/$ignored" = all/0/all ]; then timed 'Tests on MySQL' env -u OUTBOX_TIMES scripts/test.sh mysql || code=$?; fi
+  if [ ${#left_out[@]} != 0 ]; then
+    printf "test: didn't run %s\n" "${left_out[@]}" >&2
+    return 1
+  fi
   return "$code"
 }
+
+# nextest runs what any of its filters selects, so ours would widen the caller's.
+has_filter() { [[ " $*" =~ \ (-E|--filterset|--filter-expr) ]]; }
 
 # Thousands of databases are created and dropped, which is much cheaper in memory. Java loads libraries from there.
 memory_suits() {
@@ -83,8 +132,10 @@ case $stage in
   *)
     need cargo-nextest
     if [ -z "${TMPDIR:-}" ] && memory_suits; then export TMPDIR=/dev/shm; fi
-    if [ "$servers" = none ]; then OUTBOX_TEST_STAGE=run exec scripts/test.sh "${arguments[@]}"; fi
-    OUTBOX_TEST_SERVERS=$servers exec ${with[@]+"${with[@]}"} scripts/servers.sh run env OUTBOX_TEST_STAGE=build scripts/test.sh "$area" \
+    if [ "$servers" = none ]; then OUTBOX_TEST_MISSING='' OUTBOX_TEST_STAGE=run exec scripts/test.sh "${arguments[@]}"; fi
+    verb=run
+    if [ "$area" = all ] && ! has_filter "$@"; then verb=try; fi
+    OUTBOX_TEST_SERVERS=$servers exec ${with[@]+"${with[@]}"} scripts/servers.sh "$verb" env OUTBOX_TEST_STAGE=build scripts/test.sh "$area" \
       -- env OUTBOX_TEST_STAGE=run scripts/test.sh ${arguments[@]+"${arguments[@]}"}
     ;;
 esac

@@ -61,6 +61,7 @@ jobs:
           - { check: mysql, tool: nextest } # the machine has conda for these three
           - { check: postgres, tool: nextest }
           - { check: rabbitmq, tool: nextest }
+          - { check: releases, tool: nextest }
           - check: apalis
           - check: generated
           - { check: semver, tool: cargo-semver-checks@0.51.0 }

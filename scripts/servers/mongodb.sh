@@ -6,19 +6,19 @@
 # For own.sh: OWN_SETTINGS has further arguments, in which {key} stands for a key file. With OWN_STANDALONE=1 the server has no
 # replica set, and with OWN_SERVER=host:port it is the router of a sharded cluster with that config server.
 
+# shellcheck source=scripts/servers/conda.sh
+. "$(dirname "${BASH_SOURCE[0]}")/conda.sh"
 mongodb_version=7.0.34
 mongodb_cache=${XDG_CACHE_HOME:-$HOME/.cache}/outbox-tests/mongodb-$mongodb_version
 
 mongodb_title() { echo MongoDB; }
 mongodb_usual_port() { echo 27017; }
 mongodb_image() { echo "${OUTBOX_TEST_MONGODB_IMAGE:-mongo:7}"; }
-mongodb_needs() { echo 'it, micromamba'; }
+mongodb_needs() { echo 'MongoDB or micromamba'; }
 mongodb_is_installed() { mongodb_tool mongod >/dev/null || conda_client >/dev/null; }
 mongodb_url() { echo "mongodb://127.0.0.1:$port/?directConnection=true"; }
 # It tells clients of HTTP that this is the wrong port.
 mongodb_is_ready() { replies 'GET / HTTP/1.1\r\nhost: 127.0.0.1\r\n\r\n'; }
-
-conda_client() { command -v micromamba || command -v mamba || command -v conda; }
 
 mongodb_tool() { # NAME
   if [ -n "${OUTBOX_TEST_MONGODB_HOME:-}" ]; then
@@ -28,28 +28,16 @@ mongodb_tool() { # NAME
   fi
 }
 
-install_mongodb() {
-  if mongodb_tool mongod >/dev/null; then return 0; fi
-  say "installing MongoDB $mongodb_version from conda-forge into $mongodb_cache"
-  rm -rf "$mongodb_cache"
-  "$(conda_client)" create --quiet --yes --prefix "$mongodb_cache" --override-channels --channel conda-forge \
-    "mongodb=$mongodb_version" >&2 && touch "$mongodb_cache/installed"
-}
+install_mongodb() { mongodb_tool mongod >/dev/null || conda_install "$mongodb_cache" "mongodb=$mongodb_version"; }
 
 # Puts mongodump and mongorestore on the path, for the test of the manual's backup.
 use_mongodb_backup_tools() {
   local version=100.13.0
   local prefix=${mongodb_cache%/*}/mongo-tools-$version
   if command -v mongodump >/dev/null; then return 0; fi
-  if [ ! -e "$prefix/installed" ]; then
-    if ! conda_client >/dev/null; then
-      echo 'mongodump is missing; install the MongoDB Database Tools, or micromamba' >&2
-      return 1
-    fi
-    rm -rf "$prefix"
-    "$(conda_client)" create --quiet --yes --prefix "$prefix" --override-channels --channel conda-forge \
-      "mongo-tools=$version" >&2 || return 1
-    touch "$prefix/installed"
+  if ! conda_install "$prefix" "mongo-tools=$version"; then
+    echo 'mongodump is missing; install the MongoDB Database Tools, or micromamba' >&2
+    return 1
   fi
   PATH=$PATH:$prefix/bin
 }

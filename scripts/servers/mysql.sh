@@ -14,6 +14,8 @@ mysql_title() { echo MySQL/MariaDB; }
 mysql_usual_port() { echo 3306; }
 mysql_image() { echo "${OUTBOX_TEST_MYSQL_IMAGE:-mariadb:11.4}"; }
 mysql_packages() { echo mariadb-server; }
+mysql_needs() { echo MariaDB; }
+mysql_conda() { echo mysql 8.4; }
 # An installed MySQL is left out, because Ubuntu lets it write only to its own directory.
 mysql_is_installed() { [ -n "$mysql_home" ] || tool mariadbd >/dev/null; }
 mysql_tool() { # a program of the server

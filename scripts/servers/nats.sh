@@ -4,6 +4,7 @@ nats_title() { echo NATS; }
 nats_usual_port() { echo 4222; }
 nats_image() { echo "${OUTBOX_TEST_NATS_IMAGE:-nats:2}"; }
 nats_packages() { echo nats-server; }
+nats_conda() { echo nats 2; }
 nats_is_installed() { nats_server >/dev/null; }
 nats_url() { echo "nats://127.0.0.1:$port"; }
 nats_is_ready() { replies ''; }

@@ -4,6 +4,7 @@ rabbitmq_title() { echo RabbitMQ; }
 rabbitmq_usual_port() { echo 5672; }
 rabbitmq_image() { echo "${OUTBOX_TEST_RABBITMQ_IMAGE:-rabbitmq:4}"; }
 rabbitmq_packages() { echo rabbitmq-server; }
+rabbitmq_conda() { echo rabbitmq 4; }
 rabbitmq_is_installed() { rabbitmq_server >/dev/null; }
 rabbitmq_url() { echo "amqp://outbox:$password@127.0.0.1:$port"; }
 rabbitmq_is_ready() { replies 'AMQP\x00\x00\x09\x01'; }
