@@ -31,6 +31,10 @@ pub(crate) async fn encrypt(
 fn provider() -> Option<Arc<CryptoProvider>> {
     let installed = CryptoProvider::get_default().cloned();
     #[cfg(feature = "ring")]
+    #[allow(
+        deprecated,
+        reason = "ring has no post-quantum algorithms; an application can install a provider that has"
+    )]
     let installed = installed.or_else(|| Some(Arc::new(rustls::crypto::ring::default_provider())));
     installed
 }

@@ -48,6 +48,10 @@ fn config(settings: &OwnedTLSConfig) -> Result<rustls::ClientConfig, Box<dyn std
         let all = CertificateDer::pem_slice_iter(normalize(pem).as_bytes()).collect::<Result<Vec<_>, _>>();
         all.map_err(|_| "a certificate isn't valid; pass the content of a PEM file")
     };
+    #[allow(
+        deprecated,
+        reason = "ring has no post-quantum algorithms; an application can install a provider that has"
+    )]
     let provider =
         CryptoProvider::get_default().cloned().unwrap_or_else(|| Arc::new(ring::default_provider()));
     let authorities = certificates(settings.cert_chain.as_deref().unwrap_or_default().as_bytes())?;

@@ -122,6 +122,10 @@ fn tls(authorities: Option<&str>) -> Result<ClientConfig, WebhookError> {
     let failed = |error| {
         WebhookError(format!("cannot set up TLS for webhooks: {error}; install the package ca-certificates"))
     };
+    #[allow(
+        deprecated,
+        reason = "ring has no post-quantum algorithms; an application can install a provider that has"
+    )]
     let provider =
         CryptoProvider::get_default().cloned().unwrap_or_else(|| Arc::new(ring::default_provider()));
     let verifier = Arc::new(Verifier::new_with_extra_roots(extra, provider.clone()).map_err(failed)?);
