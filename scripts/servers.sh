@@ -7,8 +7,8 @@
 #   scripts/servers.sh urls                          print what `run` would use, start nothing
 #
 # `run` sets a variable with the URL of each server, stops the servers that it started when the command ends, and exits
-# with the command's exit code. `run -- bash` opens a shell in which `cargo test -- --include-ignored` can be run
-# many times. `try` tells the command in OUTBOX_TEST_MISSING which servers it lacks.
+# with the command's exit code. `run -- bash` opens a shell in which `cargo test --test it -- --include-ignored`
+# can be run many times. `try` tells the command in OUTBOX_TEST_MISSING which servers it lacks.
 #
 # For each server, it takes the first of these that exists:
 #
@@ -168,7 +168,7 @@ install_tools() {
     return
   fi
   { pkg-config --exists openssl && command -v openssl; } >/dev/null 2>&1 || packages+=(libssl-dev openssl pkg-config)
-  python3 -c 'import ensurepip' 2>/dev/null || packages+=(python3-venv)
+  has_python || packages+=(python3-dev python3-venv)
   command -v curl >/dev/null || packages+=(ca-certificates curl)
   command -v sqlite3 >/dev/null || packages+=(sqlite3)
   command -v ps >/dev/null || packages+=(procps)
@@ -180,7 +180,7 @@ install_tools() {
 # If one stays missing, the few tests that need it fail and name it.
 install_tools_from_conda() {
   command -v openssl >/dev/null || use_conda openssl 3 || :
-  python3 -c 'import ensurepip' 2>/dev/null || use_conda python 3.12 || :
+  has_python || use_conda python 3.12 || :
   command -v curl >/dev/null || use_conda curl 8 || :
   command -v sqlite3 >/dev/null || use_conda sqlite 3 || :
 }

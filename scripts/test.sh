@@ -15,7 +15,7 @@
 #
 # Further arguments go to `cargo nextest run`: `scripts/test.sh quick claim` runs the tests with "claim" in their names.
 #
-# If a server is missing, a run of all tests leaves out those that need it, lists them, and fails.
+# If a server is missing, a run of all tests leaves out the areas that need it, lists them, and fails.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/programs.sh
@@ -67,11 +67,15 @@ leave_out() {
 # The client of Kafka is built from source, with TLS.
 can_build_kafka() { command -v make && command -v c++ && pkg-config --exists openssl; } >/dev/null 2>&1
 
-if [[ $area != quick ]] && ! can_build_kafka; then
-  packages+=(--exclude=outbox-{seaorm-kafka,broker-tests,release-tests})
-  if [[ $area =~ all|brokers|service-bus ]]; then
-    leave_out 'brokers, and the programs of releases' 'install make, a C++ compiler, pkg-config and the headers of OpenSSL' 'none()'
+# The first stage can still install them.
+if [[ -n $stage && $area != quick ]] && ! can_build_kafka; then
+  remedy='install make, a C++ compiler, pkg-config and the headers of OpenSSL'
+  if [[ $area =~ brokers|service-bus ]]; then
+    echo "test: the client of Kafka can't be built; $remedy" >&2
+    exit 1
   fi
+  packages+=(--exclude=outbox-{seaorm-kafka,broker-tests,release-tests})
+  if [ "$area" = all ]; then leave_out 'brokers, and the programs of releases' "$remedy" 'none()'; fi
 fi
 selection=(--locked "${packages[@]}" ${targets[@]+"${targets[@]}"})
 
@@ -81,7 +85,7 @@ leave_out_what_lacks_a_server() {
     case $server in
       postgres | mysql)
         ignored=default
-        leave_out 'all tests on PostgreSQL and MySQL, brokers, the browser and relays of releases' "no $server" 'binary(/^(brokers|browser)$/)'
+        leave_out 'brokers, browser, and all tests that cargo test ignores' "no $server" 'binary(/^(brokers|browser)$/)'
         ;;
       pgbouncer) leave_out 'the tests behind a pooler' "no $server" 'test(/pooler/)' ;;
       mongodb) leave_out mongodb "no $server" 'binary(mongodb)' ;;

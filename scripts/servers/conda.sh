@@ -5,14 +5,18 @@ conda_client() { command -v micromamba || command -v mamba || command -v conda; 
 
 # conda_install DIRECTORY PACKAGE…: does nothing if it has succeeded before. Fails if there is no client for conda-forge.
 conda_install() {
-  local home=$1 conda
+  local home=$1 conda output
   shift
   [ ! -e "$home/installed" ] || return 0
   conda=$(conda_client) || return 1
   echo "installing $* from conda-forge into $home" >&2
   rm -rf "$home"
-  (umask 022 && "$conda" create --quiet --yes --prefix "$home" --override-channels --channel conda-forge "$@" >&2 </dev/null) &&
-    touch "$home/installed"
+  # With --quiet, micromamba doesn't say why it fails.
+  if ! output=$(umask 022 && "$conda" create --yes --prefix "$home" --override-channels --channel conda-forge "$@" 2>&1 </dev/null); then
+    tail -n 8 <<<"$output" | sed 's/^/    /' >&2
+    return 1
+  fi
+  touch "$home/installed"
 }
 
 # use_conda NAME VERSION: installs a server or a tool, and exports what makes the scripts and the tests use it.

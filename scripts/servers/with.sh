@@ -21,7 +21,17 @@ prefix=OUTBOX_TEST_$(tr '[:lower:]' '[:upper:]' <<<"$name")
 unset "${prefix}_URL" "${prefix}_IMAGE" "${prefix}_HOME"
 if [ "$name" = postgres ]; then unset OUTBOX_TEST_PGBOUNCER_URL; fi
 
+here=$(dirname "${BASH_SOURCE[0]}")
 # shellcheck source=scripts/servers/conda.sh
-. "$(dirname "${BASH_SOURCE[0]}")/conda.sh"
-use_conda "$name" "$version" || export "${prefix}_IMAGE=$name:$version"
+. "$here/conda.sh"
+# shellcheck source=scripts/servers/tools.sh
+. "$here/tools.sh"
+engine=
+if ! use_conda "$name" "$version"; then
+  if ! find_engine; then
+    echo "servers: no $name $version for the tests: install micromamba, or Docker" >&2
+    exit 1
+  fi
+  export "${prefix}_IMAGE=$name:$version"
+fi
 exec "$@"
