@@ -21,24 +21,24 @@ conda_install() {
 
 # use_conda NAME VERSION: installs a server or a tool, and exports what makes the scripts and the tests use it.
 use_conda() {
-  local home=${XDG_CACHE_HOME:-$HOME/.cache} packages=("$1=$2") programs=() variable='' program
+  local home=${XDG_CACHE_HOME:-$HOME/.cache} packages=("$1=$2") clients=() variable='' program
   # For root, servers run as another user, who can't enter root's home.
   if [ "$(id -u)" = 0 ]; then home=/var/cache; fi
   home+=/outbox-tests/$1-$2
   case $1 in
-    postgres) packages=("postgresql=$2") programs=(pg_dump pg_restore psql) variable=OUTBOX_TEST_POSTGRES_HOME ;;
-    mysql) packages=("mysql-server=$2" "mysql-client=$2") programs=(mysql mysqldump) variable=OUTBOX_TEST_MYSQL_HOME ;;
+    postgres) packages=("postgresql=$2") clients=(pg_dump pg_restore psql) variable=OUTBOX_TEST_POSTGRES_HOME ;;
+    mysql) packages=("mysql-server=$2" "mysql-client=$2") clients=(mysql mysqldump) variable=OUTBOX_TEST_MYSQL_HOME ;;
     rabbitmq) packages=("rabbitmq-server=$2") variable=OUTBOX_TEST_RABBITMQ_HOME ;;
     nats) packages=("nats-server=$2") variable=OUTBOX_TEST_NATS_HOME ;;
-    java) packages=("openjdk=$2" maven) programs=(java mvn) ;;
-    python) programs=(python3) ;;
-    sqlite) programs=(sqlite3) ;;
-    *) programs=("$1") ;;
+    java) packages=("openjdk=$2" maven) clients=(java mvn) ;;
+    python) clients=(python3) ;;
+    sqlite) clients=(sqlite3) ;;
+    *) clients=("$1") ;;
   esac
   conda_install "$home" "${packages[@]}" || return 1
   # Only these go on the PATH: the other programs would replace tools of the build.
   mkdir -p "$home/clients"
-  for program in ${programs[@]+"${programs[@]}"}; do ln -sf "../bin/$program" "$home/clients/"; done
+  for program in ${clients[@]+"${clients[@]}"}; do ln -sf "../bin/$program" "$home/clients/"; done
   export PATH=$home/clients:$PATH
   if [ -n "$variable" ]; then export "$variable=$home"; fi
   if [ "$1" = java ]; then export JAVA_HOME=$home/lib/jvm; fi
