@@ -35,14 +35,14 @@ pub fn in_own_process(path: &str, test: impl FnOnce()) {
 /// Runs a test in a [database with all tables](TestDatabase::ready).
 pub fn on_ready_database(backend: Backend, path: &str, test: Test) {
     in_own_process(path, || {
-        block_on(Box::pin(async { run(TestDatabase::ready(backend, path).await, test).await }))
+        block_on(Box::pin(async { run(TestDatabase::ready(backend, path).await, test).await }));
     });
 }
 
 /// Runs a test in a database without tables.
 pub fn on_empty_database(backend: Backend, path: &str, test: Test) {
     in_own_process(path, || {
-        block_on(Box::pin(async { run(TestDatabase::empty(backend, path).await, test).await }))
+        block_on(Box::pin(async { run(TestDatabase::empty(backend, path).await, test).await }));
     });
 }
 
