@@ -8,6 +8,7 @@ use sea_orm::{
 use std::{
     env,
     fs::{self, File},
+    io::ErrorKind,
     path::PathBuf,
     time::Duration,
 };
@@ -284,8 +285,9 @@ fn sqlite_path(name: &str) -> PathBuf {
 fn remove_sqlite(path: &std::path::Path) {
     for suffix in ["", "-wal", "-shm"] {
         let file = PathBuf::from(format!("{}{suffix}", path.display()));
-        if file.exists() {
-            fs::remove_file(&file).unwrap();
+        // Another pool of the test can be closing, which also removes the last two.
+        if let Err(error) = fs::remove_file(&file) {
+            assert_eq!(error.kind(), ErrorKind::NotFound, "{}: {error}", file.display());
         }
     }
 }
