@@ -32,7 +32,7 @@ if [[ ${1:--} != -* ]]; then area=$1 && shift; fi
 # All areas give the dependencies the features of the whole workspace, so that each is built once.
 packages=(--workspace --exclude outbox-benches) targets=() only=() with=() profile=default
 case $area in
-  all) servers='' targets=(--tests --test browser) ;;
+  all) servers='' targets=(--tests) ;;
   quick)
     servers=postgres profile=quick targets=(--lib --test it --test log)
     # The last three have no library, so nothing of them is built. They only add the features.

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use tokio::net::TcpListener;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn a_viewer_finds_the_reason_of_a_failure_and_can_change_nothing() {
     let database = database("web::viewer").await;
     let ids = shop(&database).await;
@@ -70,6 +71,7 @@ async fn a_viewer_finds_the_reason_of_a_failure_and_can_change_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn received_events_have_their_own_pages() {
     let database = database("web::received").await;
     let id = shop(&database).await[3];
@@ -96,6 +98,7 @@ async fn received_events_have_their_own_pages() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn a_payload_is_shown_exactly_and_each_view_is_reported() {
     let database = database("web::payload").await;
     let ids = shop(&database).await;

@@ -52,6 +52,7 @@ async fn acts(browser: &Browser, service: &Service, [replayed, skipped]: [String
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn an_operator_acts_with_and_without_scripts() {
     let database = database("web::acts").await;
     let ids = shop(&database).await;
@@ -93,6 +94,7 @@ async fn an_operator_acts_with_and_without_scripts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn an_address_with_a_mistake_selects_no_events() {
     let database = database("web::address").await;
     let ids = shop(&database).await;
@@ -139,6 +141,7 @@ async fn an_address_with_a_mistake_selects_no_events() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn a_replay_of_many_covers_what_the_operator_saw_and_can_be_continued() {
     let (first, second) = (database("web::many").await, database("web::continued").await);
     shop(&first).await;
@@ -182,6 +185,7 @@ async fn a_replay_of_many_covers_what_the_operator_saw_and_can_be_continued() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn a_purge_needs_the_typed_number() {
     let database = database("web::purge").await;
     shop(&database).await;
@@ -201,6 +205,7 @@ async fn a_purge_needs_the_typed_number() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn a_purge_that_stops_half_way_is_reported() {
     let database = database("web::half").await;
     shop(&database).await;

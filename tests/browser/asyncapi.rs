@@ -8,6 +8,7 @@ use serde_json::json;
 
 /// The parser also returns hints, such as that there is a newer version of AsyncAPI.
 #[tokio::test]
+#[ignore = "needs Chromium"]
 async fn the_official_parser_accepts_the_document() {
     let browser = Browser::open().await;
     let parser = downloaded("asyncapi");
@@ -30,6 +31,7 @@ async fn the_official_parser_accepts_the_document() {
 }
 
 #[tokio::test]
+#[ignore = "needs Chromium"]
 async fn the_official_parser_accepts_these_documents() {
     let browser = Browser::open().await;
     let create = "window.parser = new (AsyncAPIParser.default || AsyncAPIParser.Parser || AsyncAPIParser)()";

@@ -18,6 +18,7 @@ use sea_orm::ConnectionTrait;
 use serde_json::{Value, json};
 
 for_each_database! {
+    #[ignore = "needs Chromium"]
     an_outage_leads_to_the_events_that_wait,
 }
 
@@ -94,6 +95,7 @@ async fn an_outage_leads_to_the_events_that_wait(database: &TestDatabase) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn every_count_equals_the_list_that_it_links_to() {
     let browser = Browser::open().await;
     let database = database("web::counts").await;
@@ -123,6 +125,7 @@ async fn every_count_equals_the_list_that_it_links_to() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn the_worst_is_on_the_first_screen_among_400_event_names() {
     let database = database("web::many_names").await;
     outages(&database).await;
@@ -152,6 +155,7 @@ async fn the_worst_is_on_the_first_screen_among_400_event_names() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn no_stored_character_reverses_a_page_or_cuts_a_command() {
     let (database, text) = (database("web::hidden_characters").await, "a\u{202e}b\u{9b}c");
     outages(&database).await;

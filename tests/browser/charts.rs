@@ -18,6 +18,7 @@ use sea_orm::ConnectionTrait;
 use serde_json::{Value, json};
 
 for_each_database! {
+    #[ignore = "needs Chromium"]
     a_backlog_beyond_the_snapshot_gets_its_time_too,
 }
 
@@ -69,6 +70,7 @@ fn earlier(now: &Signals, seconds: i64, ready: u64) -> Signals {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn charts_have_scales_and_tell_when_the_backlog_is_gone() {
     let database = database("web::charts").await;
     let (browser, now, console) = (Browser::open().await, backlog(&database, 300).await, console(&database));

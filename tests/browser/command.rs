@@ -31,6 +31,7 @@ async fn start(database: &TestDatabase, flags: &[&str]) -> (Child, String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn outbox_web_opens_only_for_the_printed_address() {
     let database = database("web::command").await;
     let ids = shop(&database).await;
@@ -86,8 +87,8 @@ async fn outbox_web_runs_in_a_container() {
     let (_, port) = address.rsplit_once(':').unwrap();
     let response = get(address, "/", address, &format!("outbox_session_{port}={token}")).await;
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
-    let id = process.id().unwrap().to_string();
-    assert!(std::process::Command::new("kill").arg(id).status().unwrap().success());
+    let kill = format!("kill {}", process.id().unwrap());
+    assert!(std::process::Command::new("sh").args(["-c", &kill]).status().unwrap().success());
     assert_eq!(process.wait().await.unwrap().code(), Some(0), "it handles SIGTERM");
 
     let mut guessable = command(&["web", "--token", "secret"]);

@@ -13,6 +13,7 @@ use outbox_tests::{
 const ENDPOINT: &str = "<b>a&c=me</b>";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn the_events_of_one_endpoint_are_paused_replayed_skipped_and_sent_again() {
     let database = database("web::customers").await;
     let subject = Sql::new(&database);

@@ -10,6 +10,7 @@ use outbox_tests::{
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn a_missing_handler_leads_to_its_deliveries() {
     let database = database("web::missing_handler").await;
     handed_over(&database).await;
@@ -45,6 +46,7 @@ async fn a_missing_handler_leads_to_its_deliveries() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn dead_deliveries_are_replayed_for_their_handler_alone() {
     let database = database("web::dead_deliveries").await;
     handed_over(&database).await;
@@ -76,6 +78,7 @@ async fn dead_deliveries_are_replayed_for_their_handler_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn a_key_that_a_delivery_blocks_shows_the_later_ones_of_that_handler() {
     let database = database("web::blocked_deliveries").await;
     handed_over(&database).await;
@@ -99,6 +102,7 @@ async fn last(database: &TestDatabase, handler: &str) -> RowId {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn a_receipt_is_shown_as_text() {
     let database = database("web::receipt").await;
     let subject = Sql::new(&database);
@@ -117,6 +121,7 @@ async fn a_receipt_is_shown_as_text() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn each_group_of_dead_letters_links_to_as_many_rows_as_it_counts() {
     let database = database("web::dead_groups").await;
     handed_over(&database).await;

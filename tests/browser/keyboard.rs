@@ -37,6 +37,7 @@ async fn choose(browser: &Browser, wanted: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn an_operator_needs_no_mouse() {
     let database = database("web::keyboard").await;
     let ids = shop(&database).await;

@@ -72,6 +72,7 @@ fn pages(ids: &[RowId]) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn every_page_is_accessible_and_fits_on_a_phone() {
     let database = database("web::looks").await;
     let ids = shop(&database).await;
@@ -86,6 +87,7 @@ async fn every_page_is_accessible_and_fits_on_a_phone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn handlers_and_deliveries_are_accessible_and_fit_on_a_phone() {
     let database = database("web::looks_of_deliveries").await;
     handed_over(&database).await;
@@ -135,6 +137,7 @@ pub(super) async fn assert_usable(browser: &Browser, service: &Service, pages: &
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn all_times_change_together() {
     let database = database("web::times").await;
     let ids = shop(&database).await;
@@ -186,6 +189,7 @@ async fn record_an_hour(database: &TestDatabase, record: &impl Fn(&Signals)) {
 
 /// `OUTBOX_SCREENSHOTS=overwrite` makes the pictures of docs/console.md again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn the_docs_have_a_picture_of_each_main_page() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/console");
     let names = ["overview", "events", "event", "keys", "phone"];

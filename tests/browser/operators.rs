@@ -9,6 +9,7 @@ use sea_orm::{ConnectionTrait, TransactionTrait};
 use std::sync::{Arc, Mutex};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn a_pause_of_everything_comes_first() {
     let database = database("web::nothing").await;
     shop(&database).await;
@@ -25,6 +26,7 @@ async fn a_pause_of_everything_comes_first() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn an_operator_changes_only_the_pause_that_the_page_showed() {
     let database = database("web::pauses").await;
     shop(&database).await;
@@ -70,6 +72,7 @@ async fn an_operator_changes_only_the_pause_that_the_page_showed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn a_replay_of_many_names_who_was_faster() {
     let database = database("web::faster").await;
     let ids = shop(&database).await;
@@ -95,6 +98,7 @@ async fn a_replay_of_many_names_who_was_faster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn names_and_retrying_events_are_found() {
     let database = database("web::names").await;
     shop(&database).await;
@@ -116,6 +120,7 @@ async fn names_and_retrying_events_are_found() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn a_change_without_an_answer_goes_on_and_is_reported() {
     let database = TestDatabase::ready(Backend::Postgres, "web::slow").await;
     let id = shop(&database).await[3];

@@ -8,6 +8,7 @@ use std::sync::{
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn each_step_selects_what_the_check_page_has_counted() {
     let database = database("web::steps").await;
     shop(&database).await;
@@ -32,6 +33,7 @@ async fn each_step_selects_what_the_check_page_has_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn a_replay_goes_on_after_a_lost_connection() {
     let database = database("web::lost").await;
     shop(&database).await;

@@ -3,6 +3,7 @@ use outbox_tests::wait::until;
 use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn forms_read_what_people_type() {
     let database = database("web::typed").await;
     shop(&database).await;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn an_open_list_keeps_its_rows_and_selection_and_says_what_is_new() {
     let database = database("web::later").await;
     shop(&database).await;
@@ -35,6 +36,7 @@ async fn an_open_list_keeps_its_rows_and_selection_and_says_what_is_new() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn the_way_back_to_a_list_keeps_its_filter() {
     let database = database("web::back").await;
     let ids = shop(&database).await;
@@ -50,6 +52,7 @@ async fn the_way_back_to_a_list_keeps_its_filter() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
 async fn an_open_page_survives_an_outage_of_the_database() {
     let database = TestDatabase::ready(Backend::Postgres, "web::outage").await;
     shop(&database).await;
