@@ -189,6 +189,7 @@ impl StartOptions {
         Self { wakes_across_processes: false, ..options }.prepare(db).await
     }
 
+    /// Checks the options, chooses the pools, and migrates the tables.
     async fn prepare(self, db: &DatabaseConnection) -> Result<Assembled<SeaOrmStore>, StartError> {
         self.startup.validate().map_err(RelayError::from)?;
         let received_tables = self.tables_of_consumers().map_err(RelayError::from)?;
