@@ -1,4 +1,4 @@
-//! Runs the tests that the macros declare. With `#[tokio::test]`, the compiler would build all this for each of them.
+//! Runs the tests that the macros declare. Nothing here is generic, or the compiler would build it for each of them.
 
 use crate::database::{Backend, TestDatabase};
 use std::{env, pin::Pin, process::Command};
@@ -15,9 +15,19 @@ pub fn block_on(body: Body<'_>) {
     Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap().block_on(body);
 }
 
+/// Runs a test in a runtime without workers.
+pub fn block_on_one_thread(body: Body<'_>) {
+    Builder::new_current_thread().enable_all().build().unwrap().block_on(body);
+}
+
+/// Runs a test in a runtime without workers, whose clock is paused.
+pub fn block_on_paused(body: Body<'_>) {
+    Builder::new_current_thread().enable_all().start_paused(true).build().unwrap().block_on(body);
+}
+
 /// Runs a test in a process of its own. `path` is the test's path, which begins with its crate.
 #[allow(clippy::print_stdout, reason = "the harness shows it if the test fails")]
-pub fn in_own_process(path: &str, test: impl FnOnce()) {
+pub fn in_own_process(path: &str, test: &dyn Fn()) {
     let (_, name) = path.split_once("::").unwrap();
     let (flags, filters): (Vec<_>, Vec<_>) = env::args().skip(1).partition(|word| word.starts_with('-'));
     // That is also how nextest calls each test.
@@ -34,14 +44,14 @@ pub fn in_own_process(path: &str, test: impl FnOnce()) {
 
 /// Runs a test in a [database with all tables](TestDatabase::ready).
 pub fn on_ready_database(backend: Backend, path: &str, test: Test) {
-    in_own_process(path, || {
+    in_own_process(path, &|| {
         block_on(Box::pin(async { run(TestDatabase::ready(backend, path).await, test).await }));
     });
 }
 
 /// Runs a test in a database without tables.
 pub fn on_empty_database(backend: Backend, path: &str, test: Test) {
-    in_own_process(path, || {
+    in_own_process(path, &|| {
         block_on(Box::pin(async { run(TestDatabase::empty(backend, path).await, test).await }));
     });
 }

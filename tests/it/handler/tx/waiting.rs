@@ -81,7 +81,7 @@ async fn a_handler_that_hangs_leaves_a_connection_to_the_others(database: &TestD
     running.stop().await;
 }
 
-#[outbox_tests::test(flavor = "multi_thread")]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs PostgreSQL"]
 async fn calls_add_few_entries_to_pg_stat_statements() {
     let setting = "shared_preload_libraries=pg_stat_statements".to_owned();
