@@ -98,6 +98,10 @@ leave_out_what_lacks_a_server() {
 build() {
   timed Build cargo nextest run --no-run "${selection[@]}"
   if [[ $area =~ all|brokers ]]; then cargo build --profile test --locked "${packages[@]}" --example two_services; fi
+  # Apart from the tests, which would otherwise differ from the build of `cargo test`. The example adds their features.
+  if [[ $area =~ all|mongodb ]]; then
+    cargo build --profile test --locked "${packages[@]}" --features outbox-cli/mongodb --bin outbox --example quickstart
+  fi
 }
 
 run() {

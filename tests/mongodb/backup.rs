@@ -10,7 +10,7 @@ use outbox_conformance::{
     subject::Subject,
 };
 use outbox_mongodb::{OutboxStore, Relay, Router, prelude::*, testing::TestRelay};
-use outbox_tests::command::{finish, outbox_at};
+use outbox_tests::command::{finish, outbox_on_mongodb};
 use std::{cell::Cell, path::Path};
 
 /// Runs the first or the second command of the manual.
@@ -76,10 +76,12 @@ async fn a_counter_that_is_behind_is_reported_and_a_migration_repairs_it() {
     for (counter, collection) in [("last_event", "outbox"), ("last_delivery", "outbox_deliveries")] {
         control.update_one(doc! { "_id": "format" }, doc! { "$set": { counter: 1_i64 } }).await.unwrap();
         let problem = format!("the id counter of {collection} is 1, behind its highest id 3");
-        outbox_at(&url(&mongo), &["doctor"]).await.failed(1, &format!("error[sequence-behind]: {problem}"));
+        outbox_on_mongodb(&url(&mongo), &["doctor"])
+            .await
+            .failed(1, &format!("error[sequence-behind]: {problem}"));
         let refusal = relay.pass().await.unwrap_err().to_string();
         assert!(refusal.contains(&problem) && refusal.contains("migrate up"), "{refusal}");
-        outbox_at(&url(&mongo), &["migrate", "up"]).await.success();
+        outbox_on_mongodb(&url(&mongo), &["migrate", "up"]).await.success();
         mongo.store.check_setup().await.unwrap();
     }
     control.drop().await.unwrap();

@@ -9,7 +9,7 @@ use outbox_mongodb::{
         bson::{Document, doc},
     },
 };
-use outbox_tests::{command::outbox_at, own_server::OwnServer, proxy::Proxy};
+use outbox_tests::{command::outbox_on_mongodb, own_server::OwnServer, proxy::Proxy};
 
 async fn start() -> (OwnServer, Mongo) {
     let server = own_server("--setParameter enableTestCommands=1");
@@ -113,13 +113,13 @@ async fn the_tools_report_a_missing_majority_instead_of_a_missing_relay() {
     let mongo = Mongo::at(&primary.url).await;
     mongo.append(&[placed(1)]).await;
     let url = format!("mongodb://{}/{}?directConnection=true", address(&primary.url), mongo.db.name());
-    let doctor = async || outbox_at(&url, &["doctor"]).await;
+    let doctor = async || outbox_on_mongodb(&url, &["doctor"]).await;
     doctor().await.failed(1, "error[no-relay]");
 
     secondary.stop();
     until("the doctor notices", async || !doctor().await.out.contains("no-relay")).await;
     doctor().await.failed(1, "error[no-majority]: writes don't reach").failed(1, "not checked: relays");
-    outbox_at(&url, &["status"]).await.failed(3, "rs.status()");
+    outbox_on_mongodb(&url, &["status"]).await.failed(3, "rs.status()");
     arbiter.stop();
     until("the primary steps down", async || doctor().await.out.contains("has no primary")).await;
 }

@@ -13,7 +13,7 @@ use outbox_mongodb::{
     AtMostOnce, ErrorClass, OutboxOperator, RelayConfig, RetryPolicy, Router, State, Status,
     operate::CatchUp, prelude::*,
 };
-use outbox_tests::{command::outbox_at, running::fast};
+use outbox_tests::{command::outbox_on_mongodb, running::fast};
 use std::{
     cell::Cell,
     collections::BTreeMap,
@@ -126,7 +126,7 @@ async fn a_change_stream_wakes_the_relay() {
     );
     for rows in 501..504 {
         mongo.until_drained().await;
-        outbox_at(&crate::tools::url(&mongo), &["process-again", "1", "--reason", "test", "--yes"])
+        outbox_on_mongodb(&crate::tools::url(&mongo), &["process-again", "1", "--reason", "test", "--yes"])
             .await
             .success();
         until("the new event is dispatched", async || {

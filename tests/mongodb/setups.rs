@@ -15,7 +15,7 @@ use outbox_mongodb::{
         options::{ClientOptions, ReadConcern, ReadPreference, WriteConcern},
     },
 };
-use outbox_tests::{command::outbox_at, own_server::OwnServer};
+use outbox_tests::{command::outbox_on_mongodb, own_server::OwnServer};
 use std::sync::{Arc, Mutex};
 
 /// A migration, a relay and a save are refused with the remedy, and the doctor names it.
@@ -160,9 +160,11 @@ async fn the_role_read_write_is_enough_and_no_error_shows_a_password() {
     assert!(!diagnosis.checked.contains(&"long transactions"));
     assert_eq!(root.store.examine(&DoctorOptions::default()).await.unwrap().skipped, []);
     let without_source = url("shop:TopSecret").replace("&authSource=admin", "");
-    outbox_at(&without_source.replace("/shop?", "/?"), &["status"]).await.failed(2, "authSource=admin");
-    outbox_at(&without_source, &["status"]).await.failed(3, "add `authSource=admin`");
-    outbox_at(&url("shop:TopSecret"), &["status"]).await.success();
+    outbox_on_mongodb(&without_source.replace("/shop?", "/?"), &["status"])
+        .await
+        .failed(2, "authSource=admin");
+    outbox_on_mongodb(&without_source, &["status"]).await.failed(3, "add `authSource=admin`");
+    outbox_on_mongodb(&url("shop:TopSecret"), &["status"]).await.success();
     let wrong = store_at(&url("shop:WrongSecret")).await;
     let error = wrong.check().await.unwrap_err();
     assert_eq!(error.kind(), StoreErrorKind::Denied);
@@ -175,7 +177,8 @@ async fn the_role_read_write_is_enough_and_no_error_shows_a_password() {
         "shop:Top:Secret",
         "shop:Top?Secret",
     ] {
-        let refused = outbox_at(&url(login), &["status"]).await.failed(3, "cannot connect to mongodb://");
+        let refused =
+            outbox_on_mongodb(&url(login), &["status"]).await.failed(3, "cannot connect to mongodb://");
         assert!(!refused.err.contains("Secret") && !refused.err.contains("Top"), "{refused:?}");
     }
 }

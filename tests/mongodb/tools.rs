@@ -8,7 +8,7 @@ use outbox_conformance::{
     wait::until,
 };
 use outbox_mongodb::{HandlerError, RelayConfig, Router, mongodb::bson::doc};
-use outbox_tests::{command::outbox_at, running::fast};
+use outbox_tests::{command::outbox_on_mongodb, running::fast};
 use outbox_web::{Console, Operator};
 use tower::ServiceExt;
 
@@ -47,8 +47,9 @@ async fn in_trouble() -> Mongo {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_command_works() {
     let mongo = in_trouble().await;
-    let outbox =
-        async |arguments: &str| outbox_at(&url(&mongo), &arguments.split(' ').collect::<Vec<_>>()).await;
+    let outbox = async |arguments: &str| {
+        outbox_on_mongodb(&url(&mongo), &arguments.split(' ').collect::<Vec<_>>()).await
+    };
     let json = async |arguments: &str| outbox(&format!("--json {arguments}")).await.success().json();
     outbox("doctor").await.failed(1, "error[key-blocked]").failed(1, "outbox replay 1 ");
     assert_eq!(json("status").await["blocked"]["waiting_rows"], 1);

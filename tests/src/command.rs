@@ -55,7 +55,11 @@ impl Finished {
 ///
 /// If the program was not built.
 pub fn command(arguments: &[&str]) -> Command {
-    let mut command = Command::new(program("outbox_command"));
+    command_of("outbox_command", arguments)
+}
+
+fn command_of(name: &str, arguments: &[&str]) -> Command {
+    let mut command = Command::new(program(name));
     command.args(arguments).env_remove("DATABASE_URL").stdin(Stdio::null()).kill_on_drop(true);
     command
 }
@@ -87,6 +91,17 @@ pub async fn outbox(database: &TestDatabase, arguments: &[&str]) -> Finished {
 /// As [`finish`].
 pub async fn outbox_at(url: &str, arguments: &[&str]) -> Finished {
     let mut command = command(arguments);
+    command.env("DATABASE_URL", url);
+    finish(command).await
+}
+
+/// Runs the `outbox` with the feature `mongodb`, which `scripts/test.sh` builds, with this `DATABASE_URL`.
+///
+/// # Panics
+///
+/// As [`finish`].
+pub async fn outbox_on_mongodb(url: &str, arguments: &[&str]) -> Finished {
+    let mut command = command_of("outbox", arguments);
     command.env("DATABASE_URL", url);
     finish(command).await
 }
