@@ -114,6 +114,9 @@ find_server() {
     return 1
   elif [ -n "${!image:-}" ]; then
     way=container from="a container of ${!image}, with $engine"
+  elif [ -n "${!home:-}" ] && ! "$1_is_installed"; then
+    lack "$1" "$home is ${!home}, which doesn't contain it; name the directory above its bin or sbin, or unset the variable"
+    return 1
   elif [ -n "${!home:-}" ]; then
     way=private from="a private server from ${!home}"
   elif "$1_is_installed"; then

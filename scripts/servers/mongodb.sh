@@ -15,7 +15,7 @@ mongodb_title() { echo MongoDB; }
 mongodb_usual_port() { echo 27017; }
 mongodb_image() { echo "${OUTBOX_TEST_MONGODB_IMAGE:-mongo:7}"; }
 mongodb_needs() { echo 'MongoDB or micromamba'; }
-mongodb_is_installed() { mongodb_tool mongod >/dev/null || conda_client >/dev/null; }
+mongodb_is_installed() { mongodb_tool mongod || { [ -z "${OUTBOX_TEST_MONGODB_HOME:-}" ] && conda_client; }; } >/dev/null
 mongodb_url() { echo "mongodb://127.0.0.1:$port/?directConnection=true"; }
 # It tells clients of HTTP that this is the wrong port.
 mongodb_is_ready() { replies 'GET / HTTP/1.1\r\nhost: 127.0.0.1\r\n\r\n'; }

@@ -17,7 +17,7 @@ mysql_packages() { echo mariadb-server; }
 mysql_needs() { echo MariaDB; }
 mysql_conda() { echo mysql 8.4; }
 # An installed MySQL is left out, because Ubuntu lets it write only to its own directory.
-mysql_is_installed() { [ -n "$mysql_home" ] || tool mariadbd >/dev/null; }
+mysql_is_installed() { mysql_tool mariadbd || { [ -n "$mysql_home" ] && mysql_tool mysqld; }; } >/dev/null
 mysql_tool() { # a program of the server
   if [ -z "$mysql_home" ]; then
     tool "$1"

@@ -15,7 +15,7 @@ postgres_usual_port() { echo 5432; }
 postgres_image() { echo "${OUTBOX_TEST_POSTGRES_IMAGE:-postgres:17}"; }
 postgres_packages() { echo postgresql; }
 postgres_conda() { echo postgres 17; }
-postgres_is_installed() { postgres_bin >/dev/null; }
+postgres_is_installed() { [ -x "$(postgres_bin)/initdb" ]; }
 postgres_url() { echo "postgres://postgres:$password@127.0.0.1:$port/postgres"; }
 
 postgres_bin() { # the newest, unless the caller asks for another one
