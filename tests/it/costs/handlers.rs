@@ -17,7 +17,7 @@ use std::{
 
 const ID: &str = "costs.handle";
 
-/// The number of rounds that must have the documented figure. Other rounds also count the relay's periodic work, or the
+/// The cost is the lowest figure that this many rounds have. Other rounds also count the relay's periodic work, or the
 /// preparation of statements on another connection.
 const AGREEING_ROUNDS: usize = 3;
 const MAX_ROUNDS: usize = 40;
@@ -96,10 +96,9 @@ async fn lone_event(database: &TestDatabase, table: &mut Table, label: &str, add
     let options = if database.backend == Backend::Sqlite { options.shared_pool() } else { options };
     let relay = options.router(add_handler).start(&db).await.unwrap();
     let mut rounds = Vec::new();
-    let agreeing = |rounds: &[usize]| {
-        rounds.iter().copied().filter(|round| table.accepts(label, *round)).collect::<Vec<_>>()
-    };
-    while agreeing(&rounds).len() < AGREEING_ROUNDS && rounds.len() < MAX_ROUNDS {
+    while rounds.len() < MAX_ROUNDS
+        && !lowest_repeated(&rounds).is_some_and(|figure| table.accepts(label, figure))
+    {
         let before = meter.total();
         append_to_one_key(database, 1).await;
         until_handled(database).await;
@@ -110,13 +109,14 @@ async fn lone_event(database: &TestDatabase, table: &mut Table, label: &str, add
         }
         rounds.push(after - before);
     }
-    let figure = match agreeing(&rounds)[..] {
-        [figure, _, _] => figure,
-        _ => median(rounds.into_iter().filter(|round| !table.accepts(label, *round)).collect()),
-    };
-    table.record(label, figure);
+    table.record(label, lowest_repeated(&rounds).unwrap_or_else(|| median(rounds)));
     relay.shutdown().await.unwrap();
     db.close().await.unwrap();
+}
+
+fn lowest_repeated(rounds: &[usize]) -> Option<usize> {
+    let count = |figure: &usize| rounds.iter().filter(|round| *round == figure).count();
+    rounds.iter().copied().filter(|figure| count(figure) >= AGREEING_ROUNDS).min()
 }
 
 fn median(mut figures: Vec<usize>) -> usize {
