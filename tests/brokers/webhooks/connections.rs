@@ -18,7 +18,7 @@ use std::{
     net::{TcpListener, TcpStream},
     process::Command,
     sync::{Arc, Mutex, Weak},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 #[derive(Default)]
@@ -57,9 +57,14 @@ impl Servers {
     }
 }
 
-/// It accepts first, and then looks which connections are still open. So all that it counts were open at one instant.
+/// How long a close may take to arrive.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// It accepts first, and then looks which connections are still open. TCP can still deliver a close after the next connection.
+/// So if more than `hold` seem to be open, it answers nothing, and counts them only if they stay.
 fn serve(listeners: &[TcpListener], counts: &Weak<Mutex<Counts>>, hold: usize, fatal: usize) {
     let mut open: Vec<(TcpStream, Vec<u8>, usize)> = Vec::new();
+    let mut within_limit_at = Instant::now();
     while let Some(counts) = counts.upgrade() {
         let mut counts = counts.lock().unwrap();
         for listener in listeners {
@@ -73,9 +78,17 @@ fn serve(listeners: &[TcpListener], counts: &Weak<Mutex<Counts>>, hold: usize, f
         open.retain_mut(|(stream, read, _)| {
             stream.read_to_end(read).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
         });
-        (counts.open, counts.most_open) = (open.len(), counts.most_open.max(open.len()));
+        counts.open = open.len();
+        let is_over_limit = hold > 0 && open.len() > hold;
+        if !is_over_limit {
+            within_limit_at = Instant::now();
+        }
+        let is_settled = !is_over_limit || within_limit_at.elapsed() > CLOSE_TIMEOUT;
+        if is_settled {
+            counts.most_open = counts.most_open.max(open.len());
+        }
         open.retain_mut(|(stream, read, requests)| {
-            if counts.most_open >= hold && read.ends_with(b"}}") {
+            if is_settled && counts.most_open >= hold && read.ends_with(b"}}") {
                 read.clear();
                 *requests += 1;
                 if *requests == fatal {
