@@ -20,9 +20,9 @@ pub use crate::{
     router::HandlerDescriptor,
     row::{
         AttemptOutcome, ClaimedRow, DeadLetter, ErrorClass, FailedAttempt, Failure, HandlerReport,
-        HandlerState, Isolation, Lease, LeaseToken, MAX_ERROR_CHARS, OperatorAction, OutboxRow, Progress,
-        Recovered, Recovery, RetryPolicy, RowId, SKIPPED, Status, TOO_LATE, Transition, UnknownValue,
-        UnreadableRow, decide, decide_unreadable, isolation, key_order,
+        HandlerState, Isolation, Lease, LeaseToken, MAX_ERROR_CHARS, NOT_CALLED, OperatorAction, OutboxRow,
+        Progress, Recovered, Recovery, RetryPolicy, RowId, SKIPPED, Status, TOO_LATE, Transition,
+        UnknownValue, UnreadableRow, decide, decide_unreadable, isolation, key_order,
     },
     start::{Assembled, Startup, Stores},
     store::{

@@ -3,6 +3,8 @@
 //! [`MongoStore::save`] stores documents and their events together. [`start()`] starts a [`Relay`] that runs the handlers, and one
 //! that takes a [`Tx`] changes documents exactly once. The crate's `README.md` has a complete program, and the limits.
 
+#![cfg_attr(docsrs, feature(doc_cfg))]
+
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 mod readme {}

@@ -203,7 +203,7 @@ pub enum StartError {
     Router(#[from] RouterErrors),
     /// The collections couldn't be created.
     #[error("the outbox collections can't be migrated: {0}")]
-    Migration(#[source] StoreError),
+    Migration(StoreError),
     /// The relay failed to start.
     #[error(transparent)]
     Relay(#[from] RelayError),

@@ -277,7 +277,7 @@ pub enum StartError {
     Router(#[from] RouterErrors),
     /// The tables couldn't be created or updated.
     #[error("the outbox tables can't be migrated: {0}")]
-    Migration(#[source] DbErr),
+    Migration(DbErr),
     /// The relay has refused to start.
     #[error(transparent)]
     Relay(#[from] RelayError),

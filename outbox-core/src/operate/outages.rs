@@ -6,7 +6,7 @@
 use super::{EventSignals, ListFilter, Outage, Signals, StateFilter, WaitsFor};
 use crate::{
     event::EventName,
-    row::{ErrorClass, MAX_ERROR_CHARS, RowId},
+    row::{ErrorClass, MAX_ERROR_CHARS, NOT_CALLED, RowId},
 };
 use chrono::{DateTime, TimeDelta, Utc};
 use std::{cmp::Reverse, collections::BTreeMap};
@@ -14,10 +14,6 @@ use std::{cmp::Reverse, collections::BTreeMap};
 /// The start of the tag that is appended to a stored error message to name the failing tenant. The SQL of the stores
 /// contains the same text.
 const TENANT_TAG_START: &str = " [tenant \"";
-
-/// The text that follows the handler id in a row's error message if the row was postponed without calling the handler.
-/// The SQL of the stores contains the same text.
-const NOT_CALLED: &str = ": not called: ";
 
 /// The text that relays up to release 0.1.3 append when they copy the error of another row.
 const COPIED_ERROR: &str = " (not called for this event: ";
@@ -122,7 +118,8 @@ impl Signals {
     /// and events postponed by an open circuit breaker. `has_all` is false if `failing` was truncated.
     #[doc(hidden)]
     pub fn find_outages(&mut self, mut failing: Vec<FailingRows>, has_all: bool) {
-        failing.sort_by_key(|rows| (rows.error.contains(NOT_CALLED), rows.rows == 0, Reverse(rows.id)));
+        let uncalled = format!(": {NOT_CALLED}");
+        failing.sort_by_key(|rows| (rows.error.contains(&uncalled), rows.rows == 0, Reverse(rows.id)));
         let mut outages = BTreeMap::new();
         for failed in self.failures.iter().filter(|failed| !failed.error.contains(TENANT_TAG_START)) {
             let outage = self.outage(&failed.handler, None, &failed.event, &failed.error, failed.since);

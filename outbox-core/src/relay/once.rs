@@ -7,7 +7,7 @@ use super::shared::RelayShared;
 use crate::{
     handler::{AtMostOnce, Call, ErasedHandler, Happened, MessageContext, run_handler},
     router::Entry,
-    row::{ClaimedRow, ErrorClass, Failure, HandlerReport, LeaseToken},
+    row::{ClaimedRow, ErrorClass, Failure, HandlerReport, LeaseToken, NOT_CALLED},
     store::{Effect, EffectChange, EffectState, OutboxStore, STORE_TIMEOUT, StoreError, with_time_limit},
 };
 use chrono::{SubsecRound, Utc};
@@ -167,7 +167,7 @@ impl AtMostOnceCall<'_> {
     async fn change(&self, from: Option<LeaseToken>, to: Option<&Effect>) -> Result<Option<Effect>, Failure> {
         let change =
             EffectChange { message_id: self.message.message_id(), handler: &self.entry.id, from, to };
-        let not_called = |error| Failure::new(ErrorClass::Unavailable, &format!("not called: {error}"));
+        let not_called = |error| Failure::new(ErrorClass::Unavailable, &format!("{NOT_CALLED}{error}"));
         change_effect(self.shared, &change).await.map_err(not_called)
     }
 }

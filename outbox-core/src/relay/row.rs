@@ -9,7 +9,10 @@ use super::{
 use crate::{
     handler::{ActiveLease, Deadline, Dispatch, MessageContext},
     router::Entry,
-    row::{ClaimedRow, ErrorClass, FailedAttempt, Failure, HandlerReport, LeaseToken, Transition, decide},
+    row::{
+        ClaimedRow, ErrorClass, FailedAttempt, Failure, HandlerReport, LeaseToken, NOT_CALLED, Transition,
+        decide,
+    },
     tuning::MAX_FIRST_TRY_TIME,
 };
 use std::{
@@ -117,7 +120,7 @@ impl Results {
         if let Some(HandlerReport { handler, result: Err(Failure { class, error, .. }) }) =
             self.reports.last()
             && *class == ErrorClass::Unavailable
-            && !error.starts_with("not called: ")
+            && !error.starts_with(NOT_CALLED)
         {
             self.unavailable.push(FailedAttempt {
                 handler: handler.clone(),

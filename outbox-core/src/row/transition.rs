@@ -55,6 +55,9 @@ pub struct Failure {
     pub only_this_event: bool,
 }
 
+/// The start of the stored error of a handler that wasn't called. Every release recognises such rows by this text.
+pub const NOT_CALLED: &str = "not called: ";
+
 impl Failure {
     /// Creates a failure. Removes NUL characters from the text, which some databases can't store, and cuts it after
     /// [`MAX_ERROR_CHARS`] characters.

@@ -5,7 +5,7 @@ use crate::{sql::template::Params, store::convert::event_name};
 use outbox_core::{
     ErrorClass, RowId,
     operate::{BlockCause, BlockedKey, FailingRows, Outage},
-    spi::delivery::Table,
+    spi::{NOT_CALLED, delivery::Table},
 };
 use sea_orm::{DbErr, QueryResult};
 use std::collections::HashMap;
@@ -16,7 +16,7 @@ const GROUPS: &str = "SELECT g.n, g.since, o.id, {event_of o.event_type} AS even
       FROM (SELECT COUNT(*) AS n, MIN(failing_since) AS since, MAX(id) AS id
               FROM (SELECT f.id, f.failing_since, {tenant_mark f.last_error} AS tenant,
                            CASE WHEN f.error_class = 'unavailable' THEN {until_colon f.last_error} END AS named,
-                           f.last_error LIKE '%: not called: %' AS is_uncalled
+                           f.last_error LIKE :uncalled AS is_uncalled
                       FROM {outbox} AS f WHERE {failing f}{by_failing_index f}
                      LIMIT :limit) AS failing
              GROUP BY tenant, named, is_uncalled) AS g
@@ -33,7 +33,9 @@ pub(super) async fn failing_rows(
     store: &SeaOrmStore,
     keys: &[BlockedKey],
 ) -> Result<(Vec<FailingRows>, bool), DbErr> {
-    let params = Params::default().with("limit", i64::from(Outage::MAX_READ));
+    let params = Params::default()
+        .with("limit", i64::from(Outage::MAX_READ))
+        .with("uncalled", format!("%: {NOT_CALLED}%"));
     let mut groups = store.search(GROUPS, &params).await?.iter().map(read).collect::<Result<Vec<_>, _>>()?;
     let has_all = groups.iter().map(|group| group.rows).sum::<u64>() < Outage::MAX_READ.into();
     let table = store.names.table;

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     router::CircuitPolicy,
-    row::{ClaimedRow, ErrorClass, Failure, RowId},
+    row::{ClaimedRow, ErrorClass, Failure, NOT_CALLED, RowId},
     tuning::{MAX_REPEATED_FAILURES, OUTAGE_THRESHOLD},
 };
 use std::{collections::BTreeSet, time::Duration};
@@ -125,11 +125,11 @@ impl Breaker {
     /// Builds the failure for a row that the open circuit rejects. Only the row that failed last gets the handler's
     /// error text, which can contain data of that event. Other rows get a reference to that row.
     pub(super) fn reject(&self, row: RowId, wait: Duration) -> Failure {
-        const OPEN: &str = "not called: the circuit breaker is open because calls have failed";
+        let open = format!("{NOT_CALLED}the circuit breaker is open because calls have failed");
         match self.failed_row {
             Some(failed) if failed == row => circuit_failure(&self.error, wait),
-            Some(failed) => circuit_failure(&format!("{OPEN}, most recently for row {failed}"), wait),
-            None => circuit_failure(OPEN, wait),
+            Some(failed) => circuit_failure(&format!("{open}, most recently for row {failed}"), wait),
+            None => circuit_failure(&open, wait),
         }
     }
 

@@ -4,7 +4,7 @@
 //! `OutboxStore::retry_failing`.
 
 use crate::{
-    row::{ErrorClass, Failure},
+    row::{ErrorClass, Failure, NOT_CALLED},
     tuning::{
         LOG_REPEAT_INTERVAL, MAX_DESTINATION_BACKOFF, MAX_POSTPONEMENT, MIN_PAUSED_WAIT, RETRY_SPACING,
         SHORT_RETRY_DELAY,
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 /// Builds the failure for a row that got no slot or permit, or whose relay is stopping. It has no delay, so any relay
 /// can retry the row immediately.
 pub(in crate::relay) fn not_started() -> Failure {
-    circuit_failure("not called: the relay was too busy, or it stopped before", Duration::ZERO)
+    circuit_failure(&format!("{NOT_CALLED}the relay was too busy, or it stopped before"), Duration::ZERO)
 }
 
 /// Builds a failure that postpones a row by `wait` without using an attempt.
@@ -50,7 +50,7 @@ impl Waits {
     pub(super) fn add(&mut self, wait: Wait<'_>) -> Failure {
         let (failure, shortest, interval) = match wait {
             Wait::Paused => (
-                Failure::new(ErrorClass::Paused, "not called: an operator paused it"),
+                Failure::new(ErrorClass::Paused, &format!("{NOT_CALLED}an operator paused it")),
                 MIN_PAUSED_WAIT,
                 RETRY_SPACING,
             ),
@@ -60,7 +60,7 @@ impl Waits {
                 (Failure::new(ErrorClass::Unavailable, error), doubled, RETRY_SPACING * 10)
             }
             Wait::SlowTenant { tenant, tenants } => {
-                let text = format!("not called: other calls for {tenant:?} are slow");
+                let text = format!("{NOT_CALLED}other calls for {tenant:?} are slow");
                 (Failure::new(ErrorClass::Unavailable, &text), SHORT_RETRY_DELAY, RETRY_SPACING * tenants)
             }
         };
