@@ -8,7 +8,10 @@ use outbox_mongodb::{
     mongodb::{
         Client,
         bson::doc,
-        event::{EventHandler, command::CommandEvent},
+        event::{
+            EventHandler,
+            command::{CommandEvent, CommandStartedEvent},
+        },
         options::ClientOptions,
     },
     operate::CatchUp,
@@ -29,6 +32,7 @@ use tokio::{
 /// Work that has stopped.
 struct Stopped<T> {
     go_on: mpsc::Sender<()>,
+    reached: Arc<Notify>,
     task: JoinHandle<T>,
 }
 
@@ -42,13 +46,27 @@ impl<T: Send + 'static> Stopped<T> {
     where
         F: Future<Output = T> + Send + 'static,
     {
+        let sent = AtomicU32::new(0);
+        let stops = move |command: &CommandStartedEvent| {
+            command.command_name == name && sent.fetch_add(1, SeqCst) + 1 == nth
+        };
+        Self::before_each(mongo, stops, work).await
+    }
+
+    /// Runs work that stops before each chosen command, until its first stop.
+    async fn before_each<F>(
+        mongo: &Mongo,
+        stops: impl Fn(&CommandStartedEvent) -> bool + Send + Sync + 'static,
+        work: impl FnOnce(MongoStore) -> F,
+    ) -> Self
+    where
+        F: Future<Output = T> + Send + 'static,
+    {
         let (reached, (go_on, wait)) = (Arc::new(Notify::new()), mpsc::channel());
-        let (sent, wait, notify) = (AtomicU32::new(0), Mutex::new(wait), reached.clone());
+        let (wait, notify) = (Mutex::new(wait), reached.clone());
         let mut options = ClientOptions::parse(shared_url()).await.unwrap();
         options.command_event_handler = Some(EventHandler::callback(move |event| {
-            if matches!(event, CommandEvent::Started(started) if started.command_name == name)
-                && sent.fetch_add(1, SeqCst) + 1 == nth
-            {
+            if matches!(event, CommandEvent::Started(started) if stops(&started)) {
                 notify.notify_one();
                 block_in_place(|| wait.lock().unwrap().recv().unwrap_or_default());
             }
@@ -57,7 +75,12 @@ impl<T: Send + 'static> Stopped<T> {
             Client::with_options(options).unwrap().database(mongo.db.name()),
         )));
         reached.notified().await;
-        Self { go_on, task }
+        Self { go_on, reached, task }
+    }
+
+    async fn run_to_next_stop(&self) {
+        self.go_on.send(()).unwrap();
+        self.reached.notified().await;
     }
 
     async fn finish(self) -> T {
@@ -104,12 +127,13 @@ async fn a_row_that_becomes_the_first_while_it_loses_its_turn_gets_it_back() {
     mongo.drop().await;
 }
 
+async fn catch_up(store: MongoStore) -> u64 {
+    let request = CatchUp::new("search.index", chrono::DateTime::UNIX_EPOCH);
+    store.catch_up(&request, "ann", None).await.unwrap().events
+}
+
 /// Stops a catch-up of the first of two rows before it inserts its delivery.
 async fn stopped_catch_up(mongo: &Mongo) -> Stopped<u64> {
-    let catch_up = |store: MongoStore| async move {
-        let request = CatchUp::new("search.index", chrono::DateTime::UNIX_EPOCH);
-        store.catch_up(&request, "ann", None).await.unwrap().events
-    };
     run_program(&mongo.store, "shop", "search.index").await;
     Stopped::before(mongo, (1, "insert"), catch_up).await
 }
@@ -135,5 +159,25 @@ async fn a_step_whose_hold_has_expired_begins_again() {
     let catch_up = stopped_catch_up(&mongo).await;
     claim_and_mark(&mongo, request(1, at(100)), Transition::Dispatched).await;
     assert_eq!((catch_up.finish().await, mongo.count("outbox_deliveries", doc! {}).await), (2, 2));
+    mongo.drop().await;
+}
+
+/// The server reports no write conflict then, because the snapshot never had the hold.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_step_whose_hold_has_expired_before_its_snapshot_begins_again() {
+    let mongo = with_one_key(2).await;
+    claim_and_mark(&mongo, request(1, None), Transition::Dispatched).await;
+    run_program(&mongo.store, "shop", "search.index").await;
+    let holds = AtomicU32::new(0);
+    let stops = move |CommandStartedEvent { command, .. }: &CommandStartedEvent| {
+        let stores_hold = command.contains_key("update") && command.to_string().contains("\"hold");
+        holds.fetch_add(stores_hold.into(), SeqCst) > 0
+            && (command.contains_key("startTransaction") || command.contains_key("insert"))
+    };
+    let step = Stopped::before_each(&mongo, stops, catch_up).await;
+    claim_and_mark(&mongo, request(1, at(100)), Transition::Release).await;
+    step.run_to_next_stop().await;
+    claim_and_mark(&mongo, request(1, at(100)), Transition::Dispatched).await;
+    assert_eq!((step.finish().await, mongo.count("outbox_deliveries", doc! {}).await), (2, 2));
     mongo.drop().await;
 }

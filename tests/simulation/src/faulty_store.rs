@@ -185,6 +185,9 @@ impl<D: Database> FaultyStore<D> {
             let marks: Vec<_> = marks.iter().map(describe).collect();
             format!("{} marks {}; {} lost", self.process, marks.join(", "), report.lost)
         });
+        for mark in marks.iter().filter(|mark| matches!(mark.transition.of_row(), Transition::Wait { .. })) {
+            self.tables.stage.record_detail(|| Entry::Postponed(self.process, mark.id.0));
+        }
         let is_final =
             |mark: &&Mark| matches!(mark.transition.of_row(), Transition::Dead(_) | Transition::TooLate);
         let ids: Vec<_> = marks.iter().filter(is_final).map(|mark| mark.id).collect();
@@ -250,7 +253,11 @@ impl<D: Database> OutboxStore for FaultyStore<D> {
     }
 
     async fn retry_failing(&self, request: &RetryFailing<'_>) -> Answer<RetryReport> {
-        self.call(StoreCall::Other, self.tables.retry_failing(request)).await
+        let report = self.call(StoreCall::Other, self.tables.retry_failing(request)).await?;
+        if report.rows > 0 {
+            self.tables.stage.record_detail(|| Entry::MadeDue(self.process));
+        }
+        Ok(report)
     }
 
     async fn purge(&self, purge: &Purge) -> Answer<PurgeReport> {

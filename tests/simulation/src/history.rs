@@ -59,6 +59,10 @@ pub(crate) enum Entry {
     },
     /// At the end, an operator is shown this about a handler of an event.
     Shown(Shown),
+    /// A relay has let a row wait without a failed attempt. Only a full history has it.
+    Postponed(Process, i64),
+    /// A relay has made waiting rows due. Only a full history has it.
+    MadeDue(Process),
     /// For readers of the history. The checker ignores it.
     Note(String),
 }
@@ -155,6 +159,8 @@ impl fmt::Display for Entry {
                     "{side:?}: event {event} is shown as {state} for {handler:?}, after {failed_calls} failures"
                 )
             }
+            Self::Postponed(process, row) => write!(f, "{process} postpones row {row}"),
+            Self::MadeDue(process) => write!(f, "{process} makes waiting rows due"),
             Self::Failed(text) | Self::Note(text) => f.write_str(text),
         }
     }

@@ -30,7 +30,7 @@ pub struct Report {
     pub violation: Option<Violation>,
     /// The virtual time that the run took.
     pub took: Duration,
-    history: Vec<(Duration, Entry)>,
+    pub(crate) history: Vec<(Duration, Entry)>,
 }
 
 /// Plays a scenario with the memory store. The same scenario gives the same report.

@@ -86,8 +86,12 @@ impl Stage {
     }
 
     pub(crate) fn note(&self, text: impl FnOnce() -> String) {
+        self.record_detail(|| Entry::Note(text()));
+    }
+
+    pub(crate) fn record_detail(&self, entry: impl FnOnce() -> Entry) {
         if self.detail == Detail::Full {
-            self.record(Entry::Note(text()));
+            self.record(entry());
         }
     }
 

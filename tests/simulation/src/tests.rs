@@ -1,7 +1,7 @@
 //! The seeds of the ordinary test run.
 
-use crate::{Detail, Scenario, run, shrink};
-use std::ops::Range;
+use crate::{Detail, Report, Scenario, history::Entry, run, shrink};
+use std::{ops::Range, time::Duration};
 
 /// Makes a test of each hundred seeds, so that they use all cores.
 macro_rules! seeds_keep_the_promises {
@@ -26,7 +26,23 @@ fn a_search_tries_the_deliveries_of_the_newest_events_first() {
 /// One relay makes the rows of a tenant due twice within a second. Both times, a relay whose circuit is still open claims them.
 #[test]
 fn rows_that_are_made_due_during_a_plan_of_comebacks_get_a_new_plan() {
-    assert_promises(71_987..71_988);
+    // About one timing in 150 has the situation, and each change of the relay shifts which.
+    let seed = Scenario::of(71_987);
+    let mut reports = (128..2_000)
+        .map(|timing| run(&Scenario { noise: seed.noise + timing, ..seed.clone() }, Detail::Full));
+    let report = reports.find(postpones_a_row_that_was_made_due).expect("the seed still has the situation");
+    assert_eq!(report.violation, None, "{report}");
+}
+
+/// Whether a relay postpones a row twice within a second, because another relay has made it due in between.
+fn postpones_a_row_that_was_made_due(Report { history, .. }: &Report) -> bool {
+    history.iter().enumerate().any(|(index, (since, first))| {
+        let Entry::Postponed(relay, _) = first else { return false };
+        let mut soon =
+            history[index..].iter().take_while(|(time, _)| *time < *since + Duration::from_secs(1));
+        soon.any(|(_, entry)| matches!(entry, Entry::MadeDue(other) if other != relay))
+            && soon.any(|(_, entry)| entry == first)
+    })
 }
 
 fn assert_promises(seeds: Range<u64>) {

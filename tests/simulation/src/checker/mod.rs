@@ -231,6 +231,8 @@ impl Checker {
             | Entry::Claimed(..)
             | Entry::Troubled(..)
             | Entry::Shown(_)
+            | Entry::Postponed(..)
+            | Entry::MadeDue(_)
             | Entry::Note(_) => {}
         }
         Ok(())
