@@ -2,6 +2,7 @@
 # The checks before a release, which take too long for `.ci/run` or need the network. Each installs its tools.
 #
 #   scripts/checks.sh full [CHECK…]           all of these, or the named ones, with a table of their times and results
+#   scripts/checks.sh readme                  the README's two commands, without the features that `.ci/run` adds to dependencies
 #   scripts/checks.sh seeds                   further seeds of the simulation, in memory and on each database
 #   scripts/checks.sh handlers                2,000 random handlers with `Tx` on each database
 #   scripts/checks.sh saves                   2,000 random programs of saves on each database, with and without events
@@ -30,7 +31,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/programs.sh
 
-checks=(seeds handlers saves mysql postgres rabbitmq releases apalis generated semver features licences advisories msrv oldest newest outside providers drivers parallel packages docsrs spelling links)
+checks=(readme seeds handlers saves mysql postgres rabbitmq releases apalis generated semver features licences advisories msrv oldest newest outside providers drivers parallel packages docsrs spelling links)
 
 # For builds with other features or versions than the tests. Nothing in them runs, or runs for long, so C libraries aren't
 # optimised. That flag would make cargo build the dependencies of the tests again, if both had the same directory.
@@ -61,6 +62,11 @@ full() {
   begin_steps
   for check in "$@"; do step "$check" scripts/checks.sh "$check"; done
   end_steps
+}
+
+readme() {
+  cargo run --locked --example quickstart -p outbox-examples
+  cargo test --locked
 }
 
 seeds() {
@@ -163,7 +169,7 @@ docsrs() {
   build_apart
   cargo +nightly --version 2>/dev/null || rustup toolchain install nightly --profile minimal
   RUSTDOCFLAGS='--cfg docsrs -D warnings' \
-    cargo +nightly doc --locked --no-deps --all-features -p outbox-seaorm -p outbox-seaorm-core
+    cargo +nightly doc --locked --no-deps --all-features -p outbox-seaorm -p outbox-seaorm-core -p outbox-mongodb
 }
 
 msrv() {

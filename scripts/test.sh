@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # Runs the tests. It builds what they need, and installs and starts their servers; scripts/servers.sh describes how.
-# `cargo test` runs the tests that need none.
+# `cargo test` runs the main tests that need none.
 #
 #   scripts/test.sh             all tests
+#   scripts/test.sh rest        all tests that `cargo test` doesn't run
 #   scripts/test.sh quick       for daily work: unit tests, 300 seeds, and the fast tests on SQLite and PostgreSQL
 #   scripts/test.sh databases   saves, relays, stores and commands on all databases, with kills and failovers
 #   scripts/test.sh mysql       saves, costs, connection limits and the conformance suite on MySQL 8.4; other areas use MariaDB
@@ -28,19 +29,22 @@ if [[ ${1:-} =~ ^(-h|--help)$ ]]; then exec sed -n 's/^#   //p' scripts/test.sh;
 
 area=all
 if [[ ${1:--} != -* ]]; then area=$1 && shift; fi
+follows_cargo_test=false
+if [ "$area/$#" = rest/0 ]; then area=all follows_cargo_test=true; fi
+export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-1}
 
 # All areas give the dependencies the features of the whole workspace, so that each is built once.
 packages=(--workspace --exclude outbox-benches) targets=() only=() with=() profile=default
 case $area in
   all) servers='' targets=(--tests) ;;
   quick)
-    servers=postgres profile=quick targets=(--lib --test it --test log)
+    servers=postgres profile=quick targets=(--lib --test it --test system --test log)
     # The last three have no library, so nothing of them is built. They only add the features.
-    packages=(--package=outbox-{seaorm-core,seaorm,derive,contracts,web,cli,simulation,tests,broker-tests,mongodb-tests,release-tests})
+    packages=(--package=outbox-{seaorm-core,seaorm,derive,contracts,web,cli,simulation,tests,system-tests,broker-tests,mongodb-tests,release-tests})
     ;;
-  databases) servers='postgres pgbouncer mysql' targets=(--test it --test log) ;;
+  databases) servers='postgres pgbouncer mysql' targets=(--test it --test system --test log) ;;
   mysql)
-    servers=mysql profile=mysql targets=(--test it) with=(scripts/servers/with.sh mysql 8.4)
+    servers=mysql profile=mysql targets=(--test it --test system) with=(scripts/servers/with.sh mysql 8.4)
     ;;
   brokers) servers='postgres mysql nats rabbitmq kafka artemis elasticmq moto' targets=(--test brokers) ;;
   # They share the queues of a namespace, so they run one after the other.
@@ -49,6 +53,10 @@ case $area in
   browser) servers='postgres mysql chromium' targets=(--test browser) ;;
   macros) servers=none targets=(--test ui) ;;
   upgrade) servers='postgres mysql' targets=(--test upgrade) ;;
+  rest)
+    echo 'test: the area "rest" takes no further arguments' >&2
+    exit 2
+    ;;
   *)
     printf 'test: there is no area "%s"; to choose tests by name, put an area or -- before it\n' "$area" >&2
     sed -n 's/^#   //p' scripts/test.sh >&2
@@ -104,6 +112,27 @@ build() {
   fi
 }
 
+# nextest PROFILE IGNORED_TESTS [ARGUMENT…]
+nextest() { cargo nextest run --profile "$1" --run-ignored "$2" "${selection[@]}" "${@:3}"; }
+
+test_docs() {
+  local tested=()
+  # The default members that have such examples.
+  if $follows_cargo_test; then tested=(--exclude=outbox-{seaorm-core,contracts}); fi
+  cargo test --doc --no-fail-fast --quiet --locked "${packages[@]}" ${tested[@]+"${tested[@]}"}
+}
+
+# No filter of nextest selects ignored tests, so it takes two runs.
+run_rest() {
+  local code=0 default_members
+  default_members="$(cargo tree --locked --depth 0 --prefix none | awk 'NF { printf "package(=%s) | ", $1 }')none()"
+  if [ "$ignored" = all ]; then
+    timed 'Ignored by cargo test' nextest ignored only -E "($default_members) - ($unwanted)" || code=$?
+  fi
+  timed 'Other packages' nextest default "$ignored" -E "not ($default_members | $unwanted)" || code=$?
+  return "$code"
+}
+
 run() {
   local code=0
   export OUTBOX_TEST_PACKAGES=${packages[*]}
@@ -111,12 +140,14 @@ run() {
   if [[ $area =~ all|upgrade ]] && ! timed 'Build of the releases' scripts/release.sh build; then
     leave_out upgrade "the previous release wasn't built, which needs a full clone" 'binary(upgrade)'
   fi
-  if [ ${#left_out[@]} != 0 ] && ! has_filter "$@"; then only+=(-E "not ($unwanted)"); fi
   # nextest doesn't run them.
-  if [ "$area/$#" = all/0 ]; then
-    beside timed 'Examples in the docs' cargo test --doc --no-fail-fast --quiet --locked "${packages[@]}"
+  if [ "$area/$#" = all/0 ]; then beside timed 'Examples in the docs' test_docs; fi
+  if $follows_cargo_test; then
+    run_rest || code=$?
+  else
+    if [ ${#left_out[@]} != 0 ] && ! has_filter "$@"; then only+=(-E "not ($unwanted)"); fi
+    timed 'Test run' nextest "$profile" "$ignored" ${only[@]+"${only[@]}"} "$@" || code=$?
   fi
-  timed 'Test run' cargo nextest run --profile "$profile" --run-ignored "$ignored" "${selection[@]}" ${only[@]+"${only[@]}"} "$@" || code=$?
   join_beside || code=$?
   if [ "$area/$#/$ignored" = all/0/all ]; then timed 'Tests on MySQL' env -u OUTBOX_TIMES scripts/test.sh mysql || code=$?; fi
   if [ ${#left_out[@]} != 0 ]; then

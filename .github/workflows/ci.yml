@@ -55,6 +55,7 @@ jobs:
       fail-fast: false
       matrix:
         include:
+          - { check: readme }
           - { check: seeds, tool: nextest }
           - { check: handlers, tool: nextest }
           - { check: saves, tool: nextest }

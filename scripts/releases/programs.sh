@@ -6,7 +6,7 @@
 #   surface.txt        its flags, JSON keys, metrics and routes
 #   events.lock.json   the lock file that it writes for the sample events
 #
-# tests/it/compat/probe writes the last two, built with the crates of the release. reduce.sh then removes what earlier releases
+# tests/system/compat/probe writes the last two, built with the crates of the release. reduce.sh then removes what earlier releases
 # have. Needs jq, and no server.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
@@ -22,8 +22,11 @@ fi
 source=$(mktemp -d)
 trap 'rm -rf "$source"' EXIT
 scripts/releases/source.sh "$commit" "$source"
-mkdir -p "$source/tests/examples" "$source/frozen/programs"
-cp -R tests/it/compat/probe "$source/tests/examples/freeze"
+# The package with the dependencies of the probe.
+tests=$source/tests/system
+[ -d "$tests" ] || tests=$source/tests
+mkdir -p "$tests/examples" "$source/frozen/programs"
+cp -R tests/system/compat/probe "$tests/examples/freeze"
 scripts/releases/api.sh json "$source" "$source/api"
 scripts/releases/api.sh list "$source" "$source/api" >"$source/frozen/api.txt"
 {

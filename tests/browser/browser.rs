@@ -147,7 +147,7 @@ impl Browser {
 
 /// A script of others, by its name in `scripts/servers/npm.sh`.
 pub(crate) fn downloaded(name: &str) -> String {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/servers/npm.sh");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/servers/npm.sh");
     let output = std::process::Command::new("bash").args([script, name]).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()

@@ -191,7 +191,7 @@ async fn record_an_hour(database: &TestDatabase, record: &impl Fn(&Signals)) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Chromium"]
 async fn the_docs_have_a_picture_of_each_main_page() {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/console");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/console");
     let names = ["overview", "events", "event", "keys", "phone"];
     if std::env::var_os("OUTBOX_SCREENSHOTS").is_some() {
         let database = database("web::pictures").await;

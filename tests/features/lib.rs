@@ -1,4 +1,5 @@
-//! Gives the dependencies of `cargo test` the features that Loco, MongoDB and the clients of brokers enable in them.
+//! Enables features of dependencies, so that each command reuses what the one before it has built.
 //!
-//! Cargo builds a crate again, and all that depend on it, for each set of features. With one set, `scripts/test.sh` reuses what
-//! `cargo test` has built. `scripts/same_features.sh` lists what is missing in `Cargo.toml`.
+//! Cargo builds a crate again, and all that depend on it, for each set of features. So the quickstart gets SeaORM with the features
+//! of `cargo test`. With `--cfg whole_suite`, which `.ci/run` sets, `cargo test` gets the features of `scripts/test.sh`.
+//! `scripts/same_features.sh` lists what is missing in `Cargo.toml`.

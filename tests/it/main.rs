@@ -1,18 +1,8 @@
-//! The integration tests that need only databases, with one folder for each part of the product.
+//! The integration tests that `cargo test` builds, with one folder for each part of the product. `tests/system` has the others.
 
-mod compat;
-mod consume;
 mod contracts;
-mod costs;
-mod database;
 mod event;
-mod handler;
-mod operate;
-mod order;
-mod passwords;
-mod publish;
 mod relay;
-mod repo;
 mod save;
 mod settings;
 mod simulation;

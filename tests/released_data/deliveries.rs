@@ -3,7 +3,7 @@
 use super::service::{CURRENT, FORMAT_1, FORMAT_2, Site, built_releases, releases};
 use outbox_core::{
     Envelope, MessageId, OutboxOperator, OutboxStore, RowId,
-    operate::CatchUp,
+    operate::{CatchUp, HandlerHistory, HandlerOutcome},
     spi::{ClaimRequest, Mark, Transition},
 };
 use outbox_seaorm::Outbox;
@@ -29,7 +29,19 @@ fn has_deliveries(release: &&str) -> bool {
     ![FORMAT_1, FORMAT_2].contains(release)
 }
 
+fn keeps_deliveries(release: &str) -> bool {
+    releases().skip_while(|earlier| *earlier != "78e8cca").any(|later| later == release)
+}
+
 impl Site<'_> {
+    /// Checks that operators see the failure and the success of a kept delivery.
+    async fn assert_late_success(self, delivery: RowId) {
+        let shown = self.store().show(delivery, false).await.unwrap();
+        let handlers = HandlerHistory::read(&self.store(), &shown).await.unwrap();
+        let mail = handlers.iter().find(|history| history.handler == "shop.mail").unwrap();
+        assert_eq!((mail.outcome, mail.failures.len()), (HandlerOutcome::Succeeded, 1), "{mail:?}");
+    }
+
     /// The ids of the deliveries that match, as operators write them.
     async fn deliveries(self, condition: &str) -> Vec<RowId> {
         let sql = format!("SELECT concat(id) FROM {} WHERE {condition}", self.table("outbox_deliveries"));
@@ -77,6 +89,11 @@ async fn the_committed_data_of_deliveries_keeps_its_meaning(database: &TestDatab
         site.load_from(release, FOLDER).await;
         site.migrate().await;
         let store = site.store();
+        let kept = site.deliveries("status = 'dispatched'").await;
+        assert_eq!(kept.len(), if keeps_deliveries(release) { 2 } else { 0 }, "{release}");
+        for id in kept {
+            site.assert_late_success(id).await;
+        }
         // Its delay may or may not be over.
         let [failing] = site.deliveries("status = 'pending' AND attempts = 1").await[..] else {
             panic!("{release}")

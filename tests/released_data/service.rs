@@ -17,7 +17,7 @@ use tokio::{
 pub(super) const FORMAT_1: &str = "bcb0571";
 pub(super) const FORMAT_2: &str = "1ce79b0";
 pub(super) const CURRENT: &str = "current";
-pub(super) const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+pub(super) const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
 pub(super) fn releases() -> std::str::Lines<'static> {
     include_str!("../releases/list").lines()

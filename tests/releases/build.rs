@@ -32,7 +32,7 @@ fn main() {
         let changed = read(&Path::new(release).join("programs"), Path::new(""));
         files.extend(changed.clone());
         let names: BTreeSet<_> = changed.keys().map(|path| program_name(path)).collect();
-        programs.extend(names.into_iter().map(|name| Program::new(release, name, &files)));
+        programs.extend(names.into_iter().flat_map(|name| Program::new(release, name, &files).split()));
     }
     let mut modules = String::new();
     let mut start_callers = String::new();
@@ -72,6 +72,21 @@ impl Program {
         Self { name: name.to_owned(), module: format!("r{release}_{name}"), files: own.collect() }
     }
 
+    /// Separates a library from a program that doesn't link it, because both can declare the same events.
+    fn split(mut self) -> Vec<Self> {
+        let is_alone = |(file, text): &(String, String)| {
+            file == "main.rs" && !text.contains(&format!("{}::", self.name))
+        };
+        if !self.files.iter().any(|(file, _)| file == "lib.rs") || !self.files.iter().any(is_alone) {
+            return vec![self];
+        }
+        let files = self.files.extract_if(.., is_alone).collect();
+        vec![
+            Self { name: format!("{}_main", self.name), module: format!("{}_main", self.module), files },
+            self,
+        ]
+    }
+
     /// Writes the copy, and returns the declarations of its modules.
     fn write(&self, out: &Path) -> Vec<String> {
         let directory = out.join(&self.module);
@@ -103,6 +118,11 @@ impl Program {
             ("crate::".to_owned(), format!("crate::{module}{lib}::")),
             (".discover()".to_owned(), format!(".discover_only({:?})", Vec::from_iter(&handlers))),
         ];
+        let only_own =
+            format!("StartOptions::new().router(|all| all.discover_only({:?}))", Vec::from_iter(&handlers));
+        all.push(("StartOptions::new()".to_owned(), only_own));
+        // The folder of these tests isn't frozen, because they need this repository's servers.
+        all.push(("#[cfg(test)]\nmod tests;".to_owned(), String::new()));
         // The closure of `start_with` gets a router with all handlers, so the copy begins with another one.
         if files.iter().any(|(_, text)| text.contains("start_with(")) {
             let own =

@@ -1,6 +1,6 @@
 //! Records SQL statements.
 
-use sea_orm::{DatabaseConnection, Statement};
+use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, Statement};
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex},
@@ -53,4 +53,15 @@ impl Statements {
     fn take_unfilled(&self) -> Vec<Statement> {
         std::mem::take(&mut *self.0.lock().unwrap())
     }
+}
+
+/// The number of rows that a connection to MySQL has read so far.
+pub async fn rows_read(db: &DatabaseConnection) -> i64 {
+    if db.get_database_backend() != DbBackend::MySql {
+        return 0;
+    }
+    let sql = "SHOW SESSION STATUS WHERE Variable_name IN ('Handler_read_key', 'Handler_read_next',
+               'Handler_read_first', 'Handler_read_prev', 'Handler_read_rnd', 'Handler_read_rnd_next')";
+    let rows = db.query_all_raw(Statement::from_string(DbBackend::MySql, sql)).await.unwrap();
+    rows.iter().map(|row| row.try_get_by_index::<String>(1).unwrap().parse::<i64>().unwrap()).sum()
 }

@@ -167,23 +167,6 @@ async fn a_consumer_stores_the_events_of_a_worker_that_has_not_started_yet() {
 }
 
 #[outbox_tests::test]
-async fn discover_only_replaces_the_default_of_running_all_handlers() {
-    const ACCEPT: &str = "router-tests.accept-ping";
-    let db = connect("sqlite::memory:", 1).await;
-    let ids = async |options: StartOptions| {
-        let relay = options.test_relay(&db).await.unwrap();
-        relay.router().handlers().map(|(_, id)| id.to_owned()).collect::<Vec<_>>()
-    };
-    let all = ids(StartOptions::new()).await;
-    assert!(all.len() > 1);
-    assert_eq!(ids(StartOptions::new().router(|router| router.discover_only([ACCEPT]))).await, [ACCEPT]);
-    assert_eq!(
-        ids(StartOptions::new().router(|router| router.discover_only([ACCEPT]).discover())).await,
-        all
-    );
-}
-
-#[outbox_tests::test]
 async fn a_wildcard_gives_a_consumer_no_publication() {
     let db = connect("sqlite::memory:", 1).await;
     let broker = MemoryBroker::default();

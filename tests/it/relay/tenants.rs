@@ -6,6 +6,7 @@ use outbox_core::{
 };
 use outbox_tests::{
     database::TestDatabase,
+    events::{OrderPlaced, placed_many},
     for_each_database,
     running::Running,
     subject::{Sql, Subject},
@@ -206,12 +207,12 @@ async fn a_panic_while_finding_the_tenant_fails_only_its_event() {
     assert_eq!(store.rows()[0].last_error, Some((outbox_core::ErrorClass::Panic, "no tenant".to_owned())));
 }
 
-/// A broker whose destination `0` has no leader.
-struct PartlyDown(MemoryBroker);
+/// A broker with one destination that has no leader.
+struct PartlyDown(MemoryBroker, &'static str);
 
 impl Publisher for PartlyDown {
     async fn publish(&self, message: Outgoing) -> Result<(), PublishError> {
-        if message.destination == "0" {
+        if message.destination == self.1 {
             Err(PublishError::unavailable("no leader"))
         } else {
             self.0.publish(message).await
@@ -226,11 +227,30 @@ impl Publisher for PartlyDown {
 #[outbox_tests::test(start_paused = true)]
 async fn a_destination_that_is_down_holds_up_no_other() {
     let (store, broker) = (MemoryStore::default(), MemoryBroker::default());
-    let publication = Publication::new("broker.steps", PartlyDown(broker.clone())).event::<Step>();
+    let publication = Publication::new("broker.steps", PartlyDown(broker.clone(), "0")).event::<Step>();
     let router = Router::builder().publish(publication.to_each(|message| tenant(message).unwrap()));
     store.append_envelopes(&[events(0, 300), events(HEALTHY, 20)].concat()).unwrap();
     let relay = run(&store, "shop", router.circuit_by("broker.steps", tenant)).await;
     sleep(SECOND / 2).await;
     relay.stop().await;
     assert_eq!(broker.messages().len(), 20);
+}
+
+#[outbox_tests::test(start_paused = true)]
+async fn destinations_that_are_named_after_events_have_their_own_circuits() {
+    let (store, broker) = (MemoryStore::default(), MemoryBroker::default());
+    let publication = Publication::new("broker.all", PartlyDown(broker.clone(), "orders.order-placed"));
+    let router = Router::builder().publish(publication.event::<OrderPlaced>().event::<Step>());
+    store.append_envelopes(&placed_many(300)).unwrap();
+    let relay = run(&store, "shop", router).await;
+    for round in 1..=20 {
+        sleep(SECOND * 5).await;
+        store
+            .append_envelopes(&[placed_many(20), events(HEALTHY + round, 1), placed_many(20)].concat())
+            .unwrap();
+        outbox_core::wake_relays();
+        sleep(SECOND / 2).await;
+        assert_eq!(broker.messages().len(), round as usize);
+    }
+    relay.stop().await;
 }

@@ -9,7 +9,7 @@ use outbox_tests::{
     database::{Backend, TestDatabase, connect},
     events::{OrderPlaced, placed, placed_many},
     for_each_database,
-    statements::Statements,
+    statements::{Statements, rows_read},
     subject::{Sql, Subject},
     wait::until,
 };
@@ -85,17 +85,6 @@ pub(super) async fn pages_of(db: &impl ConnectionTrait, sql: &str) -> i64 {
     let plan: serde_json::Value = row.try_get_by_index(0).unwrap();
     let pages = |kind: &str| plan[0]["Plan"][kind].as_i64().unwrap();
     pages("Shared Hit Blocks") + pages("Shared Read Blocks")
-}
-
-/// The number of rows that a connection to MySQL has read so far.
-pub(crate) async fn rows_read(db: &DatabaseConnection) -> i64 {
-    if db.get_database_backend() != DbBackend::MySql {
-        return 0;
-    }
-    let sql = "SHOW SESSION STATUS WHERE Variable_name IN ('Handler_read_key', 'Handler_read_next',
-               'Handler_read_first', 'Handler_read_prev', 'Handler_read_rnd', 'Handler_read_rnd_next')";
-    let rows = db.query_all_raw(Statement::from_string(DbBackend::MySql, sql)).await.unwrap();
-    rows.iter().map(|row| row.try_get_by_index::<String>(1).unwrap().parse::<i64>().unwrap()).sum()
 }
 
 /// Compares the cost before and after other rows were added.

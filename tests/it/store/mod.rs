@@ -7,7 +7,7 @@ mod conformance;
 mod model;
 
 /// Costs of claims, signals and lists, which must not grow with other rows.
-pub(crate) mod cost;
+mod cost;
 
 /// Query plans of all statements with outdated statistics.
 mod plans;

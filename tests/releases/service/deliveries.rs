@@ -3,7 +3,7 @@
 //! Here `shop.mail` is independent, and `shop.pay` is called at most once.
 
 use crate::{Failure, Mail, Service, Step};
-use outbox_core::{AtMostOnce, Batch, HandlerError, Relay, ResultExt, RowId, State};
+use outbox_core::{AtMostOnce, Batch, HandlerError, OutboxOperator, Relay, ResultExt, RowId, State};
 use outbox_seaorm::{SeaOrmStore, Tx};
 use sea_orm::{ConnectionTrait, Statement};
 
@@ -42,29 +42,40 @@ pub(crate) fn relay_with_batches(service: &Service) -> Result<Relay<SeaOrmStore>
 
 pub(crate) async fn write(service: &Service) -> Result<(), Failure> {
     handle(service, "done/1", Mail::Send).await?;
+    // From 0.1.5 on, the deliveries of these two late successes are kept.
+    handle(service, "late/1", Mail::Fail).await?;
+    service.store().retry_now(mail_of(service, "late/1").await?).await?;
+    drain(service, Mail::Send).await?;
+    handle(service, "repaired/1", Mail::Reject).await?;
+    service.replay(mail_of(service, "repaired/1").await?).await?;
+    drain(service, Mail::Send).await?;
     handle(service, "skipped/1", Mail::Reject).await?;
-    service.skip(dead_mail(service, "skipped/1").await?).await?;
+    service.skip(mail_of(service, "skipped/1").await?).await?;
     for label in ["dead/1", "dead/2", "uncertain/1", "uncertain/2", "replaying/1"] {
         handle(service, label, Mail::Reject).await?;
     }
     handle(service, "failing/1", Mail::Fail).await?;
-    service.replay(dead_mail(service, "replaying/1").await?).await?;
+    service.replay(mail_of(service, "replaying/1").await?).await?;
     service.save("waiting/1").await.map(drop)
 }
 
 async fn handle(service: &Service, label: &str, mail: Mail) -> Result<(), Failure> {
     service.save(label).await?;
+    drain(service, mail).await
+}
+
+async fn drain(service: &Service, mail: Mail) -> Result<(), Failure> {
     while relay(service, mail)?.pass().await?.claimed > 0 {}
     Ok(())
 }
 
-/// The dead delivery of an event to `shop.mail`.
-async fn dead_mail(service: &Service, label: &str) -> Result<RowId, Failure> {
+/// The only delivery of an event to `shop.mail`.
+async fn mail_of(service: &Service, label: &str) -> Result<RowId, Failure> {
     let table = service.table.replace("outbox", "outbox_deliveries");
     let sql = format!(
-        "SELECT id FROM {table} WHERE status = 'dead' AND event_type LIKE '@shop.mail:%' AND concat(payload) LIKE '%\"{label}\"%'"
+        "SELECT id FROM {table} WHERE event_type LIKE '@shop.mail:%' AND concat(payload) LIKE '%\"{label}\"%'"
     );
     let row =
         service.db.query_one_raw(Statement::from_string(service.db.get_database_backend(), sql)).await?;
-    Ok(RowId(-row.ok_or("there is no such dead letter")?.try_get_by_index::<i64>(0)?))
+    Ok(RowId(-row.ok_or("there is no such delivery")?.try_get_by_index::<i64>(0)?))
 }

@@ -170,7 +170,7 @@ async fn a_backlog_costs_the_same_with_any_statistics(database: &TestDatabase) {
 /// Closes a pool of one connection. Returns the rows that it has read on MySQL, and that all closed sessions have read on PostgreSQL.
 async fn rows_read(database: &TestDatabase, pool: DatabaseConnection) -> i64 {
     if database.backend == Backend::MySql {
-        return super::cost::rows_read(&pool).await;
+        return outbox_tests::statements::rows_read(&pool).await;
     }
     let indexed =
         "(SELECT CAST(SUM(idx_tup_read) AS bigint) FROM pg_stat_user_indexes WHERE relname = 'outbox')";

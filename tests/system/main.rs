@@ -1,0 +1,12 @@
+//! The integration tests that need only databases, but would make a first `cargo test` slow.
+
+mod compat;
+mod consume;
+mod costs;
+mod database;
+mod handler;
+mod operate;
+mod order;
+mod passwords;
+mod publish;
+mod repo;
