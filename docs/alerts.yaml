@@ -42,6 +42,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }} ({{ $labels.tables }}): {{ $value }} events wait for {{ $labels.handler }}, which no running relay has for them"
           runbook_url: https://example.com/outbox/runbook#a-handler-is-missing
+      - alert: OutboxScheduleBlocked
+        expr: max by (namespace, job, tables, schedule, event, handler) (outbox_schedule_blocking_row != 0)
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: '{{ $labels.job }} ({{ $labels.tables }}): the schedule {{ $labels.schedule }} has stopped: row {{ printf "%.0f" $value }} waits for {{ with $labels.handler }}{{ . }}. Start it, or run `outbox retire {{ . }} --event {{ $labels.event }}`{{ else }}a handler{{ end }}'
+          runbook_url: https://example.com/outbox/runbook#a-handler-is-missing
       - alert: OutboxHandlerLate
         expr: max by (namespace, job, tables, handler) (max_over_time(outbox_handler_lag_seconds[1m])) > 900
         for: 5m

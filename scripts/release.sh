@@ -17,6 +17,7 @@ manifest() { # RELEASE
   core=$(sed -n '1,3s/^name = "\(.*\)"/\1/p' "$source/outbox-core/Cargo.toml")
   [ ! -d "$source/outbox-seaorm/src/migration/sql/effects" ] || features='"deliveries"'
   ! grep -q '^cron = ' "$source/outbox-core/Cargo.toml" || features+=', "cron"' cron=', "cron"'
+  [ ! -d "$source/outbox-core/src/start" ] || features+=', "workers"'
   cat <<EOF
 [package]
 name = "service-$1"
@@ -26,6 +27,7 @@ edition = "2024"
 default = [$features]
 cron = []
 deliveries = []
+workers = []
 
 [[example]]
 name = "service-$1"

@@ -2,6 +2,7 @@
 
 use crate::{
     operate::ListedRow,
+    origin::log,
     store::{PurgeTarget, StoreError, StoreErrorKind},
 };
 use std::{
@@ -109,7 +110,8 @@ impl Archive {
             Ok(Some(Ok(Err(error)))) => error,
             Ok(Some(Err(panic))) => panic.into(),
             _ if count > 1 => {
-                tracing::warn!(
+                log!(
+                    warn,
                     rows = count,
                     "the archive didn't answer within {CALL_TIMEOUT:?}, so it gets fewer rows"
                 );

@@ -69,6 +69,7 @@ mod address;
 mod archive;
 mod clock;
 mod compat;
+mod origin;
 mod panics;
 mod printed;
 mod start;
@@ -111,7 +112,9 @@ pub use relay::{
 };
 #[cfg(feature = "tower")]
 pub use router::{CallError, HandlerService};
-pub use router::{CircuitPolicy, CodeLocation, Router, RouterBuilder, RouterError, RouterErrors};
+pub use router::{
+    CircuitPolicy, CodeLocation, Router, RouterBuilder, RouterError, RouterErrors, SetupWarning,
+};
 pub use row::{DeadLetter, ErrorClass, OutboxRow, RetryPolicy, RowId, Status, UnknownValue};
 pub use stop_signal::stop_signal;
 pub use store::{OutboxStore, StoreError, StoreErrorKind};

@@ -14,6 +14,7 @@ pub use crate::{
         HandlerOutput, States, Verdict, Verdicts,
     },
     observe::{count_written, dead_letter_observer, written_events},
+    origin::{Origin, command_line, log},
     printed::{code, code_parts, prose, shell, visible},
     publish::dial::connect_to_any,
     raise::{buffer::LastSave, transaction_outcome::*},
@@ -33,7 +34,7 @@ pub use crate::{
         ScheduleAdvance, ScheduleCursors, Selection, StoreError, StoreErrorKind, WITHOUT_TURN, catch_up,
         delivery, shown_as_uncertain, with_time_limit,
     },
-    tools::{command_line, forget_handlers},
+    tools::forget_handlers,
     tuning::{MAX_LOOKS, MAX_RUN, MAX_WINDOW, STORE_TIMEOUT},
     wake::{LocalCommits, OutboxName, wake_local_relays, wake_local_relays_of, wake_relays_of},
 };

@@ -10,24 +10,25 @@ use loco_rs::{
     doctor::{Check, CheckStatus},
 };
 use outbox_seaorm::{
-    OutboxStore, Relay, RelayConfig, RelayHandle, Router, RouterBuilder, SeaOrmStore, StoreErrorKind,
-    TableNames,
+    OutboxStore, Relay, RelayConfig, RelayHandle, Router, RouterBuilder, SeaOrmStore, StartError,
+    StartOptions, StoreErrorKind, TableNames,
     doctor::{DoctorOptions, Severity, examine},
-    migration::migrate_for,
 };
 use outbox_web::{Console, Operator};
-use std::{fmt, sync::Arc};
+use std::{convert::Infallible, fmt, sync::Arc};
 
 type Handlers = dyn Fn(RouterBuilder, &AppContext) -> RouterBuilder + Send + Sync;
+type Options = dyn Fn(StartOptions, &AppContext) -> StartOptions + Send + Sync;
 type Login = dyn Fn(axum::Router, AppContext) -> axum::Router + Send + Sync;
 type OutboxRelay = Relay<SeaOrmStore>;
 
 /// Creates the tables and starts a relay when the application boots. Return it from `Hooks::initializers`.
 #[must_use]
 pub struct OutboxInitializer {
-    handlers: Box<Handlers>,
+    handlers: Arc<Handlers>,
     config: RelayConfig,
-    relay: Box<dyn Fn(OutboxRelay) -> OutboxRelay + Send + Sync>,
+    relay: Arc<dyn Fn(OutboxRelay) -> OutboxRelay + Send + Sync>,
+    options: Box<Options>,
     tables: TableNames,
     /// The console's path, and the function that wraps it in the application's authentication.
     console: Option<(String, Box<Login>)>,
@@ -47,9 +48,10 @@ impl OutboxInitializer {
     /// Creates an initializer whose relay runs all functions with `#[handler]`.
     pub fn new() -> Self {
         Self {
-            handlers: Box::new(|router, _| router.discover()),
+            handlers: Arc::new(|router, _| router.discover()),
             config: RelayConfig::default(),
-            relay: Box::new(|relay| relay),
+            relay: Arc::new(|relay| relay),
+            options: Box::new(|options, _| options),
             tables: TableNames::new(),
             console: None,
         }
@@ -61,7 +63,7 @@ impl OutboxInitializer {
         mut self,
         build: impl Fn(RouterBuilder, &AppContext) -> RouterBuilder + Send + Sync + 'static,
     ) -> Self {
-        self.handlers = Box::new(build);
+        self.handlers = Arc::new(build);
         self
     }
 
@@ -73,7 +75,16 @@ impl OutboxInitializer {
 
     /// Configures the relay before it starts, for example with `on_dead_letter`.
     pub fn relay(mut self, add: impl Fn(OutboxRelay) -> OutboxRelay + Send + Sync + 'static) -> Self {
-        self.relay = Box::new(add);
+        self.relay = Arc::new(add);
+        self
+    }
+
+    /// Changes the options with which the relay starts, for example to add an archive, metrics or a consumer.
+    pub fn options(
+        mut self,
+        change: impl Fn(StartOptions, &AppContext) -> StartOptions + Send + Sync + 'static,
+    ) -> Self {
+        self.options = Box::new(change);
         self
     }
 
@@ -97,28 +108,42 @@ impl OutboxInitializer {
         self
     }
 
-    fn build(&self, ctx: &AppContext, settings: &Settings, store: SeaOrmStore) -> Result<OutboxRelay> {
-        let handler_pool = store.handler_pool();
+    fn start_options(&self, ctx: &AppContext, settings: &Settings) -> StartOptions {
+        let (handlers, relay) = (self.handlers.clone(), self.relay.clone());
         let mut inline = ctx.clone();
         inline.config.workers.mode = WorkerMode::ForegroundBlocking;
-        inline.db = handler_pool.connection().clone();
-        let (context, pool) = (inline.clone(), handler_pool.clone());
-        let with_current_pool = move || {
-            let mut context = context.clone();
-            context.db = pool.connection().clone();
-            context
+        let add_handlers = move |router: RouterBuilder, store: SeaOrmStore| {
+            let pool = store.handler_pool();
+            let with_current_pool = move || {
+                let mut context = inline.clone();
+                context.db = pool.connection().clone();
+                context
+            };
+            let context = with_current_pool();
+            Ok::<_, Infallible>(handlers(router.provide_state(|_| true, with_current_pool), &context))
         };
-        let router = Router::builder().provide_state(|_| true, with_current_pool).state(handler_pool);
-        let router = (self.handlers)(router, &inline).build().map_err(message)?;
-        let config = settings.applied_to(self.config.clone());
-        config.validate().map_err(message)?;
-        Ok((self.relay)(Relay::new(store, router).with_config(config)))
+        let mut options = StartOptions::new()
+            .tables(self.tables)
+            .config(settings.applied_to(self.config.clone()))
+            // The application's function decides whether handlers are discovered.
+            .router(|_| Router::builder())
+            .router_with(add_handlers)
+            .relay(move |built| relay(built));
+        if let Some(connections) = settings.connections() {
+            options = options.handler_connections(connections);
+        }
+        (self.options)(if settings.migrate() { options } else { options.without_migration() }, ctx)
     }
 
     /// Returns the problems of the settings, the router and the database, and whether they are only warnings.
     async fn problems(&self, ctx: &AppContext) -> Result<(Vec<String>, bool)> {
         let settings = Settings::of(ctx)?;
-        let relay = self.build(ctx, &settings, self.tables.store(ctx.db.clone()))?;
+        let relay = self
+            .start_options(ctx, &settings)
+            .without_migration()
+            .into_relay(&ctx.db)
+            .await
+            .map_err(start_error)?;
         if let Err(error) = relay.store().check().await
             && settings.migrate()
             && error.kind() == StoreErrorKind::Setup
@@ -141,27 +166,16 @@ impl Initializer for OutboxInitializer {
 
     async fn before_run(&self, ctx: &AppContext) -> Result<()> {
         let settings = Settings::of(ctx)?;
-        if settings.migrate() {
-            migrate_for(&ctx.db, self.tables).await?;
-        }
+        let options = self.start_options(ctx, &settings);
         if settings.relay(ctx) {
             for warning in warnings(ctx) {
                 // Loco's default filter shows only its own targets and those of the application.
                 tracing::warn!(target: "loco_rs::outbox", "{warning}");
             }
-            let store = self.tables.store(ctx.db.clone());
-            let store = match settings.connections() {
-                Some(connections) => store.with_own_pools_if_accepted(connections).await,
-                None => store.with_default_pools().await,
-            };
-            let relay = self.build(ctx, &settings, store)?;
-            ctx.shared_store.insert(relay.spawn().await.map_err(message)?);
+            ctx.shared_store.insert(options.start(&ctx.db).await.map_err(start_error)?);
         } else {
-            ctx.shared_store.insert(IdleRelay(Arc::new(self.build(
-                ctx,
-                &settings,
-                self.tables.store(ctx.db.clone()),
-            )?)));
+            ctx.shared_store
+                .insert(IdleRelay(Arc::new(options.into_relay(&ctx.db).await.map_err(start_error)?)));
         }
         Ok(())
     }
@@ -174,7 +188,11 @@ impl Initializer for OutboxInitializer {
                 "the console can't be at {path:?}; write its path like \"/ops/outbox\""
             )));
         }
-        let console = Console::new(self.tables.store(ctx.db.clone()));
+        let options = self.start_options(ctx, &Settings::of(ctx)?);
+        let console = options
+            .received_store(&ctx.db)
+            .into_iter()
+            .fold(Console::new(options.store(&ctx.db)), Console::received);
         let console = console.name(&self.config.program, ctx.environment.to_string()).into_router();
         Ok(router.nest_service(path, login(console, ctx.clone())))
     }
@@ -241,6 +259,13 @@ pub async fn deliver(ctx: &AppContext) -> Result<()> {
         if report.claimed == 0 {
             return Ok(());
         }
+    }
+}
+
+fn start_error(error: StartError) -> Error {
+    match error {
+        StartError::Migration(error) => error.into(),
+        error => message(error),
     }
 }
 

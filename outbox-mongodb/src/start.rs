@@ -5,9 +5,9 @@ use mongodb::Database;
 #[cfg(feature = "testing")]
 use outbox_core::testing::TestRelay;
 use outbox_core::{
-    RelayError, RelayHandle, RouterBuilder, RouterErrors, StoreError,
+    OutboxTools, RelayError, RelayHandle, RouterBuilder, RouterErrors, SetupWarning, StoreError,
     consume::ConsumerError,
-    spi::{Assembled, Startup, Stores},
+    spi::{Assembled, Startup, Stores, log},
 };
 use std::fmt;
 
@@ -103,7 +103,21 @@ impl StartOptions {
     ) -> impl Future<Output = Result<RelayHandle, StartError>> + Send + use<> {
         let store = store.clone();
         // Boxed, because it would make the future of each `main` large.
-        Box::pin(async move { Ok(self.prepare(&store).await?.spawn().await?) })
+        Box::pin(self.startup.origin().scope(async move { Ok(self.prepare(&store).await?.spawn().await?) }))
+    }
+
+    /// Returns the warnings about the set-up that [`start`](Self::start) would log. It starts nothing, and changes no data.
+    /// Test each of your processes with `assert_eq!(options.warnings(&store).await?, [])`.
+    ///
+    /// # Errors
+    ///
+    /// If the handlers or the settings are invalid.
+    pub fn warnings(
+        self,
+        store: &MongoStore,
+    ) -> impl Future<Output = Result<Vec<SetupWarning>, StartError>> + Send + use<> {
+        let store = store.clone();
+        Box::pin(async move { Ok(self.shared_pool().without_migration().prepare(&store).await?.warnings) })
     }
 
     /// Creates the collections, and returns a relay that a test controls, with the same handlers, states, settings and observers as
@@ -145,11 +159,18 @@ impl StartOptions {
     /// Checks the options, opens the clients, and creates the collections.
     async fn prepare(self, store: &MongoStore) -> Result<Assembled<MongoStore>, StartError> {
         self.startup.validate().map_err(RelayError::from)?;
-        let (for_relay, for_handlers) = self.stores(store).map_err(RelayError::from)?;
-        let migrates = self.startup.migrates;
+        let (mut for_relay, for_handlers) = self.stores(store).map_err(RelayError::from)?;
+        if let Some(archive) = self.startup.archive.clone() {
+            for_relay = for_relay.archived_to(archive);
+        }
+        let (migrates, has_consumers) = (self.startup.migrates, self.startup.has_consumers());
         let handlers_db = for_handlers.database().clone();
-        let stores =
-            Stores { received: for_relay.received(), own: for_relay, for_states: for_handlers.clone() };
+        let stores = Stores {
+            received: for_relay.received(),
+            own: for_relay,
+            for_handlers: for_handlers.clone(),
+            for_states: for_handlers.clone(),
+        };
         let assembled = self.startup.assemble(&stores, |router| {
             router
                 .consumer_state(for_handlers.received())
@@ -161,8 +182,9 @@ impl StartOptions {
         if migrates {
             store.migrate().await.map_err(StartError::Migration)?;
         }
-        if migrates && assembled.runs_consumers() {
-            store.received().migrate().await.map_err(StartError::Migration)?;
+        if migrates && has_consumers {
+            let result = store.received().migrate().await;
+            assembled.check_received_migration(result).map_err(StartError::Migration)?;
         }
         Ok(assembled)
     }
@@ -173,7 +195,8 @@ impl StartOptions {
             if let Some(stores) = store.on_own_clients(self.startup.handler_connections)? {
                 return Ok(stores);
             }
-            tracing::warn!(
+            log!(
+                warn,
                 "the relay uses the application's client, so a backlog slows down requests; create the store with \
                  `MongoStore::connect` or `with_options`, or choose `StartOptions::shared_pool`"
             );

@@ -6,7 +6,7 @@ use crate::{
     connection::is_same_pool, handler_pool::HandlerPool, sql::names::TableNames, store::SeaOrmStore,
 };
 use outbox_core::{
-    RelayError, RelayHandle, RouterBuilder, RouterErrors, StoreError, StoreErrorKind,
+    Relay, RelayError, RelayHandle, RouterBuilder, RouterErrors, SetupWarning, StoreError, StoreErrorKind,
     consume::ConsumerError,
     spi::{Assembled, Startup, Stores},
 };
@@ -146,7 +146,44 @@ impl StartOptions {
     ) -> impl Future<Output = Result<RelayHandle, StartError>> + Send + use<> {
         let db = db.clone();
         // Boxed, because it would make the future of each `main` large.
-        Box::pin(async move { Ok(self.prepare(&db).await?.spawn().await?) })
+        Box::pin(self.startup.origin().scope(async move { Ok(self.prepare(&db).await?.spawn().await?) }))
+    }
+
+    /// Returns the warnings about the set-up that [`start`](Self::start) would log. It starts nothing, and changes no data.
+    /// Test each of your processes with `assert_eq!(options.warnings(&db).await?, [])`.
+    ///
+    /// # Errors
+    ///
+    /// If the handlers or the settings are invalid.
+    pub fn warnings(
+        self,
+        db: &DatabaseConnection,
+    ) -> impl Future<Output = Result<Vec<SetupWarning>, StartError>> + Send + use<> {
+        let db = db.clone();
+        Box::pin(async move { Ok(self.shared_pool().without_migration().prepare(&db).await?.warnings) })
+    }
+
+    /// Returns the outbox of these options on the application's pool, for the console and for your own requests.
+    pub fn store(&self, db: &DatabaseConnection) -> SeaOrmStore {
+        let mut store = self.tables.store(db.clone());
+        store.archive.clone_from(&self.startup.archive);
+        store
+    }
+
+    /// As [`store`](Self::store), for the tables of received events. `None` if the options have no valid ones, or no consumer.
+    pub fn received_store(&self, db: &DatabaseConnection) -> Option<SeaOrmStore> {
+        let tables = self.tables_of_consumers().ok().filter(|_| self.startup.has_consumers())?;
+        Some(tables.store(db.clone()))
+    }
+
+    /// Prepares the process on the application's pool, and returns its relay instead of starting it. For integrations.
+    ///
+    /// # Errors
+    ///
+    /// If the handlers or the settings are invalid, or the tables can't be migrated.
+    #[doc(hidden)]
+    pub async fn into_relay(self, db: &DatabaseConnection) -> Result<Relay<SeaOrmStore>, StartError> {
+        Ok(Box::pin(self.shared_pool().prepare(db)).await?.into_relay())
     }
 
     /// Creates the tables, and returns a relay that a test controls, with the same handlers, states, settings and observers as
@@ -193,16 +230,22 @@ impl StartOptions {
     async fn prepare(self, db: &DatabaseConnection) -> Result<Assembled<SeaOrmStore>, StartError> {
         self.startup.validate().map_err(RelayError::from)?;
         let received_tables = self.tables_of_consumers().map_err(RelayError::from)?;
+        let mut own = self.store(db);
         let Self { startup, tables, wakes_across_processes, .. } = self;
         let (migrates, runs_handlers) = (startup.migrates, startup.runs_handlers);
-        let mut own = tables.store(db.clone());
+        let has_consumers = startup.has_consumers();
         if runs_handlers && !startup.shares_pool {
             own = own.with_pools(startup.handler_connections, wakes_across_processes).await;
         }
         let pool = own.handler_pool();
         let received = own.sibling(received_tables);
         let woken = runs_handlers.then(|| own.clone());
-        let stores = Stores { own, received, for_states: pool.connection().clone() };
+        let stores = Stores {
+            for_handlers: own.on_pool_of(&pool),
+            own,
+            received,
+            for_states: pool.connection().clone(),
+        };
         let mut assembled = startup.assemble(&stores, |router| {
             router
                 .consumer_state(pool.sibling(received_tables))
@@ -215,8 +258,9 @@ impl StartOptions {
         if migrates {
             tables.migrate(db).await.map_err(StartError::Migration)?;
         }
-        if migrates && assembled.runs_consumers() {
-            received_tables.migrate(db).await.map_err(StartError::Migration)?;
+        if migrates && has_consumers {
+            let result = received_tables.migrate(db).await;
+            assembled.check_received_migration(result).map_err(StartError::Migration)?;
         }
         Ok(assembled)
     }

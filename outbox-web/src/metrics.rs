@@ -53,6 +53,12 @@ fn text(signals: &Signals) -> String {
     text.handlers("outbox_handler_dead_letters", signals, HandlerSignals::dead_letters);
     text.handlers("outbox_handler_unroutable", signals, |handler| signals.unroutable_of(handler));
     text.handlers("outbox_handler_running", signals, |handler| u8::from(handler.is_running));
+    text.begin("outbox_schedule_blocking_row");
+    for stopped in &signals.blocked_schedules {
+        let handler = stopped.handler.as_deref().unwrap_or_default();
+        let labels = [("schedule", &*stopped.schedule), ("event", &stopped.event.name), ("handler", handler)];
+        text.add("outbox_schedule_blocking_row", &labels, stopped.row);
+    }
     text.single("outbox_relays", signals.relays.len());
     text.single("outbox_pauses", signals.pauses.len());
     text.single("outbox_monitor_timestamp_seconds", signals.at.timestamp());

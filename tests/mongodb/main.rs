@@ -19,3 +19,4 @@ mod setups;
 mod simulation;
 mod tools;
 mod tx;
+mod workers;

@@ -21,6 +21,8 @@ for_each_empty_database! {
     a_release_hands_over_beside_the_current_build,
     #[ignore = "needs the relay of a release"]
     a_release_runs_batches_beside_first_tries_and_after_a_rollback,
+    #[ignore = "needs the relay of a release"]
+    workers_of_a_release_keep_events_for_a_handler_that_has_never_run,
 }
 
 const FOLDER: &str = "data/deliveries";
@@ -187,5 +189,33 @@ async fn a_release_runs_batches_beside_first_tries_and_after_a_rollback(database
         for handler in ["book", "ledger"] {
             assert_eq!(site.calls_of(handler).await, labels, "{release}: {handler}");
         }
+    }
+}
+
+async fn workers_of_a_release_keep_events_for_a_handler_that_has_never_run(database: &TestDatabase) {
+    let (site, release) = (Site::new(database, "workers_").await, releases().last().unwrap());
+    let labels: Vec<_> = (0..30).map(|n| format!("a/{n}")).collect();
+    let mut parts = labels.chunks(5);
+    let mut start = async |build, command| {
+        let mut worker = site.start(build, command);
+        for label in parts.next().unwrap() {
+            worker.save(label).await;
+        }
+        site.until_live(0).await;
+        worker
+    };
+    let book = start(release, "worker:book").await;
+    let old_mail = start(release, "worker:mail").await;
+    // The deploy adds `shop.crm`, and is rolled back before its worker has started.
+    let new_mail = start(CURRENT, "worker:mail:crm").await;
+    old_mail.stop().await;
+    let old_mail = start(release, "worker:mail").await;
+    new_mail.stop().await;
+    let second_book = start(release, "worker:book").await;
+    let crm = start(CURRENT, "worker:crm").await;
+    site.until_deliveries_wait(0).await;
+    tokio::join!(book.stop(), second_book.stop(), old_mail.stop(), crm.stop());
+    for (handler, first) in [("book", 0), ("mail", if release == "78e8cca" { 5 } else { 0 }), ("crm", 10)] {
+        assert_eq!(site.calls_of(handler).await, labels[first..], "{handler}");
     }
 }

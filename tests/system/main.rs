@@ -10,3 +10,4 @@ mod order;
 mod passwords;
 mod publish;
 mod repo;
+mod workers;

@@ -53,7 +53,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     // The mailer has its own database, in which it stores what it receives.
     let (mailer, done) = (Database::connect("sqlite::memory:").await?, Arc::new(Semaphore::new(0)));
-    let options = StartOptions::new().state(done.clone()).consume(amqp.subscribe("orders"), ["mailer.*"]);
+    let options =
+        StartOptions::new().state(done.clone()).consume(amqp.subscribe("orders"), ["mailer.send-mail"]);
     let consumer = options.start(&mailer).await?;
 
     drop(done.acquire().await); // a service waits for `stop_signal()`

@@ -100,7 +100,7 @@ mod mailer {
         let db = database(directory, "mailer").await?;
         create_table(&db, Entity).await?;
         let orders = nats()?.subscribe("mailer", stream);
-        let mailer = StartOptions::new().consume(orders, ["mail.*"]).start(&db).await?;
+        let mailer = StartOptions::new().consume(orders, ["mail.confirm-order"]).start(&db).await?;
         Ok(mailer.shutdown_on(stop_signal()).await?)
     }
 }

@@ -5,12 +5,14 @@ use super::{
     format::Reader,
     jump,
     offsets::SeenOffsets,
-    receiver::{Receiver, Versions},
+    receiver::Receiver,
     store::InboundStore,
+    unhandled::{Reported, Versions},
     unreadable::Rereader,
 };
 use crate::{
     event::EventName,
+    origin::log,
     panics::catch_panic,
     raise::Envelope,
     relay::{Relay, RelayError, RelayHealth, Started, Task},
@@ -151,7 +153,7 @@ impl<C: Source, S: InboundStore> Consumer<C, S> {
     }
 
     /// Stops receiving while this many stored messages are unfinished; default 1,000,000. Further messages wait in the
-    /// broker.
+    /// broker. Messages that wait only for a handler which has never run don't count.
     pub fn max_unfinished(mut self, messages: u32) -> Self {
         self.max_unfinished = messages.max(1);
         self
@@ -225,7 +227,8 @@ impl<C: Source, S: InboundStore> Consumer<C, S> {
                 return Ok(());
             }
             let (attempted, first_attempt) = oneshot::channel();
-            let receiving = receiver.run(stopped, on_start.is_some().then_some(attempted));
+            let receiving =
+                relay.store().origin().scope(receiver.run(stopped, on_start.is_some().then_some(attempted)));
             let (result, ()) = tokio::join!(receiving, report_start(first_attempt, on_start));
             stop.send_replace(true);
             result
@@ -262,7 +265,8 @@ impl<C: Source, S: InboundStore> Consumer<C, S> {
             store.keep_records();
         }
         if relay.router().routes().is_empty() && !keeps_unhandled {
-            tracing::warn!(
+            log!(
+                warn,
                 subscription,
                 "the consumer has no handlers, so it skips all events that no other relay handles; call .on(...)"
             );
@@ -275,7 +279,7 @@ impl<C: Source, S: InboundStore> Consumer<C, S> {
         }
         let receiver = Receiver {
             handled,
-            reported: Versions::new(),
+            reported: Reported::default(),
             health: relay.health(),
             observers: relay.observers().clone(),
             source,

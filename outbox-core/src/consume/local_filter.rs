@@ -1,7 +1,7 @@
 //! Decides which events a `LocalPublisher` copies.
 
 use super::handled::handled_names;
-use crate::{publish::PublishError, relay::is_of_this_process, store::OutboxStore};
+use crate::{origin::log, publish::PublishError, relay::is_of_this_process, store::OutboxStore};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::{
     sync::Mutex,
@@ -63,7 +63,8 @@ impl Filter {
             )));
         }
         if cache.reported.insert(name.to_owned()) {
-            tracing::warn!(
+            log!(
+                warn,
                 event = name,
                 "no relay on the tables of the `LocalPublisher` handles this event; it isn't copied"
             );

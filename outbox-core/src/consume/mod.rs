@@ -18,6 +18,7 @@ mod received;
 mod receiver;
 mod store;
 mod text;
+mod unhandled;
 mod unreadable;
 
 pub use consumer::{Consumer, ConsumerError};

@@ -4,7 +4,10 @@
 //! written late, outside the transactions of the messages.
 
 use super::{InboundStore, Position, PositionChange, Positions, Received, text::fitted};
-use crate::store::{STORE_TIMEOUT, with_time_limit};
+use crate::{
+    origin::log,
+    store::{STORE_TIMEOUT, with_time_limit},
+};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -78,7 +81,7 @@ impl SeenOffsets {
             }
             Ok(None) => {}
             Err(error) => {
-                tracing::warn!(subscription = self.subscription, %error, "can't store the received offsets");
+                log!(warn, subscription = self.subscription, %error, "can't store the received offsets");
             }
         }
     }

@@ -1,30 +1,28 @@
 //! Receives messages, stores them and acknowledges them.
 
 use super::{
-    Jump, PositionChange, Positions, Received, Source, SourceError, format::Reader, handled::handled_names,
-    jump, offsets::SeenOffsets, store::InboundStore, unreadable,
+    Jump, PositionChange, Positions, Received, Source, SourceError,
+    format::Reader,
+    handled::handled_names,
+    jump,
+    offsets::SeenOffsets,
+    store::{InboundStore, backlog},
+    unhandled::{Reported, Versions, skip_warning},
+    unreadable,
 };
 use crate::{
-    event::UNREADABLE_MESSAGE,
     observe::{Observed, Observers},
+    origin::log,
     raise::Envelope,
     relay::RelayHealth,
     store::{STORE_TIMEOUT, StoreError, StoreErrorKind, with_time_limit},
     wake::wake_relays_of,
 };
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    convert::Infallible,
-    future::Future,
-    time::Duration,
-};
+use std::{collections::BTreeSet, convert::Infallible, future::Future, time::Duration};
 use tokio::{
     sync::{oneshot, watch},
     time::{Instant, sleep, timeout},
 };
-
-/// Names of events with their versions.
-pub(super) type Versions = BTreeMap<String, BTreeSet<u16>>;
 
 /// The maximum number of received messages that are stored in one transaction.
 const MAX_BATCH_MESSAGES: usize = 500;
@@ -37,8 +35,6 @@ const MAX_BACKOFF: Duration = Duration::from_secs(10);
 const STANDBY_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a stopping consumer waits for the broker.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The maximum number of event names in [`Receiver::reported`], which suppresses repeated warnings.
-const MAX_REPORTED: usize = 1_000;
 /// How often unfinished rows are counted while the consumer is paused at `max_unfinished`.
 const CAPACITY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -49,7 +45,7 @@ pub(super) struct Receiver<C, S> {
     /// The events that the consumer handles.
     pub(super) handled: Versions,
     /// The unhandled event versions for which a warning was already logged.
-    pub(super) reported: Versions,
+    pub(super) reported: Reported,
     pub(super) max_unfinished: u32,
     /// The configured maximum payload size, from `Consumer::max_message_bytes`.
     pub(super) max_message_bytes: usize,
@@ -150,7 +146,7 @@ impl<C: Source, S: InboundStore> Receiver<C, S> {
                 STANDBY_INTERVAL
             } else {
                 backoff = (backoff * 2).clamp(Duration::from_millis(100), MAX_BACKOFF);
-                tracing::warn!(subscription = self.source.name(), %error, "can't receive messages; trying again");
+                log!(warn, subscription = self.source.name(), %error, "can't receive messages; trying again");
                 self.health.record::<(), _>("receive", &Err(error));
                 backoff
             };
@@ -171,9 +167,9 @@ impl<C: Source, S: InboundStore> Receiver<C, S> {
             self.is_active = is_active;
             let subscription = self.source.name();
             match is_active {
-                Some(true) => tracing::info!(subscription, "the consumer receives messages"),
+                Some(true) => log!(info, subscription, "the consumer receives messages"),
                 Some(false) => {
-                    tracing::info!(subscription, "another instance receives; this one waits to take over");
+                    log!(info, subscription, "another instance receives; this one waits to take over");
                 }
                 None => {}
             }
@@ -242,11 +238,12 @@ impl<C: Source, S: InboundStore> Receiver<C, S> {
         let limit = self.max_unfinished;
         let mut is_full = false;
         while self.capacity == 0 {
-            let unfinished = self.retry_store(stop, "count messages", || store.unfinished(limit)).await?;
+            let unfinished = self.retry_store(stop, "count messages", || backlog(&store, limit)).await?;
             self.capacity = limit.saturating_sub(unfinished);
             if self.capacity == 0 {
                 if !is_full {
-                    tracing::warn!(
+                    log!(
+                        warn,
                         subscription = self.source.name(),
                         "{limit} received messages are unfinished; receiving goes on when there are fewer"
                     );
@@ -318,7 +315,7 @@ impl<C: Source, S: InboundStore> Receiver<C, S> {
             unmoved.retain(|partition, _| own.contains_key(partition));
             self.store_at(stop, &report, unmoved, false).await?;
             let subscription = self.source.name();
-            tracing::error!(subscription, "{jump}");
+            log!(error, subscription, "{jump}");
             self.observers.notify(&Observed::Jumped {
                 subscription,
                 partition: &jump.partition,
@@ -346,12 +343,17 @@ impl<C: Source, S: InboundStore> Receiver<C, S> {
             let Some(event) = (self.reader)(message).unwrap_or_else(|_| Some(unreadable())) else { continue };
             match self.handled.get(&*event.event_type) {
                 Some(versions) if versions.contains(&event.event_version) => {}
-                Some(_) => self.report(
+                Some(_) => self.reported.report(
+                    self.source.name(),
                     &event,
                     "this build doesn't read this version; its events wait for one that does",
                 ),
                 None if self.keeps_unhandled => {
-                    self.report(&event, "no handler reads this event; its messages wait for one that does");
+                    self.reported.report(
+                        self.source.name(),
+                        &event,
+                        "no handler reads this event; its messages wait for one that does",
+                    );
                 }
                 None => {
                     let relays = match &mut relays {
@@ -359,7 +361,11 @@ impl<C: Source, S: InboundStore> Receiver<C, S> {
                         none => none.insert(self.events_handled_by_relays(stop).await?),
                     };
                     if !relays.contains(&*event.event_type) {
-                        self.report(&event, &self.skip_warning());
+                        self.reported.report(
+                            self.source.name(),
+                            &event,
+                            &skip_warning(self.source.name(), &self.handled),
+                        );
                         continue;
                     }
                 }
@@ -375,31 +381,6 @@ impl<C: Source, S: InboundStore> Receiver<C, S> {
         let subscription = &*subscription;
         self.observers.notify(&Observed::Received { subscription, stored, skipped, took: started.elapsed() });
         Ok(stored)
-    }
-
-    /// Builds the warning for an event that is skipped because it has no handler. The warning lists up to ten handled
-    /// event names, so that a misspelled name is noticed.
-    fn skip_warning(&self) -> String {
-        let forwarded = unreadable::event_of(self.source.name());
-        let own = [UNREADABLE_MESSAGE.event_name(), forwarded, Jump::MISSED, Jump::REWOUND];
-        let handled =
-            self.handled.keys().map(String::as_str).filter(|name| own.iter().all(|own| own.name != *name));
-        let handled = handled.take(10).collect::<Vec<_>>().join(", ");
-        format!(
-            "no relay handles this event; all messages with it are skipped. This consumer handles {handled}"
-        )
-    }
-
-    /// Logs why an event isn't handled, when it arrives for the first time.
-    fn report(&mut self, event: &Envelope, why: &str) {
-        let versions = self.reported.get(&*event.event_type);
-        if versions.is_some_and(|versions| versions.contains(&event.event_version))
-            || self.reported.len() >= MAX_REPORTED
-        {
-            return;
-        }
-        tracing::warn!(subscription = self.source.name(), event = %event.event_name(), "{why}");
-        self.reported.entry(event.event_type.to_string()).or_default().insert(event.event_version);
     }
 
     /// Returns the names of the events that any relay on these tables handles.
@@ -462,7 +443,7 @@ impl<C: Source, S: InboundStore> Receiver<C, S> {
         let storing = self.retry_store(stop, "store messages", || async {
             match store.store_received(&subscription, events, &change).await {
                 Err(error) if may_be_rejected && error.kind() == StoreErrorKind::Other => {
-                    tracing::warn!(subscription, %error, "the database rejects received messages");
+                    log!(warn, subscription, %error, "the database rejects received messages");
                     Ok(None)
                 }
                 result => result.map(Some),

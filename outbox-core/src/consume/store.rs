@@ -2,8 +2,9 @@
 
 use super::Positions;
 use crate::{
+    event::EventName,
     raise::Envelope,
-    store::{OutboxStore, StoreError},
+    store::{OutboxStore, RegisteredHandler, StoreError},
 };
 use std::future::Future;
 
@@ -61,4 +62,37 @@ pub trait InboundStore: OutboxStore + Clone {
     ///
     /// The database's error.
     fn unfinished(&self, limit: u32) -> impl Future<Output = Result<u32, StoreError>> + Send;
+
+    /// Counts the unfinished rows with one stored name, which can be that of a handler's deliveries, up to a limit. The default
+    /// counts all rows.
+    ///
+    /// # Errors
+    ///
+    /// The database's error.
+    fn unfinished_of(
+        &self,
+        _stored: &EventName,
+        limit: u32,
+    ) -> impl Future<Output = Result<u32, StoreError>> + Send {
+        self.unfinished(limit)
+    }
+}
+
+/// Counts the rows that `max_unfinished` limits. A handler that has never run may never start, so its rows don't count.
+pub(super) async fn backlog(store: &impl InboundStore, limit: u32) -> Result<u32, StoreError> {
+    let all = store.unfinished(limit).await?;
+    if all < limit {
+        return Ok(all);
+    }
+    let control = store.control(None).await?;
+    if !control.registry.handlers.values().any(RegisteredHandler::has_never_run) {
+        return Ok(all);
+    }
+    let mut rows = 0;
+    for event in store.unfinished_events().await? {
+        if rows < limit && !control.awaits_first_run(&event) {
+            rows += store.unfinished_of(&event, limit - rows).await?;
+        }
+    }
+    Ok(rows)
 }

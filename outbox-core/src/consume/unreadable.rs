@@ -13,6 +13,7 @@ use super::{
 use crate::{
     event::{EventInfo, EventName, UNREADABLE_MESSAGE},
     handler::{Call, ErasedHandler, HandlerError, MessageContext},
+    origin::log,
     raise::Envelope,
     router::Router,
     store::StoreError,
@@ -161,7 +162,7 @@ impl<S: InboundStore> Rereader<S> {
                 }
                 let subscription = &this.subscription;
                 let event = event.event_name();
-                tracing::warn!(subscription, %event, "no relay handles the event of this message, so it is skipped");
+                log!(warn, subscription, %event, "no relay handles the event of this message, so it is skipped");
                 Ok(())
             }))
         })

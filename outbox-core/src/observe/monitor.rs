@@ -2,6 +2,7 @@
 
 use crate::{
     operate::{OutboxOperator, Signals},
+    origin::log,
     panics::call_observer,
     store::{STORE_TIMEOUT, StoreError, with_time_limit},
 };
@@ -110,7 +111,7 @@ impl<S: OutboxOperator> Monitor<S> {
             tokio::select! {
                 biased;
                 () = &mut shutdown => return,
-                () = self.check(&mut late) => {}
+                () = self.store.origin().scope(self.check(&mut late)) => {}
             }
         }
     }
@@ -119,7 +120,7 @@ impl<S: OutboxOperator> Monitor<S> {
         match with_time_limit(STORE_TIMEOUT, self.store.signals()).await {
             Ok(signals) => self.report(&signals, late),
             Err(error) => {
-                tracing::error!(%error, "cannot read the signals of the outbox; the monitor tries again");
+                log!(error, %error, "cannot read the signals of the outbox; the monitor tries again");
                 self.on_failure.iter().for_each(|hook| call_observer(|| hook(&error)));
             }
         }

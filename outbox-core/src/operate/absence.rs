@@ -34,7 +34,12 @@ impl Absence<'_> {
         let retired = code(&format!(".retired({:?})", self.handler.id));
         let id = shell(&self.handler.id);
         let Some(event) = &self.event else {
-            return format!("start it, or add {retired}, or run {}", code(&command(&format!("retire {id}"))));
+            let retire = code(&command(&format!("retire {id}")));
+            // `.retired` is only for a handler that the build doesn't have.
+            if self.handler.seen_at.is_none() && self.handler.registered_by.is_some() {
+                return format!("start a process with it, or run {retire} if it runs nowhere on purpose");
+            }
+            return format!("start it, or add {retired}, or run {retire}");
         };
         format!(
             "deploy a build in which it reads them, or give them up with {}. If it no longer needs any version, run {}",
@@ -55,6 +60,9 @@ impl fmt::Display for Absence<'_> {
         };
         match (event, &handler.registered_by) {
             (Some(event), _) => write!(f, " for {event}")?,
+            (None, Some(by)) if handler.seen_at.is_none() => {
+                write!(f, " (it has never run, and was registered by {by})")?;
+            }
             (None, Some(by)) => write!(f, " (last seen {ago} ago, registered by {by})")?,
             (None, None) => {}
         }

@@ -3,6 +3,7 @@
 use super::{EventSignals, OperateError};
 use crate::{
     event::EventName,
+    printed::{code, prose, shell},
     store::{
         Control, OutboxStore, RegisteredHandler, RegistryUpdate, StoreError, delivery::split_queue_name,
         suggestion,
@@ -25,7 +26,7 @@ pub struct HandlerSignals {
     /// Whether the handler is independent (gets its events through its own queue) in the most recently started relay.
     pub is_independent: bool,
     /// When the handler was last seen in a running relay (database clock); up to ten seconds ago while it runs. `None`
-    /// if the handler was never registered.
+    /// if no relay has registered that it runs the handler.
     pub seen_at: Option<DateTime<Utc>>,
     /// The program and relay that last registered the handler: `shop on web-3`.
     pub registered_by: Option<String>,
@@ -121,7 +122,10 @@ impl HandlerSignals {
             }
         }
         let exists = |signals: &Self| {
-            signals.seen_at.is_some() || signals.is_running || !signals.deliveries.is_empty()
+            signals.seen_at.is_some()
+                || control.registered(&signals.id).any(RegisteredHandler::has_never_run)
+                || signals.is_running
+                || !signals.deliveries.is_empty()
         };
         handlers
             .into_iter()
@@ -176,6 +180,21 @@ impl Control {
             return Err(OperateError::NotOwed { id: id.to_owned(), event: Some(event.to_owned()), nearest });
         }
         Ok(id)
+    }
+
+    /// Returns what an operator should do about a program without a relay. `command` completes the arguments of a command.
+    pub(crate) fn advice_on_stopped(&self, program: &str, command: impl Fn(&str) -> String) -> String {
+        let forget = code(&command(&format!("forget {}", shell(program))));
+        let (retired, program) = (prose(self.retired_with(program).join(", ")), prose(program));
+        if retired.is_empty() {
+            return format!(
+                "other programs have taken over all handlers of {program}, so run {forget} unless it comes back"
+            );
+        }
+        format!(
+            "start {program}. If other programs replace it, first start those with {retired}, and then run {forget}. Before that, \
+             the command retires these handlers, and they lose their events"
+        )
     }
 
     /// Returns the ids of the handlers whose subscriptions would end if `program` (a service or worker) were

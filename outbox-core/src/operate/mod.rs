@@ -4,6 +4,7 @@
 mod absence;
 mod allowed;
 mod blocked;
+mod blocked_schedules;
 mod both_tables;
 mod catch_up;
 mod erase;
@@ -32,6 +33,8 @@ pub use crate::{
 pub use absence::Absence;
 pub use allowed::{Refusal, RowState};
 pub use blocked::{BlockCause, BlockedKey};
+pub use blocked_schedules::BlockedSchedule;
+pub(crate) use blocked_schedules::{blocked_schedules, overdue_schedules};
 #[doc(hidden)]
 pub use both_tables::{list_both, only_for_events};
 pub(crate) use catch_up::finish as finish_catch_up;

@@ -1,6 +1,6 @@
 //! A snapshot of the backlog, dead letters, blocked keys, pauses and live relays.
 
-use super::{BlockCause, BlockedKey, EventSignals, HandlerFailures, HandlerSignals, Outage};
+use super::{BlockCause, BlockedKey, BlockedSchedule, EventSignals, HandlerFailures, HandlerSignals, Outage};
 use crate::event::EventName;
 use crate::store::{
     Control, HandlerSets, LiveRelay, PauseEntry,
@@ -49,6 +49,8 @@ pub struct Signals {
     pub old_relays: BTreeSet<String>,
     /// Whether any handler has its own queue, in which copies of events wait for that handler alone.
     pub has_queues: bool,
+    /// The schedules that a missing handler has stopped.
+    pub blocked_schedules: Vec<BlockedSchedule>,
 }
 
 /// The recent dispatch rate. Rows that relays delete immediately after dispatch aren't counted.
@@ -147,8 +149,8 @@ impl Signals {
     }
 
     /// Builds a snapshot of an outbox's state. `events` holds the row counts of the outbox and of the per-handler
-    /// queues, whose event names include the handler. The store sets `failures`, `outages` and a non-default `tables`
-    /// afterwards.
+    /// queues, whose event names include the handler. The store sets `failures`, `outages`, `blocked_schedules` and a
+    /// non-default `tables` afterwards.
     #[doc(hidden)]
     pub fn new(
         at: DateTime<Utc>,
@@ -190,6 +192,7 @@ impl Signals {
             handlers,
             old_relays,
             has_queues,
+            blocked_schedules: Vec::new(),
         }
     }
 }

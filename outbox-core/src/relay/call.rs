@@ -13,6 +13,7 @@ use crate::{
     handler::{Call, MessageContext, catch_panic, run_handler},
     observe::Observed,
     operate::mark_tenant,
+    origin::log,
     router::{Entry, age_limit::AgeBudget},
     row::{ErrorClass, Failure},
     tuning::SLOW_CALL_THRESHOLD,
@@ -279,7 +280,7 @@ fn record_batch_failure(shared: &RelayShared, handler: usize, rows: &[OwnedRow],
         ErrorClass::Unavailable => (false, "a batch has failed, so its events wait"),
         _ => (true, "a batch has failed, so its events are handled one by one"),
     };
-    tracing::warn!(handler, events = rows.len(), error = failure.error, "{message}");
+    log!(warn, handler, events = rows.len(), error = failure.error, "{message}");
     is_repeated
 }
 

@@ -1,6 +1,7 @@
 //! Checks the destinations of all publications when a relay starts.
 
 use crate::{
+    origin::log,
     panics::catch_async_panic,
     publish::{CHECK_TIMEOUT, DestinationProblem, PublishError},
     router::Router,
@@ -59,13 +60,15 @@ pub(super) async fn check(router: &Router) -> Result<(), DestinationErrors> {
         let check = async { timeout(CHECK_TIMEOUT, publication.check()).await.unwrap_or_else(late) };
         match catch_async_panic(check).await.unwrap_or_else(panicked) {
             Ok(found) => problems.extend(found.into_iter().map(|problem| (id.to_owned(), problem))),
-            Err(error @ PublishError::Rejected(_)) => tracing::warn!(
+            Err(error @ PublishError::Rejected(_)) => log!(
+                warn,
                 publication = id,
                 %error,
                 "the destinations can't be checked; the relay starts, and publishes without a check"
             ),
             // The handlers and the other publications don't need this broker.
-            Err(error) => tracing::warn!(
+            Err(error) => log!(
+                warn,
                 publication = id,
                 %error,
                 "the destinations can't be checked; the relay starts, and their events wait until the broker accepts them"

@@ -1,6 +1,6 @@
 //! Health of a relay.
 
-use crate::{clock::now, tuning::STALLED_AFTER};
+use crate::{clock::now, origin::Origin, tuning::STALLED_AFTER};
 use serde::{Serialize, Serializer};
 use std::{
     fmt::Display,
@@ -10,7 +10,8 @@ use std::{
 
 /// Reports the health of a relay; see [`Relay::health`](super::Relay::health). Clones share the state.
 ///
-/// Its methods return the last known state without waiting. It serializes as its current [`HealthStatus`].
+/// Its methods return the last known state without waiting. It serializes as its current [`HealthStatus`], with the key
+/// `shard` if it has one.
 #[derive(Clone, Debug, Default)]
 pub struct RelayHealth(Arc<Mutex<HealthState>>);
 
@@ -97,9 +98,19 @@ impl Serialize for HealthStatus {
     }
 }
 
+#[derive(Serialize)]
+struct HealthOfShard {
+    shard: String,
+    #[serde(flatten)]
+    status: HealthStatus,
+}
+
 impl Serialize for RelayHealth {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.status().serialize(serializer)
+        match self.shard() {
+            Some(shard) => HealthOfShard { shard, status: self.status() }.serialize(serializer),
+            None => self.status().serialize(serializer),
+        }
     }
 }
 
@@ -112,6 +123,7 @@ struct HealthState {
     blocked: Option<(Instant, String)>,
     /// The relays and consumers that this health combines. If there are any, the other fields are unused.
     parts: Vec<RelayHealth>,
+    shard: Option<String>,
 }
 
 #[derive(Debug)]
@@ -126,7 +138,11 @@ struct Failing {
 impl RelayHealth {
     /// Combines the health of several relays. Without any, it is `Stopped`.
     pub(crate) fn of_all(parts: Vec<Self>) -> Self {
-        Self(Arc::new(Mutex::new(HealthState { parts, ..HealthState::default() })))
+        Self(Arc::new(Mutex::new(HealthState {
+            parts,
+            shard: Origin::current().shard.clone(),
+            ..HealthState::default()
+        })))
     }
 
     /// The current health. For a relay that was started with consumers, it is the worst status among them.
@@ -155,6 +171,11 @@ impl RelayHealth {
     /// it is also `false` during a pause or an outage, after which the relay continues by itself.
     pub fn is_healthy(&self) -> bool {
         self.status() == HealthStatus::Working
+    }
+
+    /// The name that `StartOptions::shard` has set.
+    pub fn shard(&self) -> Option<String> {
+        self.lock().shard.clone()
     }
 
     fn lock(&self) -> MutexGuard<'_, HealthState> {

@@ -1,6 +1,7 @@
 //! Log messages about rows and store errors. They never contain payloads.
 
 use crate::{
+    origin::log,
     router::Router,
     row::{AttemptOutcome, ClaimedRow, ErrorClass, Transition},
     store::{LiveRelay, StoreError},
@@ -13,7 +14,7 @@ pub(crate) fn log_start(relay: &str, router: &Router) {
         format!("{event} [{}]", ids.into_iter().collect::<Vec<_>>().join(", "))
     };
     let handles: Vec<_> = router.handler_sets().into_iter().map(describe).collect();
-    tracing::info!(relay, handles = handles.join(", "), "the relay has started");
+    log!(info, relay, handles = handles.join(", "), "the relay has started");
 }
 
 /// Logs the other relays that have a heartbeat, to explain why events can wait after a restart. A relay that was killed
@@ -21,7 +22,8 @@ pub(crate) fn log_start(relay: &str, router: &Router) {
 pub(super) fn log_other_relays(own_name: &str, lease: Duration, relays: &[LiveRelay]) {
     let others: Vec<_> = relays.iter().map(|relay| &*relay.name).filter(|name| *name != own_name).collect();
     if !others.is_empty() {
-        tracing::info!(
+        log!(
+            info,
             others = others.join(", "),
             ?lease,
             "other relays are announced; if one was killed, the events that it had claimed are recovered when their leases end"
@@ -30,7 +32,8 @@ pub(super) fn log_other_relays(own_name: &str, lease: Duration, relays: &[LiveRe
 }
 
 pub(super) fn log_recovery(relay: &str, events: u64) {
-    tracing::warn!(
+    log!(
+        warn,
         relay,
         events,
         "recovered events whose relay stopped without reporting a result; they are delivered again"
@@ -39,11 +42,11 @@ pub(super) fn log_recovery(relay: &str, events: u64) {
 
 /// Logs the stop of a relay, with the numbers of events that it `released` unstarted and that it `interrupted`.
 pub(crate) fn log_stop(relay: &str, released: u64, interrupted: usize) {
-    tracing::info!(relay, released, interrupted, "the relay has stopped");
+    log!(info, relay, released, interrupted, "the relay has stopped");
 }
 
 pub(crate) fn log_failure(operation: &'static str, error: &StoreError) {
-    tracing::error!(operation, %error, "the outbox store failed; the relay retries");
+    log!(error, operation, %error, "the outbox store failed; the relay retries");
 }
 
 pub(crate) fn log_transition(row: &ClaimedRow, transition: &Transition) {
@@ -57,21 +60,21 @@ pub(crate) fn log_transition(row: &ClaimedRow, transition: &Transition) {
         Transition::Dispatched | Transition::Deleted | Transition::Release => {}
         Transition::HandOver { then, .. } | Transition::Uncertain { then, .. } => log_transition(row, then),
         Transition::TooLate => {
-            tracing::info!(id, %message_id, event = %event(), "an event was given up, because its `give_up_after` was over");
+            log!(info, id, %message_id, event = %event(), "an event was given up, because its `give_up_after` was over");
         }
         Transition::Wait { delay, outcome } => {
             let (class, error) = why(outcome);
-            tracing::debug!(id, %message_id, event = %event(), ?delay, class, error, "a row waits because a handler is paused or unavailable");
+            log!(debug, id, %message_id, event = %event(), ?delay, class, error, "a row waits because a handler is paused or unavailable");
         }
         Transition::Retry { delay, outcome } => {
             let (class, error) = why(outcome);
             let handler = failed_handlers(outcome);
-            tracing::warn!(id, %message_id, event = %event(), correlation_id, handler, attempt, ?delay, class, error, "an attempt failed and will be retried");
+            log!(warn, id, %message_id, event = %event(), correlation_id, handler, attempt, ?delay, class, error, "an attempt failed and will be retried");
         }
         Transition::Dead(outcome) => {
             let (class, error) = why(outcome);
             let handler = failed_handlers(outcome);
-            tracing::error!(id, %message_id, event = %event(), correlation_id, handler, attempt, class, error, "a row became a dead letter; an operator has to resolve it");
+            log!(error, id, %message_id, event = %event(), correlation_id, handler, attempt, class, error, "a row became a dead letter; an operator has to resolve it");
         }
     }
 }

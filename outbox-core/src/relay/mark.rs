@@ -7,6 +7,7 @@
 use super::{gate::WaitTarget, log::log_failure};
 use crate::{
     observe::AttemptResult,
+    origin::{Origin, log},
     row::{DeadLetter, Status, Transition},
     store::{
         DynStore, LOCK_TIMEOUT, Mark, MarksHeldUp, OutboxStore, STORE_TIMEOUT, StoreError, delivery::Table,
@@ -316,7 +317,8 @@ impl Marks {
         let write = async move {
             WriteOutcome { frees, awaited, is_locked_retry, ..write_batch(&store, marks, now).await }
         };
-        self.runs_of_write.insert(self.writes.spawn(write.instrument(span)).id(), (runs, count));
+        self.runs_of_write
+            .insert(self.writes.spawn(Origin::inherit(write.instrument(span))).id(), (runs, count));
     }
 
     /// Waits for a write to finish, and queues its failed marks again. Never completes if no write is running. Cancel
@@ -335,7 +337,7 @@ impl Marks {
             Ok((_, written)) => written,
             // The store has panicked.
             Err(error) => {
-                tracing::error!(%error, "marks could not be written; their rows are recovered when the leases expire");
+                log!(error, %error, "marks could not be written; their rows are recovered when the leases expire");
                 WriteOutcome::default()
             }
         };
@@ -344,7 +346,8 @@ impl Marks {
             self.retry_locked_at = Some(Instant::now() + MARK_RETRY_DELAY);
         }
         if !written.locked.is_empty() && !written.is_locked_retry {
-            tracing::warn!(
+            log!(
+                warn,
                 rows = written.locked.len(),
                 "results wait for rows that another transaction has locked; `outbox doctor` names an idle session"
             );
@@ -373,7 +376,8 @@ async fn write_batch(store: &DynStore, marks: Vec<PendingMark>, now: Option<Date
             // A retried mark without a lease was probably written by the earlier attempt.
             let is_first = marks.iter().all(|pending| pending.retries == 0);
             if lost > 0 && !is_first {
-                tracing::info!(
+                log!(
+                    info,
                     rows = lost,
                     "leases of retried marks are gone; an earlier attempt has probably written the marks"
                 );
@@ -453,7 +457,7 @@ async fn write_one_by_one(
             written.retry.extend(retries(vec![pending]));
             written.error = Some(error);
         } else {
-            tracing::error!(id = pending.mark.id.0, %error, "the database keeps rejecting a mark; its row is recovered when the lease expires");
+            log!(error, id = pending.mark.id.0, %error, "the database keeps rejecting a mark; its row is recovered when the lease expires");
             pending.order.iter().for_each(|order| order.set_broken());
             written.lost += 1;
         }

@@ -48,15 +48,18 @@ pub use destinations::DestinationErrors;
 pub use health::{HealthStatus, RelayHealth};
 pub use report::PassReport;
 pub use spawned::RelayHandle;
+#[cfg(feature = "testing")]
+pub(crate) use spawned::run_all;
 pub(crate) use spawned::{Started, Task, spawn_all};
 
 use crate::{
     observe::{Observed, Observers, dead_letter_observer},
+    origin::log,
     router::Router,
     row::DeadLetter,
     store::{
-        Control, DynStore, LOCK_TIMEOUT, OutboxStore, STORE_TIMEOUT, StoreError, StoreErrorKind,
-        erased::Boxed, with_time_limit,
+        Control, DynStore, LOCK_TIMEOUT, OutboxStore, RegistryUpdate, STORE_TIMEOUT, StoreError,
+        StoreErrorKind, erased::Boxed, with_time_limit,
     },
     tuning::FINAL_WRITE_TIMEOUT,
 };
@@ -284,6 +287,22 @@ impl<S: OutboxStore> Relay<S> {
         self.to_dyn().boxed_pass(now).await
     }
 
+    /// Registers the handlers that other processes run on these tables, for a process that doesn't run this relay.
+    pub(crate) async fn register_others(&self) -> Result<(), StoreError> {
+        if self.router.elsewhere().is_empty() {
+            return Ok(());
+        }
+        let change =
+            |control: &mut Control| peers::register_others(control, &self.router, &self.config.program);
+        let update = RegistryUpdate { change: &change, now: None };
+        let register = async {
+            let store = self.to_dyn().store;
+            store.check().await?;
+            store.update_registry(&update).await.map(drop)
+        };
+        with_time_limit(LOCK_TIMEOUT, register).await
+    }
+
     /// Returns an owned copy of the relay with a type-erased store, which can be moved into a task.
     fn to_dyn(&self) -> Relay<DynStore> {
         Relay {
@@ -304,11 +323,11 @@ impl Relay<DynStore> {
         shutdown: Shutdown,
         started: Box<dyn FnOnce() + Send>,
     ) -> Boxed<'static, Result<(), RelayError>> {
-        Box::pin(async move { self.serve(shutdown, started).await })
+        Box::pin(self.store.origin().scope(async move { self.serve(shutdown, started).await }))
     }
 
     fn boxed_pass(self, now: Option<DateTime<Utc>>) -> Boxed<'static, Result<PassReport, RelayError>> {
-        Box::pin(async move { self.make_pass(now).await })
+        Box::pin(self.store.origin().scope(async move { self.make_pass(now).await }))
     }
 
     async fn serve(&self, mut shutdown: Shutdown, started: impl FnOnce()) -> Result<(), RelayError> {
@@ -325,7 +344,7 @@ impl Relay<DynStore> {
         };
         // Log the error, because a caller that spawns the relay may never check its result.
         let peers = result.inspect_err(|error| {
-            tracing::error!(relay = self.config.name, %error, "the relay can't start, so it delivers nothing");
+            log!(error, relay = self.config.name, %error, "the relay can't start, so it delivers nothing");
         })?;
         log_start(&peers.shared().name, &self.router);
         let _running = self.health.started();
@@ -376,7 +395,8 @@ impl Relay<DynStore> {
         }
         with_time_limit(LOCK_TIMEOUT, self.store.check_states(self.router.states())).await?;
         if self.router.routes().is_empty() {
-            tracing::warn!(
+            log!(
+                warn,
                 "the router has no handlers, so this relay claims nothing; call .discover(), .on(...) or .publish(...)"
             );
         }

@@ -6,6 +6,7 @@
 use super::shared::RelayShared;
 use crate::{
     handler::{AtMostOnce, Call, ErasedHandler, Happened, MessageContext, run_handler},
+    origin::log,
     router::Entry,
     row::{ClaimedRow, ErrorClass, Failure, HandlerReport, LeaseToken, NOT_CALLED},
     store::{Effect, EffectChange, EffectState, OutboxStore, STORE_TIMEOUT, StoreError, with_time_limit},
@@ -161,7 +162,7 @@ impl AtMostOnceCall<'_> {
                 return;
             }
         }
-        tracing::error!(receipt = to.and_then(|to| to.receipt), "the end of a call can't be recorded");
+        log!(error, receipt = to.and_then(|to| to.receipt), "the end of a call can't be recorded");
     }
 
     async fn change(&self, from: Option<LeaseToken>, to: Option<&Effect>) -> Result<Option<Effect>, Failure> {

@@ -8,6 +8,7 @@ use super::{
 };
 use crate::{
     handler::{ActiveLease, Deadline, Dispatch, MessageContext},
+    origin::log,
     router::Entry,
     row::{
         ClaimedRow, ErrorClass, FailedAttempt, Failure, HandlerReport, LeaseToken, NOT_CALLED, Transition,
@@ -184,7 +185,8 @@ impl OwnedRow {
             return false;
         }
         if crate::clock::now() >= *self.row.lease_ends.borrow() {
-            tracing::warn!(
+            log!(
+                warn,
                 id = claimed.id.0,
                 message_id = %claimed.envelope.message_id,
                 "the lease ended before the row could start; raise lease, or lower batch_size"

@@ -1,6 +1,7 @@
 //! The tracing spans of handler calls.
 
 use crate::{
+    origin::Origin,
     raise::trace::{TracedCall, TracedMessage, tracer},
     router::Entry,
     row::{ClaimedRow, Failure},
@@ -19,6 +20,8 @@ pub(super) fn call_span(entry: &Entry, row: &ClaimedRow) -> Span {
         correlation_id = envelope.correlation_id,
         attempt = attempts,
         claims,
+        prefix = Origin::current().prefix.as_deref(),
+        shard = Origin::current().shard.as_deref(),
         otel.name = Empty,
         otel.kind = Empty,
     );
@@ -32,6 +35,8 @@ pub(super) fn batch_span<'a>(entry: &Entry, rows: impl ExactSizeIterator<Item = 
         "outbox.handle_batch",
         handler = &*entry.id,
         events = rows.len(),
+        prefix = Origin::current().prefix.as_deref(),
+        shard = Origin::current().shard.as_deref(),
         otel.name = Empty,
         otel.kind = Empty,
     );

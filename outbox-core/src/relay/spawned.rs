@@ -1,7 +1,10 @@
 //! Relays and consumers in tasks of their own, and the handle that stops them together.
 
 use super::{Relay, RelayError, RelayHealth};
-use crate::store::{OutboxStore, erased::Boxed};
+use crate::{
+    origin::Origin,
+    store::{OutboxStore, erased::Boxed},
+};
 use tokio::{
     sync::{oneshot, watch},
     task::JoinSet,
@@ -71,11 +74,11 @@ pub(crate) async fn spawn_all<E: From<RelayError> + Send + 'static>(
     let handle = RelayHandle { health, stop: stop.clone(), has_stopped };
     let mut guard = StopGuard(Some(stop.clone()));
     let (started, has_started) = oneshot::channel();
-    let supervisor = tokio::spawn(async move {
+    let supervisor = tokio::spawn(Origin::inherit(async move {
         supervise(tasks, stop, started).await?;
         stopped.send_replace(true);
         Ok(())
-    });
+    }));
     if has_started.await.is_err() {
         return Err(supervisor
             .await
@@ -85,6 +88,22 @@ pub(crate) async fn spawn_all<E: From<RelayError> + Send + 'static>(
     }
     guard.0 = None;
     Ok(handle)
+}
+
+/// Runs the tasks until `shutdown` is ready. Dropping the future aborts them, as the end of a process does.
+#[cfg(feature = "testing")]
+pub(crate) async fn run_all<E: From<RelayError> + Send + 'static>(
+    tasks: Vec<Task<E>>,
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), E> {
+    let (stop, (started, _has_started)) = (watch::Sender::new(false), oneshot::channel());
+    let mut supervisor = std::pin::pin!(supervise(tasks, stop.clone(), started));
+    tokio::select! {
+        biased;
+        () = shutdown => drop(stop.send_replace(true)),
+        result = &mut supervisor => return result,
+    }
+    supervisor.await
 }
 
 /// Runs the tasks until `stop` is set, or one of them fails.
@@ -105,7 +124,8 @@ async fn supervise<E: From<RelayError> + Send + 'static>(
         let mut starts = Vec::new();
         for task in group.into_iter().filter(|_| have_started) {
             let (started, has_started) = oneshot::channel();
-            running.spawn((task.run)(shutdown(), Box::new(|| started.send(()).unwrap_or_default())));
+            let work = (task.run)(shutdown(), Box::new(|| started.send(()).unwrap_or_default()));
+            running.spawn(Origin::inherit(work));
             starts.push(has_started);
         }
         for has_started in starts {

@@ -2,6 +2,7 @@
 
 use crate::{
     handler::MessageContext,
+    origin::log,
     row::{ErrorClass, Failure},
     store::{OutboxStore, STORE_TIMEOUT, with_time_limit},
 };
@@ -36,7 +37,7 @@ impl AgeLimit {
             match with_time_limit(STORE_TIMEOUT, store.age_of(message.row().id, now)).await {
                 Ok(stored) => age = stored.unwrap_or(age),
                 Err(error) => {
-                    tracing::warn!(%error, "the age of an event is unknown, so it isn't given up yet");
+                    log!(warn, %error, "the age of an event is unknown, so it isn't given up yet");
                     age = Duration::ZERO;
                 }
             }

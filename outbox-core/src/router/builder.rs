@@ -9,6 +9,7 @@ use super::{
     settings::{Kind, Setting},
     subscriptions::Subscriptions,
     validated::Validated,
+    warnings::{self, SetupWarning},
 };
 use crate::{
     event::{EventInfo, EventName, OutboxEvent, registered_events},
@@ -213,7 +214,9 @@ impl RouterBuilder {
     /// * recurring events with an invalid name, expression or time zone
     /// * unknown ids in settings such as `independent`, `rate` and `formerly`, and former or retired ids that are in use
     pub fn build(self) -> Result<Router, RouterErrors> {
-        Ok(self.validate()?.router(Purpose::OwnEvents))
+        let router = self.validate()?.router(Purpose::OwnEvents);
+        warnings::of_router(&router).iter().for_each(SetupWarning::log);
+        Ok(router)
     }
 
     /// Checks the configuration, and applies the settings to the handlers.
@@ -261,6 +264,7 @@ impl RouterBuilder {
         let retries = retries.iter().flat_map(|(event, policy, _)| event.names().map(|name| (name, *policy)));
         Ok(Validated {
             entries: entries.into_iter().zip(requirements).map(with_purpose).collect(),
+            selection,
             states,
             consumer_states,
             retries: Arc::new(retries.collect()),

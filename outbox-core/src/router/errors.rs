@@ -168,6 +168,13 @@ pub enum RouterError {
         /// Why the setting is invalid.
         reason: String,
     },
+    /// The function of `StartOptions::router_with` has returned an error.
+    Failed {
+        /// Where the function was added.
+        location: CodeLocation,
+        /// The text of its error.
+        reason: String,
+    },
 }
 
 impl RouterError {
@@ -205,6 +212,9 @@ impl fmt::Display for RouterError {
             Self::InvalidLimit { id, location: at, reason } => unusable(f, "limit", id, *at, reason),
             Self::InvalidSchedule { name, location, reason } => {
                 write!(f, "the schedule {name:?} at {location} can't be used: {reason}")
+            }
+            Self::Failed { location, reason } => {
+                write!(f, "`router_with` at {location} has failed: {reason}")
             }
             Self::LayeredPublication { id, location } => {
                 write!(f, "publication {id:?} can't have a layer; remove the one at {location}")

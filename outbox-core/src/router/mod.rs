@@ -22,6 +22,7 @@ mod settings;
 mod subscribers;
 mod subscriptions;
 mod validated;
+mod warnings;
 
 pub use builder::{HandlerDescriptor, RouterBuilder};
 pub use circuit::CircuitPolicy;
@@ -29,10 +30,12 @@ pub use errors::{RouterError, RouterErrors};
 #[cfg(feature = "tower")]
 pub use layers::{CallError, HandlerService};
 pub use location::CodeLocation;
+pub use warnings::SetupWarning;
 
 pub(crate) use builder::discovered;
 pub(crate) use routes::Routes;
 pub(crate) use selection::{IdPattern, Purpose};
+pub(crate) use subscribers::Subscriber;
 
 use crate::{
     event::{EventInfo, EventName},
@@ -55,6 +58,8 @@ use tokio::sync::Semaphore;
 pub struct Router {
     /// Publications, then handlers, in registration order.
     entries: Arc<[Entry]>,
+    /// The handlers that other processes of this build run on the same tables.
+    elsewhere: Arc<[Entry]>,
     states: Arc<States>,
     /// The mapping from event types to handlers for each table, in the order of `Table::ALL`.
     routes: Arc<[Routes; 2]>,
@@ -82,6 +87,9 @@ pub(crate) struct Entry {
     is_independent: bool,
     /// Whether `allow_reordering` exempts the handler from order warnings.
     allows_reordering: bool,
+    /// Whether `allow_one_source` and `allow_old_version` exempt the handler from their warnings.
+    allows_one_source: bool,
+    allows_old_version: bool,
     location: CodeLocation,
     events: Vec<EventInfo>,
     /// Whether the handler receives decoded Rust types instead of raw messages.
@@ -119,6 +127,8 @@ impl Entry {
             name: None,
             is_independent: false,
             allows_reordering: false,
+            allows_one_source: false,
+            allows_old_version: false,
             location,
             events,
             is_typed: false,
@@ -210,12 +220,17 @@ impl Router {
         handlers.into_iter()
     }
 
-    /// Returns a copy of the router for tests, with each handler replaced by `make`. The copy has no rate limits, and
-    /// doesn't report unregistered `#[handler]` functions.
+    /// Returns a copy of the router for tests, with each handler replaced by `make`. The copy has no rate limits, keeps no
+    /// events for other processes, and doesn't report unregistered `#[handler]` functions.
     #[cfg(feature = "testing")]
     pub(crate) fn with_handlers(&self, make: impl Fn(Arc<ErasedHandler>) -> Arc<ErasedHandler>) -> Self {
         let entry = |entry: &Entry| Entry { run: make(entry.run.clone()), rate: None, ..entry.clone() };
-        Self { entries: self.entries.iter().map(entry).collect(), has_discovered: true, ..self.clone() }
+        Self {
+            entries: self.entries.iter().map(entry).collect(),
+            elsewhere: Arc::default(),
+            has_discovered: true,
+            ..self.clone()
+        }
     }
 
     #[cfg(feature = "testing")]

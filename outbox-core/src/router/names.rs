@@ -1,8 +1,7 @@
 //! Checks that each stored name and version is read by exactly one event type.
 
 use super::RouterError;
-use crate::event::{EventDescriptor, EventName};
-use std::collections::BTreeSet;
+use crate::event::EventDescriptor;
 
 type Event = &'static EventDescriptor;
 
@@ -60,22 +59,4 @@ fn gap(event: Event, events: &[Event]) -> Option<RouterError> {
         declared: event.declared_at(),
         missing,
     })
-}
-
-/// Logs versions that no handler reads although a newer version is handled. Their rows would wait forever.
-pub(super) fn warn_of_unhandled_versions(events: &[Event], routes: &BTreeSet<EventName>) {
-    for event in events {
-        let of_event = |route: &&EventName| route.name == event.event_type;
-        let is_read = routes.iter().filter(of_event).any(|route| route.version == event.event_version);
-        let newer = routes.iter().filter(of_event).any(|route| route.version > event.event_version);
-        if newer && !is_read {
-            tracing::warn!(
-                event = %event.event_name(),
-                file = event.file,
-                line = event.line,
-                "no handler reads this version of the event, although a newer one is handled; its rows stay pending. Add \
-                 it to the newer version's `upcast_from` chain, or register a handler for it"
-            );
-        }
-    }
 }

@@ -52,6 +52,20 @@ impl RouterBuilder {
         self.set(id, Kind::AllowReordering)
     }
 
+    /// Declares that this handler is meant to get only own events, or only received ones, although other handlers get the same
+    /// event from the other source. It only accepts that [warning](super::SetupWarning). `*` in the id stands for any characters.
+    #[track_caller]
+    pub fn allow_one_source(self, id: &str) -> Self {
+        self.set(id, Kind::AllowOneSource)
+    }
+
+    /// Declares that this handler isn't meant to get a newer version of its event, which other handlers read. It only accepts that
+    /// [warning](super::SetupWarning). `*` in the id stands for any characters.
+    #[track_caller]
+    pub fn allow_old_version(self, id: &str) -> Self {
+        self.set(id, Kind::AllowOldVersion)
+    }
+
     /// Renames a handler from `first_id` to `id`, keeping its progress. Keep this call permanently, because tables,
     /// logs and metrics continue to use `first_id`. So no event is handled twice, and a deploy can be rolled back.
     /// Commands accept both ids.

@@ -1,6 +1,8 @@
 //! Finds handlers that appear to feed one system, and can receive the events of a key out of order.
 //!
-//! An independent handler keeps only its own order. Publications are grouped by their destinations. The router can't see which
+//! An independent handler keeps only its own order. So does one that shares an event with another process, which hands it over.
+//!
+//! Publications are grouped by their destinations. The router can't see which
 //! systems handlers call, or what `to_each` chooses, so it groups the rest by the first part of their ids.
 
 use super::{Entry, Router};
@@ -21,24 +23,30 @@ struct Feeder<'a> {
     events: [BTreeSet<&'static str>; 2],
     /// Whether it is a publication whose destinations are known before a message is published.
     has_known_destinations: bool,
+    /// An ordinary handler in another process that has one of the same ordered events.
+    shares_with: Option<&'a Entry>,
 }
 
 impl Router {
     /// Describes each group of handlers that can lose the order of an aggregate's events: they receive different ordered events, and
-    /// at least one is [independent](super::RouterBuilder::independent). Publications form a group if they have a destination in
-    /// common, and handlers if their ids have the same first part.
+    /// at least one is [independent](super::RouterBuilder::independent) or shares an event with another worker. Publications form a
+    /// group if they have a destination in common, and handlers if their ids have the same first part.
     ///
     /// [`build`](super::RouterBuilder::build) logs these warnings, and
     /// [`allow_reordering`](super::RouterBuilder::allow_reordering) acknowledges them.
     pub fn order_warnings(&self) -> Vec<String> {
         let mut groups = BTreeMap::<_, Vec<_>>::new();
-        for entry in self.entries.iter().filter(|entry| !entry.allows_reordering) {
+        for (index, entry) in self.of_build().enumerate().filter(|(_, entry)| !entry.allows_reordering) {
+            // How the remaining handlers are spread over processes is unknown here.
+            let shares_with =
+                self.elsewhere.iter().find(|other| index < self.entries.len() && hands_over(other, entry));
             let destinations = event_types_by_destination(entry);
             let has_known_destinations = !destinations.is_empty();
             let feeder = |includes: &dyn Fn(&str) -> bool| Feeder {
                 entry,
                 events: ordered_event_types(entry, includes),
                 has_known_destinations,
+                shares_with,
             };
             let prefix = entry.name().split('.').next().unwrap_or_default();
             groups.entry(System::IdPrefix(prefix)).or_default().push(feeder(&|_| true));
@@ -49,6 +57,13 @@ impl Router {
         }
         groups.iter().filter_map(|(system, group)| warning(system, group)).collect()
     }
+}
+
+/// Whether the process of `other` claims ordered events of `entry`. With only independent handlers, it would leave them alone.
+fn hands_over(other: &Entry, entry: &Entry) -> bool {
+    let mut ordered = entry.events.iter().filter(|event| event.ordering != OrderingPolicy::None);
+    !other.is_independent
+        && ordered.any(|event| other.events.iter().any(|theirs| theirs.event_type == event.event_type))
 }
 
 fn event_types_by_destination(entry: &Entry) -> BTreeMap<String, BTreeSet<String>> {
@@ -70,8 +85,8 @@ fn ordered_event_types(entry: &Entry, includes: &dyn Fn(&str) -> bool) -> [BTree
 
 fn warning(system: &System<'_>, group: &[Feeder<'_>]) -> Option<String> {
     let is_affected = |feeder: &&Feeder<'_>| group.iter().any(|other| can_reorder(system, feeder, other));
-    let affected: Vec<_> = group.iter().filter(is_affected).map(|feeder| feeder.entry).collect();
-    let first = affected.first()?.name();
+    let affected: Vec<_> = group.iter().filter(is_affected).collect();
+    let first = affected.first()?.entry.name();
     let names = affected.into_iter().map(describe).collect::<Vec<_>>().join(", ");
     Some(match system {
         System::IdPrefix(prefix) => format!(
@@ -95,12 +110,15 @@ fn can_reorder(system: &System<'_>, first: &Feeder<'_>, second: &Feeder<'_>) -> 
     let differ = |(first, second): (&BTreeSet<_>, &BTreeSet<_>)| {
         !first.is_empty() && !second.is_empty() && first != second
     };
-    (first.entry.is_independent || second.entry.is_independent)
+    [first, second].iter().any(|feeder| feeder.entry.is_independent || feeder.shares_with.is_some())
         && first.events.iter().zip(&second.events).any(differ)
 }
 
-/// Names a handler, and the setting that makes it independent.
-fn describe(entry: &Entry) -> String {
+/// Names a handler, and why it gets deliveries.
+fn describe(Feeder { entry, shares_with, .. }: &Feeder<'_>) -> String {
+    if let Some(other) = shares_with.filter(|_| !entry.is_independent) {
+        return format!("{} (shares an event with {} in another process)", entry.name(), other.name());
+    }
     let setting = match entry {
         Entry { batch_size: Some(_), .. } => " (independent because it takes batches)",
         Entry { rate: Some(_), .. } => " (independent through `rate`)",

@@ -1,7 +1,7 @@
 //! The declaration of a recurring event.
 
 use crate::{
-    event::{EventError, MessageId},
+    event::{EventError, EventInfo, MessageId},
     panics::catch_panic,
     raise::Envelope,
 };
@@ -34,6 +34,7 @@ pub(crate) trait Timetable: Send + Sync {
 /// A recurring event.
 pub(crate) struct Recurring {
     pub(crate) name: String,
+    pub(super) event: EventInfo,
     pub(crate) timetable: Arc<dyn Timetable>,
     pub(crate) give_up_after: Option<Duration>,
     /// Whether an occurrence is stored while the one before it is unfinished.

@@ -10,13 +10,20 @@ pub(crate) enum Purpose {
     OwnEvents,
     /// It gets the events that consumers receive.
     ReceivedEvents,
-    /// Another process runs it. Its settings are still checked, but it needs no states.
+    /// `discover_only` leaves it out. Its settings are still checked, but it needs no states.
     Unused,
-    /// Like `Unused`, but it gets received events, which the consumers of this process have to store.
+    /// Another process runs it for the service's own events. It needs no states here.
+    OwnElsewhere,
+    /// Like `OwnElsewhere`, but it gets received events, which the consumers of this process have to store.
     ReceivedElsewhere,
 }
 
 impl Purpose {
+    /// The purpose of the handlers that other processes run on the same tables.
+    pub(super) fn elsewhere(self) -> Self {
+        if self == Self::ReceivedEvents { Self::ReceivedElsewhere } else { Self::OwnElsewhere }
+    }
+
     pub(super) fn runs_here(self) -> bool {
         matches!(self, Self::OwnEvents | Self::ReceivedEvents)
     }
@@ -63,15 +70,20 @@ impl Selection {
             None => pattern.matches(id),
         };
         let is_received = self.received.iter().any(receives);
-        if self.chosen.as_ref().is_some_and(|chosen| !chosen.iter().any(|pattern| pattern.matches(id))) {
-            if is_received { Purpose::ReceivedElsewhere } else { Purpose::Unused }
-        } else if is_received {
-            Purpose::ReceivedEvents
-        } else if self.omits_implicit && self.implicit.contains(&id) {
-            Purpose::Unused
-        } else {
-            Purpose::OwnEvents
+        let is_chosen =
+            self.chosen.as_ref().is_none_or(|chosen| chosen.iter().any(|pattern| pattern.matches(id)));
+        match (is_received, is_chosen) {
+            (true, true) => Purpose::ReceivedEvents,
+            (true, false) => Purpose::ReceivedElsewhere,
+            _ if self.omits_implicit && self.implicit.contains(&id) => Purpose::Unused,
+            (false, true) => Purpose::OwnEvents,
+            (false, false) => Purpose::OwnElsewhere,
         }
+    }
+
+    /// Whether a consumer lists the handler by its exact id.
+    pub(super) fn names_exactly(&self, entry: &Entry) -> bool {
+        self.received.iter().any(|pattern| pattern.text == entry.name())
     }
 
     /// Returns an error for each pattern that matches no handler.

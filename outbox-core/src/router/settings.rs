@@ -26,6 +26,8 @@ pub(super) enum Kind {
     Independent,
     /// Exempts each matching handler from order warnings. The id may contain wildcards.
     AllowReordering,
+    AllowOneSource,
+    AllowOldVersion,
     BatchSize(usize),
     MaxRunning(usize),
     Timeout(Duration),
@@ -39,7 +41,10 @@ pub(super) enum Kind {
 impl Setting {
     /// Validates the setting and applies it to the matching handlers. The last setting of each kind wins.
     pub(super) fn apply(&self, entries: &mut [Entry]) -> Result<(), RouterError> {
-        let is_pattern = matches!(self.kind, Kind::Independent | Kind::AllowReordering);
+        let is_pattern = matches!(
+            self.kind,
+            Kind::Independent | Kind::AllowReordering | Kind::AllowOneSource | Kind::AllowOldVersion
+        );
         let is_match =
             |entry: &Entry| if is_pattern { matches(&self.id, &entry.id) } else { *entry.id == self.id };
         let needs_a_handler = !(is_pattern && self.id == "*");
@@ -60,6 +65,8 @@ impl Setting {
             Kind::Expected => {}
             Kind::Independent => entry.is_independent = true,
             Kind::AllowReordering => entry.allows_reordering = true,
+            Kind::AllowOneSource => entry.allows_one_source = true,
+            Kind::AllowOldVersion => entry.allows_old_version = true,
             Kind::BatchSize(size) => entry.batch_size = Some(*size),
             Kind::MaxRunning(calls) => {
                 let calls = (*calls).min(Semaphore::MAX_PERMITS);
@@ -99,6 +106,8 @@ impl Setting {
             Kind::Expected
             | Kind::Independent
             | Kind::AllowReordering
+            | Kind::AllowOneSource
+            | Kind::AllowOldVersion
             | Kind::MaxRunning(_)
             | Kind::Timeout(_) => return Ok(()),
             kind if entry.batch_size.is_some() => bad_limit(format!(
@@ -138,6 +147,8 @@ impl fmt::Debug for Kind {
             Self::Expected => "expect",
             Self::Independent => "independent",
             Self::AllowReordering => "allow_reordering",
+            Self::AllowOneSource => "allow_one_source",
+            Self::AllowOldVersion => "allow_old_version",
             Self::BatchSize(_) => "batch",
             Self::MaxRunning(_) => "max_running",
             Self::Timeout(_) => "timeout",

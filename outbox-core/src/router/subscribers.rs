@@ -14,13 +14,48 @@ pub(crate) struct Subscriber<'a> {
     pub(crate) is_independent: bool,
 }
 
+impl<'a> Subscriber<'a> {
+    fn of(Entry { id, name, is_independent, .. }: &'a Entry) -> Self {
+        Self { id, name: name.as_deref(), is_independent: *is_independent }
+    }
+}
+
 impl Router {
     pub(crate) fn subscribers(&self) -> impl Iterator<Item = Subscriber<'_>> {
-        self.entries.iter().map(|Entry { id, name, is_independent, .. }| Subscriber {
-            id,
-            name: name.as_deref(),
-            is_independent: *is_independent,
-        })
+        self.entries.iter().map(Subscriber::of)
+    }
+
+    /// Returns the handlers of other processes, each with the events to keep for it. The event of a schedule with `without_overlap`
+    /// isn't among them, because a handler that never starts would stop the schedule.
+    pub(crate) fn elsewhere(&self) -> Vec<(Subscriber<'_>, Vec<EventName>)> {
+        let stops_schedule = |name| {
+            self.recurring
+                .iter()
+                .any(|schedule| !schedule.may_overlap && schedule.event.names().any(|own| own == name))
+        };
+        let kept = |entry: &Entry| -> Vec<_> {
+            entry
+                .events
+                .iter()
+                .filter(|event| !event.names().any(stops_schedule))
+                .flat_map(|event| event.readable())
+                .collect()
+        };
+        self.elsewhere
+            .iter()
+            .map(|entry| (Subscriber::of(entry), kept(entry)))
+            .filter(|(_, events)| !events.is_empty())
+            .collect()
+    }
+
+    /// Whether any process of this build runs a handler with this stored id on these tables.
+    pub(crate) fn has_in_build(&self, id: &str) -> bool {
+        self.of_build().any(|entry| *entry.id == *id)
+    }
+
+    /// Returns the handlers of this process, and then those of the others.
+    pub(super) fn of_build(&self) -> impl Iterator<Item = &Entry> + Clone {
+        self.entries.iter().chain(&*self.elsewhere)
     }
 
     /// Returns the event name of a route, followed by the other current and former names of the same event.

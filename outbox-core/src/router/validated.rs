@@ -1,8 +1,13 @@
 //! Creates the routers of a process from handlers and settings that have passed all checks.
 
-use super::{Entry, Router, Routes, names, recurring::Recurring, selection::Purpose};
+use super::{
+    Entry, Router, Routes,
+    recurring::Recurring,
+    selection::{Purpose, Selection},
+    warnings::{self, SetupWarning},
+};
 use crate::{
-    event::{EventName, registered_events},
+    event::EventName,
     handler::{Requirement, States},
     row::RetryPolicy,
 };
@@ -14,6 +19,7 @@ use std::{
 /// All handlers of a builder with their settings applied, including handlers that this process doesn't run.
 pub(crate) struct Validated {
     pub(super) entries: Vec<(Entry, Vec<Requirement>, Purpose)>,
+    pub(super) selection: Selection,
     pub(super) states: States,
     /// The states that differ for the handlers of consumers.
     pub(super) consumer_states: States,
@@ -32,7 +38,7 @@ impl Validated {
         selected.flat_map(|(entry, ..)| entry.readable()).collect()
     }
 
-    /// Creates a router with the handlers that have this purpose, and logs its warnings.
+    /// Creates a router with the handlers that have this purpose.
     pub(crate) fn router(&self, purpose: Purpose) -> Router {
         let selected = || self.entries.iter().filter(|(.., own)| *own == purpose);
         let (states, recurring) = match purpose {
@@ -45,10 +51,11 @@ impl Validated {
         let mut entries: Vec<_> = selected().map(|(entry, ..)| entry.clone()).collect();
         entries.sort_by_key(|entry| entry.publication.is_none());
         let routes = Routes::of_both_tables(&entries, &self.ignored);
-        names::warn_of_unhandled_versions(&registered_events(), &routes[0].names().iter().cloned().collect());
+        let elsewhere = self.entries.iter().filter(|(.., other)| *other == purpose.elsewhere());
         let proceeding = entries.iter().flat_map(|entry| &entry.events).filter(|event| event.proceeds);
         let proceed: BTreeSet<_> = proceeding.flat_map(|event| event.names()).collect();
-        let built = Router {
+        Router {
+            elsewhere: elsewhere.map(|(entry, ..)| entry.clone()).collect(),
             entries: entries.into(),
             retries: self.retries.clone(),
             states: Arc::new(states),
@@ -59,10 +66,16 @@ impl Validated {
             recurring,
             retired: self.retired.clone(),
             proceed: proceed.into_iter().collect(),
-        };
-        for warning in built.order_warnings() {
-            tracing::warn!("{warning}");
         }
-        built
+    }
+
+    /// Returns the warnings about the two routers of a process.
+    pub(crate) fn warnings(&self, own: &Router, received: &Router) -> Vec<SetupWarning> {
+        [
+            warnings::of_router(own),
+            warnings::of_router(received),
+            warnings::two_sources(own, received, &self.selection),
+        ]
+        .concat()
     }
 }

@@ -13,9 +13,9 @@ pub use crash::{Isolation, Recovered, Recovery, isolation};
 pub use retry::RetryPolicy;
 pub use transition::*;
 
-use crate::{event::EventName, raise::Envelope};
+use crate::{event::EventName, origin::Origin, raise::Envelope};
 use chrono::{DateTime, Utc};
-use std::{collections::BTreeMap, fmt, str::FromStr, time::Duration};
+use std::{collections::BTreeMap, fmt, str::FromStr, sync::Arc, time::Duration};
 use uuid::Uuid;
 
 /// The primary key of a row. Ids increase, but a lower id can be committed later, so don't use them as a cursor.
@@ -245,7 +245,7 @@ pub struct UnreadableRow {
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct DeadLetter {
-    /// The id of the row, for replaying or skipping it.
+    /// The id of the row, for replaying or skipping it. Each set of tables has its own ids; see [`command`](Self::command).
     pub id: RowId,
     /// The message; `None` if the row couldn't be read.
     pub message: Option<Box<Envelope>>,
@@ -258,6 +258,7 @@ pub struct DeadLetter {
     /// The handler's id, if the dead letter is a copy of an event for that handler alone. Other handlers aren't
     /// delayed.
     pub handler: Option<String>,
+    origin: Arc<Origin>,
 }
 
 impl DeadLetter {
@@ -265,7 +266,15 @@ impl DeadLetter {
     #[doc(hidden)]
     pub fn of(row: &ClaimedRow, class: ErrorClass, error: &str) -> Self {
         let message = Some(Box::new(row.envelope.clone()));
-        Self { id: row.id, message, attempts: row.attempts, class, error: error.to_owned(), handler: None }
+        Self {
+            id: row.id,
+            message,
+            attempts: row.attempts,
+            class,
+            error: error.to_owned(),
+            handler: None,
+            origin: Origin::current(),
+        }
     }
 
     /// Describes a row that has become a dead letter because this version can't read it.
@@ -273,7 +282,30 @@ impl DeadLetter {
     pub fn unreadable(row: &UnreadableRow) -> Self {
         let class = ErrorClass::Unreadable;
         let error = row.error.clone();
-        Self { id: row.id, message: None, attempts: row.attempts, class, error, handler: None }
+        Self {
+            id: row.id,
+            message: None,
+            attempts: row.attempts,
+            class,
+            error,
+            handler: None,
+            origin: Origin::current(),
+        }
+    }
+
+    /// The prefix of the row's tables: by default empty for the service's own events, and `in_` for received ones.
+    pub fn prefix(&self) -> &str {
+        self.origin.prefix.as_deref().unwrap_or_default()
+    }
+
+    /// The name that `StartOptions::shard` has given to the row's database.
+    pub fn shard(&self) -> Option<&str> {
+        self.origin.shard.as_deref()
+    }
+
+    /// Formats a command for this row, with the flags for its tables: `command("skip")` can be `outbox --prefix in_ skip 17`.
+    pub fn command(&self, verb: &str) -> String {
+        self.origin.command(&format!("{verb} {}", self.id))
     }
 
     /// Name and version of the event; `None` if the row couldn't be read.
@@ -289,7 +321,15 @@ impl fmt::Display for DeadLetter {
             .map_or_else(|| "a message that cannot be read".to_owned(), |name| name.to_string());
         let Self { id, attempts, class, error, .. } = self;
         let handler = self.handler.as_ref().map(|handler| format!(" for {handler}")).unwrap_or_default();
-        write!(f, "outbox row {id} ({event}{handler}) is dead after {attempts} attempts, {class}: {error}")
+        write!(f, "{}outbox row {id} ({event}{handler})", self.prefix())?;
+        if let Some(shard) = self.shard() {
+            write!(f, " of shard {shard}")?;
+        }
+        write!(f, " is dead after {attempts} attempts, {class}: {error}")?;
+        if self.origin.prefix.is_some() || self.origin.schema.is_some() {
+            write!(f, "; see `{}`", self.command("show"))?;
+        }
+        Ok(())
     }
 }
 

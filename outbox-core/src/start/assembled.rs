@@ -1,23 +1,30 @@
 //! The parts of a process, before they run.
 
-#[cfg(feature = "testing")]
-use crate::testing::{Inspect, TestRelay};
 use crate::{
     consume::ConsumerError,
     observe::Monitor,
     operate::OutboxOperator,
+    origin::log,
     relay::{Relay, RelayError, RelayHandle, Task, spawn_all},
+    router::SetupWarning,
     store::{LOCK_TIMEOUT, OutboxStore, with_time_limit},
+};
+#[cfg(feature = "testing")]
+use crate::{
+    relay::run_all,
+    testing::{Inspect, TestRelay},
 };
 use std::{fmt, future::pending};
 
 /// The relay, the consumers and the monitors of a process.
 pub struct Assembled<S> {
+    /// The warnings about the set-up, which a start logs.
+    pub warnings: Vec<SetupWarning>,
     /// The relay of the service's own events.
     pub(super) relay: Relay<S>,
-    pub(super) runs_relay: bool,
+    /// Whether that relay runs.
+    pub runs_relay: bool,
     /// A relay with the consumers' store, router and settings.
-    #[cfg(feature = "testing")]
     pub(super) relay_of_consumers: Relay<S>,
     pub(super) consumers: Vec<Task<ConsumerError>>,
     pub(super) monitors: Vec<Monitor<S>>,
@@ -25,9 +32,20 @@ pub struct Assembled<S> {
 }
 
 impl<S: OutboxStore + OutboxOperator> Assembled<S> {
-    /// Whether the process runs a consumer, and so needs the tables of received events.
-    pub fn runs_consumers(&self) -> bool {
-        !self.consumers.is_empty()
+    /// Judges the result of migrating the tables of received events. A process that runs no consumer migrates them for others, and
+    /// starts even if its login may not.
+    ///
+    /// # Errors
+    ///
+    /// The error of the migration, if this process needs the tables.
+    pub fn check_received_migration<E: fmt::Display>(&self, migrated: Result<(), E>) -> Result<(), E> {
+        match migrated {
+            Err(error) if self.consumers.is_empty() => {
+                log!(warn, %error, "the tables of received events weren't migrated, so the process that consumes has to do it");
+                Ok(())
+            }
+            migrated => migrated,
+        }
     }
 
     /// Adds work that runs in a task of its own until the shutdown.
@@ -41,7 +59,45 @@ impl<S: OutboxStore + OutboxOperator> Assembled<S> {
     ///
     /// The error of the first part that can't start. Then none runs.
     pub async fn spawn(self) -> Result<RelayHandle, ConsumerError> {
-        let Self { relay, runs_relay, consumers: mut tasks, monitors, background, .. } = self;
+        spawn_all(self.into_tasks().await?).await
+    }
+
+    /// Runs all parts until `shutdown`. Dropping the future kills them, which a simulation needs.
+    ///
+    /// # Errors
+    ///
+    /// As [`spawn`](Self::spawn).
+    #[cfg(feature = "testing")]
+    pub async fn run(self, shutdown: impl Future<Output = ()>) -> Result<(), ConsumerError> {
+        run_all(self.into_tasks().await?, shutdown).await
+    }
+
+    /// Returns the relay of the service's own events, without starting anything.
+    pub fn into_relay(self) -> Relay<S> {
+        self.warnings.iter().for_each(SetupWarning::log);
+        self.relay
+    }
+
+    async fn into_tasks(self) -> Result<Vec<Task<ConsumerError>>, ConsumerError> {
+        let Self {
+            warnings,
+            relay,
+            runs_relay,
+            relay_of_consumers,
+            consumers: mut tasks,
+            monitors,
+            background,
+        } = self;
+        warnings.iter().for_each(SetupWarning::log);
+        // A worker can lack the privileges for the set of tables on which it runs nothing.
+        let registered = match (runs_relay, !tasks.is_empty()) {
+            (true, false) => relay_of_consumers.register_others().await,
+            (false, true) => relay.register_others().await,
+            _ => Ok(()),
+        };
+        if let Err(error) = registered {
+            log!(warn, %error, "handlers of other processes weren't registered, so they get events only after their first start");
+        }
         if runs_relay {
             tasks.insert(0, relay.into_task());
         } else {
@@ -49,7 +105,7 @@ impl<S: OutboxStore + OutboxOperator> Assembled<S> {
         }
         tasks.extend(monitors.into_iter().map(|monitor| Task::background(monitor.run(pending()))));
         tasks.extend(background);
-        spawn_all(tasks).await
+        Ok(tasks)
     }
 }
 
@@ -57,11 +113,13 @@ impl<S: OutboxStore + OutboxOperator> Assembled<S> {
 impl<S: Inspect> Assembled<S> {
     /// Returns the relay of the service's own events, for a test to control.
     pub fn into_test_relay(self) -> TestRelay<S> {
+        self.warnings.iter().for_each(SetupWarning::log);
         TestRelay::of(self.relay)
     }
 
     /// Returns the relay of received events, for a test to control.
     pub fn into_test_consumer(self) -> TestRelay<S> {
+        self.warnings.iter().for_each(SetupWarning::log);
         TestRelay::of(self.relay_of_consumers)
     }
 }

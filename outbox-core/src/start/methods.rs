@@ -17,6 +17,17 @@ macro_rules! __start_options_methods {
             self
         }
 
+        /// As [`router`](Self::router), for additions that need the outbox's store, such as webhooks. The store uses the connections of the
+        /// handlers. The function runs at the start, and its error fails the start.
+        #[track_caller]
+        pub fn router_with<E: ::std::fmt::Display>(
+            mut self,
+            configure: impl FnOnce($crate::RouterBuilder, $store) -> Result<$crate::RouterBuilder, E> + Send + 'static,
+        ) -> Self {
+            self.startup.configure_router_with(configure);
+            self
+        }
+
         /// Adds a value that handlers can take as `State<T>`, at most one of each type.
         #[track_caller]
         pub fn state<T: Clone + Send + Sync + 'static>(mut self, state: T) -> Self {
@@ -38,8 +49,10 @@ macro_rules! __start_options_methods {
         /// `.only_handlers("mail-worker", ["mail.*"])`. The others need no states, and a consumer runs only if one of its handlers does.
         ///
         /// Processes with different handlers need different names, by which they leave events to each other. So `program`
-        /// replaces `RelayConfig::program`. Keep it the same in later builds. A handler gets events only after a process with it
-        /// has started once.
+        /// replaces `RelayConfig::program`. Keep it the same in later builds.
+        ///
+        /// The process also registers the other handlers, so their events are kept until they run. If one runs nowhere on purpose,
+        /// run `outbox retire ID` once.
         #[track_caller]
         pub fn only_handlers(mut self, program: &str, ids: impl IntoIterator<Item = impl Into<String>>) -> Self {
             self.startup.choose_handlers(program, ids);
@@ -60,7 +73,7 @@ macro_rules! __start_options_methods {
         }
 
         /// Receives events from a broker, for the handlers with these ids, in which `*` stands for any characters:
-        /// `.consume(nats.subscribe("mailer", "orders"), ["mail.*"])`. These handlers never get the service's own events.
+        /// `.consume(nats.subscribe("mailer", "orders"), ["mail.confirm"])`. These handlers never get the service's own events.
         ///
         /// All consumers store their events in one further set of tables, with the prefix `in_`. A handler gets the events of its
         /// type from each of them. They use the settings and the connections of the relay.
@@ -86,6 +99,30 @@ macro_rules! __start_options_methods {
             + 'static,
         ) -> Self {
             self.startup.add_consumer(source, ids, configure);
+            self
+        }
+
+        /// Gives the service's own finished events to a function before a purge deletes them. Return `Ok` only when they are stored
+        /// durably. A row can come twice. From then on, a relay without an archive refuses to purge.
+        pub fn archive<F, E>(mut self, archive: impl Fn(Vec<$crate::operate::ListedRow>) -> F + Send + Sync + 'static) -> Self
+        where
+            F: ::std::future::Future<Output = Result<(), E>> + Send + 'static,
+            E: Into<Box<dyn ::std::error::Error + Send + Sync>>,
+        {
+            self.startup.archive = Some($crate::Archive::new(archive));
+            self
+        }
+
+        /// Names the database, for a service that has an outbox in each of several. Metrics, logs, spans, dead letters and the health
+        /// then have that name as `shard`.
+        pub fn shard(mut self, name: impl Into<String>) -> Self {
+            self.startup.shard = Some(name.into());
+            self
+        }
+
+        /// Declares that no other [shard](Self::shard) reads the subscriptions of these options. It only accepts that warning.
+        pub fn allow_consumers_on_shard(mut self) -> Self {
+            self.startup.has_own_subscriptions = true;
             self
         }
 

@@ -9,21 +9,27 @@ mod methods;
 pub use assembled::Assembled;
 
 use crate::{
+    archive::Archive,
     consume::{Consumer, ConsumerError, InboundStore, Source},
     event::EventName,
     observe::{Monitor, Observed, Observers},
     operate::OutboxOperator,
+    origin::Origin,
     relay::{ConfigError, Relay, RelayConfig, Task},
-    router::{IdPattern, Purpose, Router, RouterBuilder, RouterErrors},
+    router::{
+        CodeLocation, IdPattern, Purpose, Router, RouterBuilder, RouterError, RouterErrors, SetupWarning,
+    },
 };
 use std::fmt;
 
 type RelayFn<S> = Box<dyn FnOnce(Relay<S>) -> Relay<S> + Send>;
 type MonitorFn<S> = Box<dyn Fn(Monitor<S>) -> Monitor<S> + Send>;
-type AddStateFn<C> = Box<dyn FnOnce(RouterBuilder, C) -> RouterBuilder + Send>;
+type RouterFn<S, C> =
+    Box<dyn FnOnce(RouterBuilder, &Stores<S, C>) -> Result<RouterBuilder, RouterError> + Send>;
 type ConsumerFn<S> = Box<dyn FnOnce(Relay<S>, Vec<EventName>) -> Task<ConsumerError> + Send>;
 
 /// The options of a process. `S` is the store, and `C` is the connection from which states are built.
+#[expect(clippy::struct_excessive_bools, reason = "they are options that don't depend on each other")]
 pub struct Startup<S, C> {
     /// The settings of the relay and of each consumer.
     pub config: RelayConfig,
@@ -35,11 +41,20 @@ pub struct Startup<S, C> {
     pub migrates: bool,
     /// Whether the process runs handlers.
     pub runs_handlers: bool,
+    /// Whether a state keeps the pool that handlers have at the start.
+    pub keeps_pool: bool,
+    /// The archive of the service's own events.
+    pub archive: Option<Archive>,
+    /// The name of the database among several with the same options.
+    pub shard: Option<String>,
+    /// Whether the user has confirmed that no other shard reads the subscriptions.
+    pub has_own_subscriptions: bool,
     /// The name that `only_handlers` has set. It replaces `config.program`.
     program: Option<String>,
     router: RouterBuilder,
     chosen: Option<Vec<IdPattern>>,
-    states: Vec<AddStateFn<C>>,
+    /// The additions to the router that need connections.
+    router_steps: Vec<RouterFn<S, C>>,
     relay_steps: Vec<RelayFn<S>>,
     observers: Observers,
     monitor_steps: Vec<MonitorFn<S>>,
@@ -54,6 +69,8 @@ pub struct Stores<S, C> {
     pub own: S,
     /// The tables of received events.
     pub received: S,
+    /// The outbox, on the connections of the handlers.
+    pub for_handlers: S,
     /// The connection of the handlers.
     pub for_states: C,
 }
@@ -66,10 +83,14 @@ impl<S, C> Default for Startup<S, C> {
             shares_pool: false,
             migrates: true,
             runs_handlers: true,
+            keeps_pool: false,
+            archive: None,
+            shard: None,
+            has_own_subscriptions: false,
             program: None,
             router: RouterBuilder::discovering_by_default(),
             chosen: None,
-            states: Vec::new(),
+            router_steps: Vec::new(),
             relay_steps: Vec::new(),
             observers: Observers::default(),
             monitor_steps: Vec::new(),
@@ -95,7 +116,21 @@ impl<S: InboundStore + OutboxOperator, C: Clone> Startup<S, C> {
         &mut self,
         state: impl FnOnce(C) -> T + Send + 'static,
     ) {
-        self.states.push(Box::new(|router, connection| router.state(state(connection))));
+        self.keeps_pool = true;
+        self.router_steps.push(Box::new(|router, stores| Ok(router.state(state(stores.for_states.clone())))));
+    }
+
+    /// Changes the router once the connections of the handlers exist.
+    #[track_caller]
+    pub fn configure_router_with<E: fmt::Display>(
+        &mut self,
+        configure: impl FnOnce(RouterBuilder, S) -> Result<RouterBuilder, E> + Send + 'static,
+    ) {
+        let location = CodeLocation::caller();
+        self.router_steps.push(Box::new(move |router, stores| {
+            configure(router, stores.for_handlers.clone())
+                .map_err(|error| RouterError::Failed { location, reason: error.to_string() })
+        }));
     }
 
     /// Changes the relay of the service's own events before it starts.
@@ -153,7 +188,15 @@ impl<S: InboundStore + OutboxOperator, C: Clone> Startup<S, C> {
                 "`consume` needs the ids of its handlers, or it would skip all messages",
             ));
         }
+        if self.shard.as_ref().is_some_and(|name| name.is_empty() || name.contains(char::is_control)) {
+            return Err(ConfigError::of("`shard` needs a name without control characters, such as \"eu\""));
+        }
         self.final_config().validate()
+    }
+
+    /// The shard in whose [scope](Origin::scope) the process has to be prepared and started.
+    pub fn origin(&self) -> Origin {
+        Origin { shard: self.shard.clone(), ..Origin::default() }
     }
 
     fn final_config(&self) -> RelayConfig {
@@ -172,10 +215,18 @@ impl<S: InboundStore + OutboxOperator, C: Clone> Startup<S, C> {
         add_states: impl FnOnce(RouterBuilder) -> RouterBuilder,
     ) -> Result<Assembled<S>, RouterErrors> {
         let config = self.final_config();
-        let Self { runs_handlers, chosen, states, relay_steps, observers, monitor_steps, consumers, .. } =
-            self;
-        let add_state = |router, add: AddStateFn<C>| add(router, stores.for_states.clone());
-        let mut builder = add_states(states.into_iter().fold(self.router, add_state));
+        let Self {
+            runs_handlers,
+            chosen,
+            router_steps,
+            relay_steps,
+            observers,
+            monitor_steps,
+            consumers,
+            ..
+        } = self;
+        let builder = router_steps.into_iter().try_fold(self.router, |router, step| step(router, stores));
+        let mut builder = add_states(builder.map_err(|error| RouterErrors(vec![error]))?);
         builder.selection.chosen = if runs_handlers { chosen } else { Some(Vec::new()) };
         builder.selection.received = consumers.iter().flat_map(|(ids, _)| ids.clone()).collect();
         let runs_all = builder.selection.chosen.is_none();
@@ -202,16 +253,32 @@ impl<S: InboundStore + OutboxOperator, C: Clone> Startup<S, C> {
         let watched = watched.into_iter().flatten().filter(|_| !monitor_steps.is_empty());
         let monitor_of =
             |store: &S| monitor_steps.iter().fold(Monitor::new(store.clone()), |monitor, step| step(monitor));
+        let mut warnings = validated.warnings(&own, &received);
+        warnings.extend(
+            self.shard
+                .filter(|_| !consumers.is_empty() && !self.has_own_subscriptions)
+                .as_deref()
+                .map(consumer_on_shard),
+        );
         Ok(Assembled {
+            warnings,
             monitors: watched.map(monitor_of).collect(),
             relay: relay_steps.into_iter().fold(relay_on(&stores.own, &own), |relay, step| step(relay)),
             runs_relay,
-            #[cfg(feature = "testing")]
             relay_of_consumers: relay_on(&stores.received, &received),
             consumers,
             background: Vec::new(),
         })
     }
+}
+
+fn consumer_on_shard(shard: &str) -> SetupWarning {
+    let text = format!(
+        "a consumer stores its events in the shard {shard}. If another shard reads the same Kafka group, queue or subscription, \
+         events are reordered and effects of `Tx` repeat. Give each shard a topic or queue of its own, and then add \
+         `.allow_consumers_on_shard()` to the options"
+    );
+    SetupWarning::new("consumer-on-shard", text)
 }
 
 fn has_handler(router: &Router, ids: &[IdPattern]) -> bool {

@@ -272,6 +272,15 @@ impl Control {
         Some(sets.any(|own| owed.iter().all(|id| own.contains(*id) || self.queues.contains(*id))))
     }
 
+    /// Whether rows with this stored name wait only for handlers that have never run.
+    pub(crate) fn awaits_first_run(&self, stored: &EventName) -> bool {
+        let names = [&*stored.name];
+        let owed = split_queue_name(&stored.name)
+            .map_or_else(|| self.owed(&names, stored.version), |(id, _)| [id].into());
+        !owed.is_empty()
+            && owed.iter().all(|id| self.registered(id).next().is_some_and(RegisteredHandler::has_never_run))
+    }
+
     /// Returns the names of the events that registered handlers subscribe to.
     pub fn subscribed(&self) -> impl Iterator<Item = &str> {
         let handlers = self.registry.handlers.values();

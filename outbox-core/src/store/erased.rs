@@ -51,6 +51,7 @@ macro_rules! forward {
                 $($(fn $name<'a>(&'a self, $($argument: argument!('a, $type)),*) -> Boxed<'a, $output>;)*)*
                 fn claims_at_once(&self) -> bool;
                 fn has_archive(&self) -> bool;
+                fn origin(&self) -> $crate::origin::Origin;
                 fn outbox_name(&self) -> Option<$crate::wake::OutboxName>;
             }
 
@@ -65,6 +66,10 @@ macro_rules! forward {
 
                 fn has_archive(&self) -> bool {
                     OutboxStore::has_archive(self)
+                }
+
+                fn origin(&self) -> $crate::origin::Origin {
+                    OutboxStore::origin(self)
                 }
 
                 fn outbox_name(&self) -> Option<$crate::wake::OutboxName> {
@@ -104,6 +109,7 @@ macro_rules! forward {
                 fn take_permits(request: (&PermitRequest<'_>)) -> StoreResult<Permits>;
                 fn change_effect(change: (&EffectChange<'_>)) -> StoreResult<Option<Effect>>;
                 fn schedule_cursors() -> StoreResult<ScheduleCursors>;
+                fn unfinished_rows(message: MessageId) -> StoreResult<Vec<(RowId, EventName)>>;
                 fn advance_schedule(advance: (&ScheduleAdvance<'_>)) -> StoreResult<bool>;
                 fn unfinished_events() -> StoreResult<BTreeSet<EventName>>;
                 fn correct_due_times(now: Now) -> StoreResult<u64>;
@@ -116,6 +122,10 @@ macro_rules! forward {
 
                 fn has_archive(&self) -> bool {
                     self.0.has_archive()
+                }
+
+                fn origin(&self) -> $crate::origin::Origin {
+                    self.0.origin()
                 }
 
                 fn outbox_name(&self) -> Option<$crate::wake::OutboxName> {

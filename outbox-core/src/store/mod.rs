@@ -38,6 +38,7 @@ pub use schedules::{ScheduleAdvance, ScheduleCursors};
 
 use crate::{
     event::{EventName, MessageId},
+    origin::Origin,
     row::{OutboxRow, Recovery, RowId},
     wake::OutboxName,
 };
@@ -110,6 +111,12 @@ pub trait OutboxStore: Send + Sync + 'static {
         _: &crate::handler::States,
     ) -> impl Future<Output = Result<(), StoreError>> + Send {
         std::future::ready(Ok(()))
+    }
+
+    /// The names of the tables, for logs, dead letters and the commands that they suggest. Default: none.
+    #[doc(hidden)]
+    fn origin(&self) -> Origin {
+        Origin::default()
     }
 
     /// The name under which commits wake the relays of this store. Default: none, so all commits wake them.
@@ -308,6 +315,19 @@ pub trait OutboxStore: Send + Sync + 'static {
     /// The database's error. Default: always [`StoreErrorKind::Setup`], so that a relay with a recurring event doesn't start.
     fn schedule_cursors(&self) -> impl Future<Output = Result<ScheduleCursors, StoreError>> + Send {
         std::future::ready(Err(schedules::unsupported()))
+    }
+
+    /// Returns the id and the stored event name of each unfinished row of a message, including its deliveries. Default: none, so a
+    /// blocked schedule isn't reported.
+    ///
+    /// # Errors
+    ///
+    /// The database's error.
+    fn unfinished_rows(
+        &self,
+        _message: MessageId,
+    ) -> impl Future<Output = Result<Vec<(RowId, EventName)>, StoreError>> + Send {
+        std::future::ready(Ok(Vec::new()))
     }
 
     /// Moves the cursor of a schedule and stores its occurrence, in one transaction. Returns false and changes nothing if the cursor

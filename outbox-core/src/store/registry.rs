@@ -13,6 +13,10 @@ use std::{
 /// The handler ids of each event. An ignored event has none.
 pub type HandlerSets = BTreeMap<EventName, BTreeSet<String>>;
 
+/// The time at which a handler was last seen with an event version, if no relay has run it yet. Earlier releases read it as a
+/// handler that stopped long ago, so they too hand its events over without waiting.
+const NEVER: DateTime<Utc> = DateTime::UNIX_EPOCH;
+
 /// The handlers that relays have registered. A store keeps it as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -111,12 +115,40 @@ impl RegisteredHandler {
 
     /// Returns when the handler was last seen in a relay.
     pub(crate) fn seen_at(&self) -> Option<DateTime<Utc>> {
-        self.events.values().flat_map(|subscription| subscription.reads.values()).max().copied()
+        self.events
+            .values()
+            .flat_map(|subscription| subscription.reads.values())
+            .max()
+            .copied()
+            .filter(|at| *at != NEVER)
+    }
+
+    /// Whether only workers that leave the handler to another process have registered it.
+    pub(crate) fn has_never_run(&self) -> bool {
+        !self.events.is_empty() && self.seen_at().is_none() && self.programs.is_empty()
+    }
+
+    /// Subscribes the handler to an event version that another process is going to run it for. A retirement stays.
+    pub(crate) fn expect(&mut self, event: &EventName, at: DateTime<Utc>) {
+        if self.retired_by.is_some() {
+            return;
+        }
+        let subscription = self.events.entry(event.name.to_string()).or_default();
+        if !subscription.retired && !subscription.reads.contains_key(&event.version) {
+            subscription.reads.insert(event.version, NEVER);
+            subscription.since.insert(event.version, at);
+        }
     }
 
     /// Returns when the handler was last seen in a relay for this event version.
     pub(crate) fn read_at(&self, event: &EventName) -> Option<DateTime<Utc>> {
-        self.events.get(&*event.name)?.reads.get(&event.version).copied()
+        self.events.get(&*event.name)?.reads.get(&event.version).copied().filter(|at| *at != NEVER)
+    }
+
+    /// Like [`read_at`](Self::read_at), or when the subscription began if no relay has run it yet.
+    pub(crate) fn wanted_at(&self, event: &EventName) -> Option<DateTime<Utc>> {
+        self.events.get(&*event.name)?.reads.get(&event.version)?;
+        self.read_at(event).or_else(|| self.subscribed_since(event))
     }
 
     /// Returns a time since which the handler has been owed every event of this version.

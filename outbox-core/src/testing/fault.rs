@@ -4,6 +4,7 @@ use super::Inspect;
 use crate::{
     event::{EventName, MessageId},
     handler::{Call, ErasedHandler},
+    origin::Origin,
     row::{OutboxRow, Recovery, RowId},
     store::{
         Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, Mark, MarkReport, OutboxStore,
@@ -162,6 +163,10 @@ impl<S: Inspect> OutboxStore for FaultyStore<S> {
 
     async fn change_effect(&self, change: &EffectChange<'_>) -> Result<Option<Effect>, StoreError> {
         self.store.change_effect(change).await
+    }
+
+    fn origin(&self) -> Origin {
+        self.store.origin()
     }
 
     async fn schedule_cursors(&self) -> Result<ScheduleCursors, StoreError> {

@@ -9,7 +9,6 @@ use crate::{
     archive::Archive,
     event::EventName,
     operate::{ListFilter, ListRequest, OutboxOperator, Signals, StateFilter, update_fully},
-    printed::shell,
     row::{ErrorClass, RowId},
     store::{
         FENCE, OutboxStore, Purge, StoreError, StoreErrorKind,
@@ -58,9 +57,9 @@ pub trait OutboxTools: OutboxOperator + Clone + fmt::Debug {
     /// The database's error.
     fn end_archive(&self) -> impl Future<Output = Result<(), StoreError>> + Send;
 
-    /// Formats an `outbox` command with the flags for this store: `outbox --prefix in_ replay 17`. Default: no flags.
+    /// Formats an `outbox` command with the flags for this store: `outbox --prefix in_ replay 17`.
     fn command(&self, arguments: &str) -> String {
-        command_line(None, "", arguments)
+        self.origin().command(arguments)
     }
 
     /// Checks the outbox for all known problems. Default: the checks of [`doctor::check_delivery`] and
@@ -146,13 +145,6 @@ pub trait OutboxTools: OutboxOperator + Clone + fmt::Debug {
     }
 }
 
-/// Formats an `outbox` command with the flags for a schema and a prefix.
-pub fn command_line(schema: Option<&str>, prefix: &str, arguments: &str) -> String {
-    let flag = |name: &str, value: Option<&str>| value.map(|value| format!(" --{name} {}", shell(value)));
-    let flags = [flag("schema", schema), flag("prefix", Some(prefix).filter(|prefix| !prefix.is_empty()))];
-    format!("outbox{} {arguments}", flags.into_iter().flatten().collect::<String>())
-}
-
 /// Removes `program` (a service or worker) from the stored handler subscriptions, for [`OutboxTools::forget_program`].
 /// Returns whether the program is known, in which case the store must then delete the program's entry.
 ///
@@ -183,16 +175,4 @@ fn stored_filter(stored: &EventName, state: StateFilter) -> ListFilter {
     let handler = split_queue_name(&stored.name).map(|(handler, _)| handler.to_owned());
     let event = EventName::stored(event_type_of(&stored.name).to_owned(), stored.version);
     ListFilter { without_deliveries: handler.is_none(), handler, ..ListFilter::of_event(&event, state) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::command_line;
-
-    #[test]
-    fn a_command_names_its_tables_and_survives_a_shell() {
-        let odd = command_line(Some("my app's"), "x_", "skip 1");
-        assert_eq!(odd, r"outbox --schema 'my app'\''s' --prefix x_ skip 1");
-        assert_eq!(command_line(None, "", "status"), "outbox status");
-    }
 }

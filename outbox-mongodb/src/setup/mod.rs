@@ -12,7 +12,7 @@ use crate::db::{
 use mongodb::bson::{Bson, Document, doc};
 use outbox_core::{
     StoreError, StoreErrorKind,
-    spi::{command_line, delivery::Table},
+    spi::{command_line, delivery::Table, log},
 };
 use std::time::Duration;
 
@@ -123,7 +123,8 @@ pub(crate) async fn migrate(db: &Db) -> Result<()> {
     let registry = Update::upsert(REGISTRY_ID, doc! { "$setOnInsert": { "version": 0_i64 } });
     let mut counters = Document::new();
     for behind in counters_behind(db).await? {
-        tracing::warn!(
+        log!(
+            warn,
             "{behind}; repairing the counter, but such a backup can also lack events and effects of handlers"
         );
         counters.insert(counter_field(behind.table), behind.highest_id);

@@ -3,12 +3,12 @@
 use super::{MongoStore, control};
 use crate::{
     db::{Db, Name, Result, Update},
-    rows::{Reader, binary, insert_events, of_messages},
+    rows::{Reader, binary, insert_events, of_messages, queues_of},
     setup::index,
 };
 use mongodb::bson::doc;
 use outbox_core::{
-    Envelope, MessageId, StoreError, StoreErrorKind,
+    Envelope, EventName, MessageId, StoreError, StoreErrorKind,
     consume::{InboundStore, KnownEvents, PositionChange, Positions, Records},
     spi::delivery::Table,
 };
@@ -54,6 +54,13 @@ impl InboundStore for MongoStore {
 
     async fn max_payload_bytes(&self) -> Result<usize> {
         Ok(MAX_PAYLOAD_BYTES)
+    }
+
+    async fn unfinished_of(&self, stored: &EventName, limit: u32) -> Result<u32> {
+        let table = Table::of_events(std::slice::from_ref(stored));
+        let query = self.db.query(Name::Rows(table), doc! { "queue": { "$in": queues_of([stored]) } });
+        let rows = query.index(index::QUEUE).limit(limit).count().await?;
+        Ok(u32::try_from(rows).unwrap_or(limit).min(limit))
     }
 
     async fn unfinished(&self, limit: u32) -> Result<u32> {

@@ -30,10 +30,10 @@ use mongodb::{Database, bson::doc, options::ClientOptions};
 use outbox_core::{
     Archive, EventName, MessageId, OutboxRow, OutboxStore, RowId, StoreError, StoreErrorKind,
     spi::{
-        Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, Mark, MarkReport, OutboxName,
-        PermitRequest, Permits, Purge, PurgeReport, Recovery, RegistryUpdate, Renewal, RenewalReport,
-        RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, States, catch_up::Step, delivery::Table,
-        whole_rows::age,
+        Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, Mark, MarkReport, Origin,
+        OutboxName, PermitRequest, Permits, Purge, PurgeReport, Recovery, RegistryUpdate, Renewal,
+        RenewalReport, RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, States, catch_up::Step,
+        delivery::Table, whole_rows::age,
     },
 };
 use std::{
@@ -209,6 +209,10 @@ impl OutboxStore for MongoStore {
             .inspect(|claimed| self.watcher.pause_if_backlog(claimed))
     }
 
+    fn origin(&self) -> Origin {
+        Origin::of_tables(None, self.db.prefix())
+    }
+
     fn outbox_name(&self) -> Option<OutboxName> {
         Some(self.db.outbox_name())
     }
@@ -291,6 +295,10 @@ impl OutboxStore for MongoStore {
 
     async fn schedule_cursors(&self) -> Result<ScheduleCursors> {
         schedules::cursors(&self.db).await
+    }
+
+    async fn unfinished_rows(&self, message: MessageId) -> Result<Vec<(RowId, EventName)>> {
+        schedules::unfinished_rows(&self.db, message).await
     }
 
     async fn advance_schedule(&self, advance: &ScheduleAdvance<'_>) -> Result<bool> {

@@ -6,7 +6,10 @@ use crate::{
     rows::{Reader, Stored, ids, insert_events, of_messages},
 };
 use mongodb::bson::doc;
-use outbox_core::spi::{ScheduleAdvance, ScheduleCursors, delivery::Table};
+use outbox_core::{
+    EventName, MessageId, RowId,
+    spi::{ScheduleAdvance, ScheduleCursors, delivery::Table},
+};
 
 const SCHEDULE: &str = "schedule";
 
@@ -19,6 +22,18 @@ pub(super) async fn cursors(db: &Db) -> Result<ScheduleCursors> {
         .collect())
 }
 
+pub(super) async fn unfinished_rows(db: &Db, message: MessageId) -> Result<Vec<(RowId, EventName)>> {
+    let mut found = Vec::new();
+    for table in Table::ALL {
+        let rows = of_messages(db, table, vec![message]).await?.into_iter().map(|stored| stored.row);
+        found.extend(
+            rows.filter(|row| row.finished_at.is_none())
+                .map(|row| (table.id(row.id), row.envelope.event_name())),
+        );
+    }
+    Ok(found)
+}
+
 /// Advances the cursor of a recurring schedule, and stores the event of its occurrence. Returns `false` if the stored
 /// cursor isn't `advance.from`. A concurrent advance causes a write conflict, as does a concurrent claim of an outdated
 /// occurrence's row.
@@ -28,15 +43,10 @@ pub(super) async fn advance(tx: Db, advance: &ScheduleAdvance<'_>) -> Result<boo
     if cursor.as_deref() != advance.from {
         return Ok(false);
     }
-    for table in Table::ALL {
-        let Some(previous) = advance.follows else { break };
-        if of_messages(&tx, table, vec![previous])
-            .await?
-            .iter()
-            .any(|stored| stored.row.finished_at.is_none())
-        {
-            return Ok(false);
-        }
+    if let Some(previous) = advance.follows
+        && !unfinished_rows(&tx, previous).await?.is_empty()
+    {
+        return Ok(false);
     }
     let update = Update::upsert(id, doc! { "$set": { "name": advance.name, "cursor": advance.to } });
     tx.update(Name::Control, vec![update]).await?;

@@ -7,7 +7,7 @@
 
 use crate::db::{CLIENT_TIMEOUT, Db, Name, Result, store_error};
 use mongodb::bson::{Document, doc};
-use outbox_core::spi::{Announcement, Claimed, delivery::Table, wake_local_relays_of, with_time_limit};
+use outbox_core::spi::{Announcement, Claimed, delivery::Table, log, wake_local_relays_of, with_time_limit};
 use std::{
     collections::HashMap,
     sync::{Mutex, MutexGuard, PoisonError},
@@ -121,7 +121,7 @@ impl StreamTask {
                 && self.is_wanted()
             {
                 if !std::mem::replace(&mut has_warned, true) {
-                    tracing::warn!(%error, "the change stream has failed; until it is back, relays find new events by polling");
+                    log!(warn, %error, "the change stream has failed; until it is back, relays find new events by polling");
                 }
                 sleep(RECONNECT_DELAY).await;
             }

@@ -1,6 +1,7 @@
 //! Decides whether the server has capacity for the pools of a relay, and follows the relays that start and stop later.
 
 use super::demand::{ConnectionDemand, ConnectionLimit, LimitScope, Shortage};
+use outbox_core::spi::log;
 use std::{
     collections::BTreeMap,
     fmt::Display,
@@ -100,7 +101,8 @@ impl ConnectionBudget {
             return false;
         }
         if !std::mem::replace(&mut state.has_warned, true) {
-            tracing::warn!(
+            log!(
+                warn,
                 "{shortage}. Requests can fail under load, unless a pooler limits the connections; raise the limit, or make the \
                  pools smaller"
             );
@@ -111,7 +113,8 @@ impl ConnectionBudget {
     /// Begins to use the application's pool, and logs the reason once.
     pub(crate) fn share(&self, reason: impl Display) {
         if !self.is_sharing.swap(true, Relaxed) {
-            tracing::warn!(
+            log!(
+                warn,
                 "{reason}. So the relay and its handlers share the application's pool for now, and a backlog slows down requests. \
                  Raise the limit, make the pool smaller, or choose `StartOptions::shared_pool` or `handler_connections`"
             );
@@ -120,7 +123,8 @@ impl ConnectionBudget {
 
     pub(crate) fn stop_sharing(&self) {
         if self.is_sharing.swap(false, Relaxed) {
-            tracing::info!(
+            log!(
+                info,
                 "the database has enough connections again, so the relay and its handlers use their own pools"
             );
         }

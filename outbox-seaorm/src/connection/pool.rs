@@ -15,6 +15,7 @@ use super::{
     writer::WriterQueue,
 };
 use crate::sql::{is_read_only, is_unknown_session, probe::ServerState};
+use outbox_core::spi::log;
 use sea_orm::{ConnAcquireErr, DatabaseConnection, DbErr, RuntimeErr};
 use std::{
     future::Future,
@@ -253,7 +254,8 @@ impl WatchedPool {
             Some(Err(error)) => error.to_string(),
             None => "a new connection got no answer".to_owned(),
         };
-        tracing::warn!(
+        log!(
+            warn,
             error,
             "a transaction that was given up can't be cleaned up, and may keep its session and locks"
         );
@@ -269,7 +271,7 @@ impl WatchedPool {
     fn replace_connections(&self, why: &str) {
         let spare = self.spare().pool.clone();
         let closed: usize = spare.iter().chain([self.unwatched()]).map(driver::close_idle).sum();
-        tracing::warn!(closed, "{why}, so the idle connections of the pool are closed");
+        log!(warn, closed, "{why}, so the idle connections of the pool are closed");
     }
 }
 

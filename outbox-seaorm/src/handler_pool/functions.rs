@@ -13,6 +13,7 @@ use crate::{
         template::{Param, Params, statement},
     },
 };
+use outbox_core::spi::log;
 use sea_orm::{ConnectionTrait, DbBackend, DbErr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -95,7 +96,8 @@ impl Functions {
             schema.map_or(FunctionLookup::Unusable, FunctionLookup::InSchema),
         );
         if is_unusable && !matches!(before, FunctionLookup::Unusable) {
-            tracing::info!(
+            log!(
+                info,
                 "calls with `Tx` are a little slower, because the functions of table format 5 are missing, or `PUBLIC` may not \
                  call them; see \"Capacity\" in docs/databases.md"
             );

@@ -13,7 +13,7 @@ use crate::{
 };
 use outbox_core::{
     HandlerError,
-    spi::{Finish, HandledRow, HandlerFuture, Verdict, Verdicts},
+    spi::{Finish, HandledRow, HandlerFuture, Verdict, Verdicts, log},
 };
 use sea_orm::{ConnectionTrait, DbBackend};
 use std::{sync::Arc, time::Duration};
@@ -101,7 +101,7 @@ async fn roll_back(call: Arc<CallTransaction>, verdict: Verdict) {
     if let Some(call) = Arc::into_inner(call)
         && let Err(error) = call.rollback().await
     {
-        tracing::debug!(%error, "rollback of a handler's transaction failed; the database rolls it back later");
+        log!(debug, %error, "rollback of a handler's transaction failed; the database rolls it back later");
     }
     if let Some(sql) = witness.take_marker()
         && pool.clean_up(sql).await == Some(true)

@@ -11,7 +11,7 @@ use crate::{
     setup::{CheckTarget, behind_sequences, lacks_rows},
     sql::{Fault, fault, is_read_only, names::TableNames},
 };
-use outbox_core::spi::delivery::Table;
+use outbox_core::spi::{delivery::Table, log};
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr};
 
 /// PL/pgSQL that advances a table's sequence past its highest id. The variable `late` keeps the sequence's previous
@@ -83,7 +83,7 @@ async fn apply(
     match cancel_safe(target.backend, write).await {
         // A relay reports what this login can't repair.
         Err(error) if fault(&error) == Fault::Denied || is_read_only(&error) => Ok(()),
-        written => written.inspect(|()| tracing::warn!("{done}")),
+        written => written.inspect(|()| log!(warn, "{done}")),
     }
 }
 

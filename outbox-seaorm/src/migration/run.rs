@@ -5,6 +5,7 @@
 
 use super::script::{Block, Instruction, Target};
 use crate::sql::is_lock_conflict;
+use outbox_core::spi::log;
 use sea_orm::{ConnectionTrait, DatabaseTransaction, DbBackend, DbErr, Statement, TransactionTrait};
 
 /// The lock timeout of a migration, and the pause before its retry, in seconds. PostgreSQL needs one second to cancel a
@@ -62,7 +63,8 @@ async fn retry(tx: &DatabaseTransaction, target: Target, blocks: &[Block]) -> Re
     for attempt in 1..=MAX_ATTEMPTS {
         match try_once(tx, target, blocks).await {
             Err(error) if is_lock_conflict(&error) => {
-                tracing::warn!(
+                log!(
+                    warn,
                     table,
                     attempt,
                     "the migration waits for transactions that use the outbox's tables"

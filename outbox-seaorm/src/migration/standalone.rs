@@ -13,6 +13,7 @@ use crate::{
     setup::{CheckTarget, is_only_in_later_schema},
     sql::{Fault, fault},
 };
+use outbox_core::spi::log;
 use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr};
 
 pub(super) async fn migrate(db: &DatabaseConnection, target: Target) -> Result<(), DbErr> {
@@ -69,7 +70,7 @@ async fn apply(
     if is_recorded && holds(tx, &target.fill(&has_columns(step))).await? {
         return Ok(());
     }
-    tracing::info!(migration = step.name(target.tables), "applying a migration of the outbox");
+    log!(info, migration = step.name(target.tables), "applying a migration of the outbox");
     run(tx, target, &step.blocks(target)).await?;
     tx.execute_unprepared(&record(target, step)).await.map(drop)
 }

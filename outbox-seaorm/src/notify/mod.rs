@@ -38,7 +38,7 @@ use crate::{
 use listener::Listener;
 use outbox_core::{
     StoreError,
-    spi::{LocalCommits, OutboxName, StoreErrorKind, wake_local_relays, wake_local_relays_of},
+    spi::{LocalCommits, OutboxName, StoreErrorKind, log, wake_local_relays, wake_local_relays_of},
 };
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr};
 use std::{convert::Infallible, time::Duration};
@@ -93,7 +93,7 @@ pub async fn forward_wakeups_for(
         match db.query_one_raw(statement(dialect.backend, &names, notify, &params)).await {
             Ok(_) => sleep(MIN_INTERVAL).await,
             Err(error) => {
-                tracing::warn!(%error, "cannot wake the relays of other processes; they find new rows by polling");
+                log!(warn, %error, "cannot wake the relays of other processes; they find new rows by polling");
                 sleep(RETRY_DELAY).await;
             }
         }
@@ -142,7 +142,7 @@ pub async fn receive_wakeups_for(
         let Err(error) = result else {
             return Err(refused(POOLED));
         };
-        tracing::warn!(%error, "cannot receive wake-ups of other processes; relays poll until the connection is back");
+        log!(warn, %error, "cannot receive wake-ups of other processes; relays poll until the connection is back");
         sleep(RETRY_DELAY).await;
     }
 }
@@ -195,7 +195,7 @@ fn notify_sql(db: &DatabaseConnection) -> Result<(&'static Dialect, &'static str
 
 /// Creates a setup error and logs it, because the result of a spawned task is rarely read.
 fn refused(text: &str) -> StoreError {
-    tracing::warn!("{text}");
+    log!(warn, "{text}");
     StoreError::new(StoreErrorKind::Setup, text)
 }
 

@@ -2,6 +2,10 @@
 
 use outbox_core::spi::{OutboxName, delivery::Table};
 use sea_orm::DbBackend;
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, PoisonError},
+};
 
 const MAX_PREFIX_BYTES: usize = 30;
 
@@ -67,8 +71,10 @@ impl TableNames {
 
     /// The default names of the tables of consumers. `None` if their prefix would be too long.
     pub(crate) fn for_received_events(self) -> Option<Self> {
-        // Names are constants, so that aggregates can refer to them. A process needs these once, when it starts.
-        let prefix = if self.prefix.is_empty() { "in_" } else { format!("in_{}", self.prefix).leak() };
+        // Names are constants, so that aggregates can refer to them. Each derived one is allocated once.
+        static DERIVED: Mutex<BTreeMap<&str, &str>> = Mutex::new(BTreeMap::new());
+        let mut derived = DERIVED.lock().unwrap_or_else(PoisonError::into_inner);
+        let prefix = *derived.entry(self.prefix).or_insert_with(|| format!("in_{}", self.prefix).leak());
         (prefix.len() <= MAX_PREFIX_BYTES).then_some(Self { prefix, ..self })
     }
 

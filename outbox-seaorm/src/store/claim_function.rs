@@ -8,7 +8,7 @@ use super::{
 use crate::sql::{Fault, fault, template::Param};
 use outbox_core::{
     StoreError,
-    spi::{ClaimRequest, Claimed, JUST_CLAIMED, MAX_RUN},
+    spi::{ClaimRequest, Claimed, JUST_CLAIMED, MAX_RUN, log},
 };
 use sea_orm::{ConnectionTrait, DbErr};
 use std::sync::atomic::Ordering::Relaxed;
@@ -35,7 +35,8 @@ pub(super) async fn claim(
     let mut rows = match store.db.query_all_raw(store.statement(sql, &params)).await {
         // The function is missing, the login lacks a privilege, or the server is only compatible with PostgreSQL.
         Err(error) if matches!(fault(&error), Fault::Other | Fault::Denied) => {
-            tracing::warn!(
+            log!(
+                warn,
                 %error,
                 "ordered claims need more round trips, because the function `outbox_claim` can't be called; run the script of \
                  `outbox migrate sql postgres` and grants.sql, and restart the relay"

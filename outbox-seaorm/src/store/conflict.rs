@@ -1,6 +1,10 @@
 //! Retries deadlocks, serialization failures and busy databases.
 
-use outbox_core::{StoreError, operate::OperateError, spi::StoreErrorKind};
+use outbox_core::{
+    StoreError,
+    operate::OperateError,
+    spi::{StoreErrorKind, log},
+};
 use std::{fmt::Display, future::Future, time::Duration};
 
 const MAX_ATTEMPTS: u32 = 5;
@@ -32,7 +36,7 @@ where
     for attempt in 1.. {
         match operation().await {
             Err(error) if is_conflict(&error) && attempt < MAX_ATTEMPTS => {
-                tracing::debug!(attempt, %error, "conflict with another transaction; trying again");
+                log!(debug, attempt, %error, "conflict with another transaction; trying again");
                 tokio::time::sleep(BASE_BACKOFF.saturating_mul(1 << attempt).mul_f64(fastrand::f64())).await;
             }
             result => return result,

@@ -11,6 +11,7 @@ use crate::{
     },
     sql::{limits::LimitsSql, template::Params},
 };
+use outbox_core::spi::log;
 use sea_orm::{ConnectionTrait, DbErr};
 use serde::Deserialize;
 use std::{collections::BTreeMap, time::Duration};
@@ -86,7 +87,8 @@ pub(crate) fn is_sharing(store: &SeaOrmStore) -> bool {
 
 /// Falls back to the application's pool permanently.
 pub(super) fn abandon(pools: &OwnPools, error: Option<&str>) {
-    tracing::warn!(
+    log!(
+        warn,
         error,
         "a new connection doesn't reach the outbox tables, so the relay shares the application's pool; if that is intended, use \
          `StartOptions::shared_pool`"

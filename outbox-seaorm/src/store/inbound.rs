@@ -16,9 +16,9 @@ use crate::{
     sql::{Fault, fault, is_stored_already, lists::one_of, template::Params},
 };
 use outbox_core::{
-    Envelope, StoreError,
+    Envelope, EventName, StoreError,
     consume::{InboundStore, KnownEvents, PositionChange, Positions},
-    spi::StoreErrorKind,
+    spi::{StoreErrorKind, delivery::Table},
 };
 use sea_orm::{ConnectionTrait, DbErr, QueryResult};
 use std::{borrow::Cow, sync::atomic::Ordering::Relaxed};
@@ -33,6 +33,9 @@ const ROW_OVERHEAD_BYTES: usize = 128 * 1024;
 const UNFINISHED: &str = "SELECT
         (SELECT COUNT(*) FROM (SELECT id FROM {outbox} WHERE finished_at IS NULL{live_order} LIMIT :limit) AS events)
       + (SELECT COUNT(*) FROM (SELECT id FROM {deliveries} WHERE finished_at IS NULL{live_order} LIMIT :limit) AS queued) AS n";
+
+const UNFINISHED_OF: &str = "SELECT COUNT(*) AS n FROM (SELECT id FROM {outbox} {live_index}
+     WHERE finished_at IS NULL AND event_type = :event_type AND event_version = :event_version LIMIT :limit) AS events";
 
 impl InboundStore for SeaOrmStore {
     async fn store_received(
@@ -61,6 +64,17 @@ impl InboundStore for SeaOrmStore {
         let bytes = row.and_then(|row| row.map_or(Ok(i64::MAX), |row| row.try_get_by_index(0)));
         let bytes = bytes.map_err(|error| store_error("read the size limit of statements", error))?;
         Ok(usize::try_from(bytes).unwrap_or(usize::MAX).saturating_sub(ROW_OVERHEAD_BYTES))
+    }
+
+    async fn unfinished_of(&self, stored: &EventName, limit: u32) -> Result<u32, StoreError> {
+        let table = Table::of_events(std::slice::from_ref(stored));
+        let params = Params::default()
+            .with("event_type", &*stored.name)
+            .with("event_version", i32::from(stored.version));
+        let rows = self.of(table).search(UNFINISHED_OF, &params.with("limit", i64::from(limit))).await;
+        let rows = rows.and_then(|rows| rows.first().map_or(Ok(0), |row| row.try_get::<i64>("", "n")));
+        let rows = rows.map_err(|error| store_error("count unfinished rows", error))?;
+        Ok(u32::try_from(rows).unwrap_or(limit).min(limit))
     }
 
     async fn unfinished(&self, limit: u32) -> Result<u32, StoreError> {

@@ -208,6 +208,11 @@ impl SeaOrmStore {
         Self { db: self.db.clone(), ..Self::with_tables(self.connection().clone(), tables) }
     }
 
+    /// Returns the same store on the connections of handlers.
+    pub(crate) fn on_pool_of(&self, handlers: &HandlerPool) -> Self {
+        Self { db: handlers.db.clone(), ..self.clone() }
+    }
+
     /// Creates the pool for handlers that take a [`Tx`](crate::Tx), for the tables of this store. It uses the store's connection,
     /// unless the store has [pools of its own](Self::with_own_pools).
     pub fn handler_pool(&self) -> HandlerPool {

@@ -10,9 +10,10 @@ use chrono::{DateTime, Utc};
 use outbox_core::{
     EventName, MessageId, OutboxRow, OutboxStore, RowId, StoreError,
     spi::{
-        Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, Mark, MarkReport, OutboxName,
-        PermitRequest, Permits, Purge, PurgeReport, Recovery, RegistryUpdate, Renewal, RenewalReport,
-        RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, catch_up::Step, delivery::Table,
+        Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, Mark, MarkReport, Origin,
+        OutboxName, PermitRequest, Permits, Purge, PurgeReport, Recovery, RegistryUpdate, Renewal,
+        RenewalReport, RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, catch_up::Step,
+        delivery::Table,
     },
 };
 use sea_orm::DbBackend;
@@ -35,6 +36,11 @@ impl OutboxStore for SeaOrmStore {
 
     async fn check_states(&self, states: &outbox_core::spi::States) -> Result<(), StoreError> {
         pool_check::check(self, states).await
+    }
+
+    fn origin(&self) -> Origin {
+        let tables = self.names.names();
+        Origin::of_tables(tables.schema_name(), tables.prefix_text())
     }
 
     fn outbox_name(&self) -> Option<OutboxName> {
@@ -158,6 +164,12 @@ impl OutboxStore for SeaOrmStore {
 
     async fn schedule_cursors(&self) -> Result<ScheduleCursors, StoreError> {
         schedules::cursors(self).await.map_err(|error| store_error("read the schedules", error))
+    }
+
+    async fn unfinished_rows(&self, message: MessageId) -> Result<Vec<(RowId, EventName)>, StoreError> {
+        schedules::unfinished_rows(self, message)
+            .await
+            .map_err(|error| store_error("read the schedules", error))
     }
 
     async fn advance_schedule(&self, advance: &ScheduleAdvance<'_>) -> Result<bool, StoreError> {

@@ -2,8 +2,11 @@
 
 use super::{SeaOrmStore, control::compare_and_set};
 use crate::{save::insert::insert_once, sql::template::Params};
-use outbox_core::spi::{ScheduleAdvance, ScheduleCursors};
-use sea_orm::{ConnectionTrait, DbErr};
+use outbox_core::{
+    EventName, MessageId, RowId,
+    spi::{ScheduleAdvance, ScheduleCursors},
+};
+use sea_orm::{ConnectionTrait, DbErr, QueryResult};
 
 const CURSORS: &str = "SELECT name, {text value} AS value FROM {control} WHERE kind = 'schedule'";
 
@@ -12,9 +15,10 @@ const DELETE_OUTDATED: &str =
 
 /// One statement reads both tables, because a hand-over moves the work from one to the other.
 const UNFINISHED: &str =
-    "SELECT{by_message o} o.id FROM {outbox} AS o WHERE o.message_id = :message_id AND o.status IN ('pending', 'claimed')
+    "SELECT{by_message o} o.id, o.event_type, {bigint o.event_version} AS version FROM {outbox} AS o
+     WHERE o.message_id = :message_id AND o.status IN ('pending', 'claimed')
      UNION ALL
-    SELECT{deliveries_by_message d} d.id FROM {deliveries} AS d
+    SELECT{deliveries_by_message d} -d.id, d.event_type, {bigint d.event_version} FROM {deliveries} AS d
      WHERE d.message_id = :message_id AND d.status IN ('pending', 'claimed')";
 
 pub(super) async fn cursors(store: &SeaOrmStore) -> Result<ScheduleCursors, DbErr> {
@@ -22,12 +26,30 @@ pub(super) async fn cursors(store: &SeaOrmStore) -> Result<ScheduleCursors, DbEr
     rows.iter().map(|row| Ok((row.try_get("", "name")?, row.try_get("", "value")?))).collect()
 }
 
+pub(super) async fn unfinished_rows(
+    store: &SeaOrmStore,
+    message: MessageId,
+) -> Result<Vec<(RowId, EventName)>, DbErr> {
+    let read = |row: &QueryResult| {
+        let version = u16::try_from(row.try_get::<i64>("", "version")?).unwrap_or_default();
+        Ok((
+            RowId(row.try_get("", "id")?),
+            EventName::stored(row.try_get::<String>("", "event_type")?, version),
+        ))
+    };
+    store
+        .search(UNFINISHED, &Params::default().with("message_id", message.as_uuid()))
+        .await?
+        .iter()
+        .map(read)
+        .collect()
+}
+
 pub(super) async fn advance(store: &SeaOrmStore, advance: &ScheduleAdvance<'_>) -> Result<bool, DbErr> {
-    if let Some(previous) = advance.follows {
-        let params = Params::default().with("message_id", previous.as_uuid());
-        if !store.search(UNFINISHED, &params).await?.is_empty() {
-            return Ok(false);
-        }
+    if let Some(previous) = advance.follows
+        && !unfinished_rows(store, previous).await?.is_empty()
+    {
+        return Ok(false);
     }
     let tx = store.begin().await?;
     if !compare_and_set(store, &tx, ("schedule", advance.name), advance.from, advance.to).await? {

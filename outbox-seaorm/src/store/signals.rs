@@ -8,7 +8,7 @@ use crate::{
 use chrono::{DateTime, TimeDelta, Utc};
 use outbox_core::{
     ErrorClass, EventName, OutboxStore, StoreError,
-    operate::{BlockedSignals, EventSignals, HandlerFailures, Signals, Throughput},
+    operate::{BlockedSchedule, BlockedSignals, EventSignals, HandlerFailures, Signals, Throughput},
     spi::Control,
 };
 use sea_orm::{DbErr, QueryResult};
@@ -67,7 +67,9 @@ pub(super) async fn signals(
     }
     .await;
     let (events, blocked, throughput, failures) = found.map_err(failed)?;
+    let schedules = BlockedSchedule::find(store, &control).await?;
     let mut signals = Signals::new(at, events.into_values().collect(), blocked, control, throughput);
+    signals.blocked_schedules = schedules;
     signals.failures = failures;
     signals.find_outages(failing, has_all);
     signals.tables = store.names.names().outbox_table();

@@ -133,7 +133,7 @@ async fn workers_with_different_handlers_share_an_outbox(database: &TestDatabase
     stock.shutdown().await.unwrap();
     assert_eq!(database.count("calls WHERE handler IN ('mail.send', 'stock.reserve')").await, 2);
     assert_eq!(database.count("outbox_control WHERE kind = 'program' AND name LIKE '%-worker'").await, 2);
-    assert!(database.db.execute_unprepared("SELECT 1 FROM in_outbox").await.is_err(), "no consumer has run");
+    assert_eq!(database.count("in_outbox_control WHERE kind = 'program'").await, 0, "no consumer has run");
 
     let misspelled = options().only_handlers("mail-worker", ["mail.sent"]).start(&database.db).await;
     let error = misspelled.unwrap_err().to_string();

@@ -8,6 +8,8 @@ mod deliveries;
 mod history;
 #[cfg(feature = "cron")]
 mod schedules;
+#[cfg(feature = "workers")]
+mod workers;
 
 use outbox_core::{
     HandlerError, MessageContext, MessageId, OutboxEvent, OutboxStore, Relay, RelayConfig, Router,
@@ -216,6 +218,8 @@ async fn main() -> Result<(), Failure> {
         "migrator" => service.up(&service.db, None).await?,
         "history" => history::write(&service).await?,
         "crash" => service.relay(Mail::Crash)?.run(std::future::pending()).await?,
+        #[cfg(feature = "workers")]
+        _ if command.starts_with(workers::COMMAND) => workers::serve(&service, command).await?,
         "serve" => service.serve(service.relay(Mail::Send)?).await?,
         #[cfg(feature = "deliveries")]
         "history-of-deliveries" => deliveries::write(&service).await?,

@@ -23,6 +23,7 @@ event!(Shipped, name = "sim-stock.shipped", version = 1);
 event!(Counted, name = "sim-stock.counted", version = 1, on_dead = proceed);
 event!(VisitedV1, name = "sim-pages.visited", version = 1, ordering = none);
 event!(VisitedV2, name = "sim-pages.visited", version = 2, ordering = none, upcast_from = VisitedV1);
+event!(NeverSaved, name = "sim-idle.never-saved", version = 1);
 
 #[derive(EventSet)]
 #[expect(dead_code, reason = "handlers read the number from the message")]

@@ -5,12 +5,14 @@ use crate::{
     events,
     history::{Entry, Process},
     scenario::{Fault, Handler, StoreCall},
-    tables::{Answer, Tables},
+    tables::{Answer, Now, Operated, Tables},
 };
 use chrono::{DateTime, Utc};
 use outbox_core::{
-    Envelope, EventName, HandlerError, MessageId, OutboxRow, OutboxStore, StoreError, StoreErrorKind,
+    Envelope, EventName, HandlerError, MessageId, OutboxOperator, OutboxRow, OutboxStore, RowId, StoreError,
+    StoreErrorKind,
     consume::{InboundStore, PositionChange, Positions},
+    operate::{BlockedKey, ListPage, ListRequest, Pause, PublishAgain, RowDetails, Signals},
     spi::{
         Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, HandledRow, Mark, MarkReport,
         PermitRequest, Permits, Purge, PurgeReport, Recovery, RegistryUpdate, Renewal, RenewalReport,
@@ -363,5 +365,61 @@ impl<D: Database> InboundStore for FaultyStore<D> {
 
     async fn unfinished(&self, limit: u32) -> Answer<u32> {
         self.call(StoreCall::Other, self.tables.unfinished(limit)).await
+    }
+}
+
+/// `StartOptions` needs it for monitors, which no seed runs.
+impl<D: Database> OutboxOperator for FaultyStore<D> {
+    async fn replay(&self, id: RowId, by: &str, reason: Option<&str>) -> Operated<RowId> {
+        self.tables.replay(id, by, reason).await
+    }
+
+    async fn process_again(&self, id: RowId, by: &str, reason: Option<&str>) -> Operated<RowId> {
+        self.tables.process_again(id, by, reason).await
+    }
+
+    async fn publish_again(
+        &self,
+        request: &PublishAgain<'_>,
+        by: &str,
+        reason: Option<&str>,
+    ) -> Operated<u64> {
+        self.tables.publish_again(request, by, reason).await
+    }
+
+    async fn skip_at(&self, id: RowId, by: &str, reason: Option<&str>, now: Now) -> Operated<()> {
+        self.tables.skip_at(id, by, reason, now).await
+    }
+
+    async fn retry_now_at(&self, id: RowId, now: Now) -> Operated<()> {
+        self.tables.retry_now_at(id, now).await
+    }
+
+    async fn release_at(&self, id: RowId, now: Now) -> Operated<()> {
+        self.tables.release_at(id, now).await
+    }
+
+    async fn blocked_keys_at(&self, limit: u32, now: Now) -> Answer<Vec<BlockedKey>> {
+        self.tables.blocked_keys_at(limit, now).await
+    }
+
+    async fn signals_at(&self, now: Now) -> Answer<Signals> {
+        self.tables.signals_at(now).await
+    }
+
+    async fn list(&self, request: &ListRequest<'_>) -> Answer<ListPage> {
+        self.tables.list(request).await
+    }
+
+    async fn show(&self, id: RowId, contents: bool) -> Operated<RowDetails> {
+        self.tables.show(id, contents).await
+    }
+
+    async fn pause(&self, pause: &Pause, by: &str, reason: Option<&str>) -> Operated<()> {
+        self.tables.pause(pause, by, reason).await
+    }
+
+    async fn resume(&self, pause: &Pause) -> Operated<bool> {
+        self.tables.resume(pause).await
     }
 }

@@ -162,10 +162,11 @@ fn build() -> impl Strategy<Value = Build> {
         handlers(0.1),
         handlers(0.08),
         prop_oneof![Just(BTreeMap::new()), modes()],
+        proptest::option::weighted(0.4, handlers(0.5)),
     );
     (sets, weighted(0.6), weighted(0.15), weighted(0.15), weighted(0.25)).prop_map(
         |(
-            (handlers, independent, renamed, retired, mut modes),
+            (handlers, independent, renamed, retired, mut modes, split),
             reads_v2,
             ignores_v2,
             ignores_others,
@@ -184,6 +185,8 @@ fn build() -> impl Strategy<Value = Build> {
                 renamed: &renamed & &handlers,
                 retired: &retired - &handlers,
                 handlers,
+                split,
+                elsewhere: BTreeSet::new(),
             }
         },
     )
@@ -200,7 +203,14 @@ fn wait() -> impl Strategy<Value = Duration> {
 
 fn steps(mix: Mix, has_consumer: bool) -> impl Strategy<Value = Vec<(Duration, Step)>> {
     let programs: &[_] = if has_consumer {
-        &[Program::Shop, Program::Shop, Program::Worker, Program::Consumer, Program::Consumer]
+        &[
+            Program::Shop,
+            Program::Shop,
+            Program::Worker,
+            Program::Consumer,
+            Program::Consumer,
+            Program::Reader,
+        ]
     } else {
         &[Program::Shop, Program::Shop, Program::Worker]
     };

@@ -1,28 +1,58 @@
-//! The router of a build.
+//! The options with which a process of a build starts.
 
 use crate::{
     actor::Actor,
     database::Database,
-    events::{self, PlacedV1, PlacedV2, Reserved, Shipped, Stock, VisitedV1, VisitedV2},
+    events::{self, NeverSaved, PlacedV1, PlacedV2, Reserved, Shipped, Stock, VisitedV1, VisitedV2},
     faulty_store::FaultyStore,
     history::{Entry, Process},
-    scenario::{Build, Guard, Handler, Kind, Mode, RATE},
+    scenario::{Build, Guard, Handler, Kind, Mode, RATE, Side},
     stage::Stage,
     transaction::{Pool, Tx},
 };
-use outbox_core::{AtMostOnce, Batch, EventSet, MessageContext, Router, RouterBuilder, publish::Publication};
+use outbox_core::{
+    AtMostOnce, Batch, EventSet, HandlerError, MessageContext, RouterBuilder, publish::Publication,
+    spi::Startup,
+};
 
 pub(crate) const TOPIC: &str = "orders";
 
-pub(crate) fn router<D: Database>(store: &FaultyStore<D>, build: &Build) -> Router {
-    let (stage, process) = (&store.tables.stage, store.process);
-    let mut router = Router::builder().discover_only([]).state(Pool);
+/// Lets a consumer run in a build that has no other handler for it.
+const IDLE: &str = "idle.wait";
+
+/// Describes the process as `StartOptions` does.
+pub(crate) fn startup<D: Database>(store: &FaultyStore<D>, build: &Build) -> Startup<FaultyStore<D>, ()> {
+    let (program, mut startup) = (store.process.program, Startup::default());
+    startup.configure_router(|router| add_handlers(router, store, &build.whole()));
+    let mut own: Vec<_> = build.handlers.iter().map(|handler| id_of(store, build, *handler)).collect();
+    if program.side() == Side::Inbound {
+        startup
+            .add_consumer(store.tables.stage.broker.subscribe("reports", TOPIC), ["*"], |consumer| consumer);
+        if own.is_empty() {
+            startup
+                .configure_router(|router| router.on(IDLE, async |_: NeverSaved| Ok::<_, HandlerError>(())));
+            own.push(IDLE.to_owned());
+        }
+    }
+    if build.split.is_some() {
+        startup.choose_handlers(&format!("{program:?}"), own);
+    }
+    startup
+}
+
+fn id_of<D>(store: &FaultyStore<D>, build: &Build, handler: Handler) -> String {
+    let is_renamed = build.renamed.contains(&handler) && has_run(&store.tables.stage, store.process, handler);
+    format!("{}{}", handler.id(), if is_renamed { "-renamed" } else { "" })
+}
+
+fn add_handlers<D: Database>(router: RouterBuilder, store: &FaultyStore<D>, build: &Build) -> RouterBuilder {
+    let stage = &store.tables.stage;
+    let mut router = router.discover_only([]).state(Pool);
     let independent_only = build.independent == build.handlers;
     for handler in build.handlers.iter().copied() {
-        let is_renamed = build.renamed.contains(&handler) && has_run(stage, process, handler);
-        let id = format!("{}{}", handler.id(), if is_renamed { "-renamed" } else { "" });
+        let id = id_of(store, build, handler);
         router = register(Actor { stage: stage.clone(), store: store.clone(), handler }, router, &id, build);
-        if is_renamed {
+        if id != handler.id() {
             router = router.formerly(&id, handler.id());
         }
         let mode = build.modes.get(&handler).copied();
@@ -49,7 +79,7 @@ pub(crate) fn router<D: Database>(store: &FaultyStore<D>, build: &Build) -> Rout
             router = router.ignore_versions(events::name(kind), [2]);
         }
     }
-    router.build().expect("all builds are valid")
+    router
 }
 
 /// Whether a relay on the same tables has started with this handler. Otherwise its former id would be a wrong one.

@@ -3,15 +3,14 @@
 use crate::{
     database::Database,
     faulty_store::FaultyStore,
-    handlers::{TOPIC, router},
+    handlers::startup,
     history::{Entry, Process},
     scenario::{Build, Program, Rollout, Settings, Side},
     stage::Stage,
     tables::Tables,
 };
 use outbox_core::{
-    CircuitPolicy, Relay, RelayConfig, RelayError, Retention, RetryPolicy,
-    consume::{Consumer, ConsumerError},
+    CircuitPolicy, RelayConfig, RelayError, Retention, RetryPolicy, consume::ConsumerError, spi::Stores,
 };
 use std::{
     collections::BTreeMap,
@@ -199,14 +198,14 @@ async fn work<D: Database>(
 ) -> Result<(), ConsumerError> {
     let stage = tables.stage.clone();
     let (store, stop) = (FaultyStore { tables, process }, instance.stop.opened());
-    let (router, config) = (router(&store, &instance.build), config(&stage.settings, process));
-    match process.program.side() {
-        Side::Outbox => Ok(Relay::new(store, router).with_config(config).run(stop).await?),
-        Side::Inbound => {
-            let consumer = Consumer::new(stage.broker.subscribe("reports", TOPIC), store, router);
-            consumer.relay(|relay| relay.with_config(config)).run(stop).await
-        }
-    }
+    let mut startup = startup(&store, &instance.build);
+    startup.config = config(&stage.settings, process);
+    startup.validate().map_err(RelayError::from)?;
+    let stores = Stores { own: store.clone(), received: store.clone(), for_handlers: store, for_states: () };
+    let mut assembled = startup.assemble(&stores, |router| router).expect("all builds are valid");
+    // A consumer belongs to another service, whose own outbox isn't simulated.
+    assembled.runs_relay &= process.program.side() == Side::Outbox;
+    assembled.run(stop).await
 }
 
 fn config(settings: &Settings, process: Process) -> RelayConfig {

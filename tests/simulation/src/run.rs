@@ -183,7 +183,10 @@ impl<D: Database> Run<D> {
         self.end_faults(Vec::new()).await;
         self.processes.stop_all();
         self.processes.deploy(Program::Shop, Build::complete(), Rollout::Beside);
-        if self.processes.has_deployed(Program::Consumer) {
+        if [Program::Consumer, Program::Reader]
+            .into_iter()
+            .any(|program| self.processes.has_deployed(program))
+        {
             self.processes.deploy(Program::Consumer, Build::complete(), Rollout::Beside);
         }
         self.settle(

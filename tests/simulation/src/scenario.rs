@@ -72,11 +72,13 @@ pub(crate) enum Program {
     Shop,
     Worker,
     Consumer,
+    /// A second consumer of the same subscription.
+    Reader,
 }
 
 impl Program {
     pub(crate) fn side(self) -> Side {
-        if self == Self::Consumer { Side::Inbound } else { Side::Outbox }
+        if matches!(self, Self::Consumer | Self::Reader) { Side::Inbound } else { Side::Outbox }
     }
 }
 
@@ -163,6 +165,10 @@ impl Handler {
 #[expect(clippy::struct_excessive_bools, reason = "a seed chooses each on its own")]
 pub(crate) struct Build {
     pub(crate) handlers: BTreeSet<Handler>,
+    /// If the build is split, the handlers of `Worker` and `Reader`. `Shop` and `Consumer` run the others.
+    pub(crate) split: Option<BTreeSet<Handler>>,
+    /// The handlers that the program leaves to another one. They aren't in `handlers`.
+    pub(crate) elsewhere: BTreeSet<Handler>,
     pub(crate) reads_v2: bool,
     /// Whether it ignores the events for which it has no handler.
     pub(crate) ignores_others: bool,
@@ -211,9 +217,19 @@ impl Build {
     /// The build as this program runs it. A consumer publishes nothing.
     pub(crate) fn of(mut self, program: Program) -> Self {
         for handlers in [&mut self.handlers, &mut self.independent, &mut self.renamed, &mut self.retired] {
-            handlers.retain(|handler| program != Program::Consumer || *handler != Handler::Broker);
+            handlers.retain(|handler| program.side() == Side::Outbox || *handler != Handler::Broker);
+        }
+        if let Some(split) = &self.split {
+            let is_second = matches!(program, Program::Worker | Program::Reader);
+            (self.handlers, self.elsewhere) =
+                self.handlers.iter().partition(|handler| split.contains(handler) == is_second);
         }
         self
+    }
+
+    /// The build with the handlers of all its programs.
+    pub(crate) fn whole(&self) -> Self {
+        Self { handlers: &self.handlers | &self.elsewhere, elsewhere: BTreeSet::new(), ..self.clone() }
     }
 
     pub(crate) fn handlers_of(&self, kind: Kind) -> impl Iterator<Item = Handler> {
@@ -367,8 +383,13 @@ impl fmt::Display for Event {
 impl fmt::Display for Build {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}", self.handlers)?;
-        let sets =
-            [("independent", &self.independent), ("renamed", &self.renamed), ("retired", &self.retired)];
+        self.split.iter().try_for_each(|split| write!(f, ", split off {split:?}"))?;
+        let sets = [
+            ("elsewhere", &self.elsewhere),
+            ("independent", &self.independent),
+            ("renamed", &self.renamed),
+            ("retired", &self.retired),
+        ];
         for (name, handlers) in sets.iter().filter(|(_, handlers)| !handlers.is_empty()) {
             write!(f, ", {name} {handlers:?}")?;
         }

@@ -21,8 +21,8 @@ use outbox_core::{
 use std::{collections::BTreeSet, sync::Arc};
 
 pub(crate) type Answer<T> = Result<T, StoreError>;
-type Operated<T> = Result<T, OperateError>;
-type Now = Option<DateTime<Utc>>;
+pub(crate) type Operated<T> = Result<T, OperateError>;
+pub(crate) type Now = Option<DateTime<Utc>>;
 
 pub(crate) struct Tables<D> {
     pub(crate) database: Arc<D>,

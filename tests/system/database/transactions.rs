@@ -70,12 +70,12 @@ async fn a_transaction_of_the_store_has_the_write_lock_before_it_reads(database:
     let (token, rows) = claim(&Sql::new(database), 1, at(0)).await;
     let (mut db, saver) = (database.connect().await, connect(&database.url, 1).await);
     execute(&saver, "PRAGMA busy_timeout = 0").await;
-    let (tried, tries) = std::sync::mpsc::channel();
+    let (sender, tries) = std::sync::mpsc::channel();
     db.set_metric_callback(move |info| {
         if info.statement.sql.starts_with("SELECT id") {
             let write = saver.execute_unprepared("BEGIN IMMEDIATE; ROLLBACK");
             let result = tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(write));
-            tried.send(result.is_ok()).unwrap();
+            sender.send(result.is_ok()).unwrap();
         }
     });
     mark(&Sql::with_store_on(database, db), token, &rows, &failure(), at(0)).await;

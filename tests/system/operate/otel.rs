@@ -270,8 +270,8 @@ async fn alerts_and_the_dashboard_use_existing_metrics_and_each_alert_has_a_runb
     let found = collected.metrics();
     let mut known = BTreeMap::new();
     for metric in METRICS {
-        // These two aren't recorded here; both are counters.
-        let name = format!("{}_total", metric.name.replace('.', "_"));
+        // Two counters and the id of a row aren't recorded here.
+        let name = metric.name.replace('.', "_") + if metric.unit == "{id}" { "" } else { "_total" };
         let name = found.get(metric.name).map_or(name, |seen| prometheus_name(metric.name, seen));
         known.insert(name, metric.labels.iter().copied().collect());
     }
@@ -335,7 +335,8 @@ async fn the_console_serves_the_metrics_of_a_monitor() {
     metrics.signals()(&store.signals().await.unwrap());
     let found = collected.metrics();
     let monitored = METRICS.iter().skip_while(|metric| metric.name != "outbox.lag");
-    let expected = monitored.flat_map(|metric| {
+    // `workers` tests the metric of a blocked schedule.
+    let expected = monitored.filter(|metric| metric.unit != "{id}").flat_map(|metric| {
         let seen = &found[metric.name];
         let name = prometheus_name(metric.name, seen);
         seen.values.iter().map(move |(labels, value)| ((name.clone(), labels.clone()), *value))

@@ -5,13 +5,10 @@ use crate::{
     relays::{Addresses, TOPIC, config, input_ends},
 };
 use outbox_benches::{OrderPlaced, connect};
-use outbox_core::{
-    HandlerError, MessageContext, Router,
-    consume::{Consumer, Source},
-};
+use outbox_core::{HandlerError, MessageContext, consume::Source};
 use outbox_kafka::Kafka;
 use outbox_nats::Nats;
-use outbox_seaorm::{HandlerPool, SeaOrmStore, TableNames, Tx, migrate_for};
+use outbox_seaorm::{StartOptions, TableNames, Tx};
 use sea_orm::{ConnectionTrait, DatabaseConnection};
 
 /// The prefixes of the tables for each broker.
@@ -32,17 +29,13 @@ pub(crate) async fn run(addresses: &Addresses) {
 
 async fn consume(db: &DatabaseConnection, source: impl Source, prefix: &'static str, handler: u32) {
     let tables = TableNames::new().prefix(prefix);
-    migrate_for(db, tables).await.expect("tables");
     let handle = move |order: OrderPlaced, cx: MessageContext, tx: Tx| async move {
         let insert = format!("INSERT INTO chaos_effects VALUES ({handler}, {})", order.order_id);
         tx.begin().await?.execute_unprepared(&insert).await?;
         println!("{handler} {} {}", order.order_id, cx.message_id());
         Ok::<_, HandlerError>(())
     };
-    let router =
-        Router::builder().state(HandlerPool::with_tables(db.clone(), tables)).on("chaos.consume", handle);
-    let store = SeaOrmStore::with_tables(db.clone(), tables);
-    let consumer = Consumer::new(source, store, router.build().expect("a router"))
-        .relay(|relay| relay.with_config(config()));
-    consumer.run(std::future::pending()).await.expect("a consumer");
+    let options = StartOptions::new().config(config()).router(|router| router.on("chaos.consume", handle));
+    let consumer = options.received_tables(tables).consume(source, ["chaos.consume"]).start(db).await;
+    consumer.expect("a consumer").stopped().await.expect("no panic");
 }

@@ -4,12 +4,13 @@
 //! PostgreSQL with a synchronous standby, which `scripts/test.sh` has installed. With the URL of an empty database, it uses that
 //! one, without failovers.
 //!
-//! Producers save orders with their events, with and without ordering keys, and roll some back. Relays run handlers and publish
-//! to both brokers, and another service consumes from both. Meanwhile processes are killed, brokers stop, the database is cut off
+//! This process is the web process: it saves orders with their events, with and without ordering keys, and rolls some back. Two
+//! workers with two replicas each run handlers and publish to both brokers, and another service consumes from both.
+//! Meanwhile processes are killed, brokers stop, the database is cut off
 //! and fails over, handlers fail for minutes, and new versions are deployed and rolled back. Each version adds a handler.
 //!
-//! Afterwards, every handler must have seen every event that was committed since its first relay started and no event that was
-//! rolled back, under one message id and in the order of its key. Each consumer must have written one row for each event. No
+//! Afterwards, every handler must have seen every event that was committed since any worker of its version started
+//! and no event that was rolled back, under one message id and in the order of its key. Each consumer must have written one row for each event. No
 //! event may be a dead letter, and no operator command is run.
 
 // It is a program that prints.
@@ -47,13 +48,13 @@ const PATIENCE: Duration = Duration::from_mins(3);
 #[tokio::main]
 async fn main() {
     let arguments: Vec<_> = std::env::args().skip(1).collect();
-    if let [flag, addresses, version] = &arguments[..]
+    if let [flag, addresses, version, worker] = &arguments[..]
         && flag == "--process"
     {
         let addresses = serde_json::from_str(addresses).expect("addresses");
         match version.parse().expect("a version") {
             CONSUMERS => consumers::run(&addresses).await,
-            version => relays::run(&addresses, version).await,
+            version => relays::run(&addresses, version, worker.parse().expect("a worker")).await,
         }
         // Reading the input blocks a thread.
         std::process::exit(0);
@@ -71,6 +72,7 @@ async fn main() {
         kafka: servers.kafka.url.clone(),
         failing: std::env::temp_dir().join(format!("outbox-chaos-{}", std::process::id())),
     };
+    let web = relays::options(&addresses, 1).without_relay().start(&db).await.expect("a web process");
     let ledger = Arc::new(Mutex::new(Ledger::default()));
     let (relays, consumers) = Default::default();
     let mut world =
@@ -99,6 +101,7 @@ async fn main() {
     }
     println!("the last event was handled {} s after the end of all trouble", healed.elapsed().as_secs());
     world.stop().await;
+    web.shutdown().await.expect("a graceful stop");
     let effect =
         |row: &QueryResult| (row.try_get_by_index::<i32>(1).expect("a handler").unsigned_abs(), number(row));
     let effects: Vec<_> = effects().await.iter().map(effect).collect();

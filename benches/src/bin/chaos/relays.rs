@@ -1,11 +1,11 @@
-//! Relays and consumers in processes of their own.
+//! Workers and consumers in processes of their own.
 
 use crate::ledger::{Ledger, lock};
 use outbox_benches::{OrderPlaced, connect};
-use outbox_core::{HandlerError, MessageContext, Relay, RelayConfig, Router, publish::Publication};
+use outbox_core::{HandlerError, MessageContext, RelayConfig, publish::Publication};
 use outbox_kafka::Kafka;
 use outbox_nats::Nats;
-use outbox_seaorm::SeaOrmStore;
+use outbox_seaorm::StartOptions;
 use serde::{Deserialize, Serialize};
 use std::{
     path::PathBuf,
@@ -41,14 +41,16 @@ pub(crate) async fn input_ends() {
     drop(tokio::io::stdin().read_to_end(&mut Vec::new()).await);
 }
 
-/// Runs a relay until its input ends. Its publication to NATS is independent, and that to Kafka isn't.
-pub(crate) async fn run(addresses: &Addresses, version: u32) {
+/// The options of all processes of a version. Its publication to NATS is independent, and that to Kafka isn't.
+pub(crate) fn options(addresses: &Addresses, version: u32) -> StartOptions {
     let nats = Publication::new("chaos.nats", Nats::new(&addresses.nats).expect("an address").declare());
     let kafka = Publication::new("chaos.kafka", Kafka::new(&addresses.kafka).expect("an address").declare());
-    let mut router = Router::builder()
-        .publish(nats.event::<OrderPlaced>().to(TOPIC))
-        .publish(kafka.event::<OrderPlaced>().to(TOPIC))
-        .independent("chaos.nats");
+    let mut options = StartOptions::new().config(config()).router(|router| {
+        router
+            .publish(nats.event::<OrderPlaced>().to(TOPIC))
+            .publish(kafka.event::<OrderPlaced>().to(TOPIC))
+            .independent("chaos.nats")
+    });
     for handler in 1..=version {
         let failing = addresses.failing.clone();
         let handle = move |order: OrderPlaced, cx: MessageContext| {
@@ -62,18 +64,20 @@ pub(crate) async fn run(addresses: &Addresses, version: u32) {
                 Ok(())
             }
         };
-        router = router.on(&format!("chaos.h{handler}"), handle);
+        options = options.router(|router| router.on(&format!("chaos.h{handler}"), handle));
     }
-    let store = SeaOrmStore::new(connect(&addresses.database).await);
-    let relay = Relay::new(store, router.build().expect("a router")).with_config(config());
-    let health = relay.health();
-    tokio::spawn(async move {
-        while !health.is_healthy() {
-            sleep(Duration::from_millis(10)).await;
-        }
-        println!("started");
-    });
-    relay.run(input_ends()).await.expect("a relay");
+    options
+}
+
+/// Runs one of two workers until its input ends. Each has one publication and every second handler.
+pub(crate) async fn run(addresses: &Addresses, version: u32, worker: usize) {
+    let handlers = (1..=version).skip(worker).step_by(2).map(|handler| format!("chaos.h{handler}"));
+    let ids = handlers.chain([["chaos.nats", "chaos.kafka"][worker].to_owned()]);
+    let options =
+        options(addresses, version).only_handlers(&format!("worker-{worker}"), ids).without_migration();
+    let relay = options.start(&connect(&addresses.database).await).await.expect("a worker");
+    println!("started");
+    relay.shutdown_on(input_ends()).await.expect("a graceful stop");
 }
 
 /// Marks a process that runs the consumers. Versions of relays count from 1.
@@ -83,15 +87,22 @@ pub(crate) const CONSUMERS: u32 = 0;
 pub(crate) struct Process {
     child: Child,
     pub(crate) version: u32,
+    /// 0 or 1. Consumers ignore it.
+    pub(crate) worker: usize,
 }
 
 impl Process {
     /// Starts it and waits until it works.
-    pub(crate) async fn start(addresses: &Addresses, version: u32, ledger: &Arc<Mutex<Ledger>>) -> Self {
+    pub(crate) async fn start(
+        addresses: &Addresses,
+        version: u32,
+        worker: usize,
+        ledger: &Arc<Mutex<Ledger>>,
+    ) -> Self {
         let program = std::env::current_exe().expect("this program");
         let mut command = Command::new(program);
         command.args(["--process", &serde_json::to_string(addresses).expect("JSON"), &version.to_string()]);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+        command.arg(worker.to_string()).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn().expect("a process");
         let mut lines = BufReader::new(child.stdout.take().expect("its output")).lines();
         let (started, is_started) = oneshot::channel::<()>();
@@ -109,7 +120,7 @@ impl Process {
             }
         });
         drop(is_started.await);
-        Self { child, version }
+        Self { child, version, worker }
     }
 
     pub(crate) async fn kill(mut self) {

@@ -57,32 +57,35 @@ async fn wait(seconds: std::ops::Range<u64>) {
 }
 
 impl World<'_> {
-    async fn start(&mut self, version: u32) {
-        let process = Process::start(&self.addresses, version, &self.ledger).await;
+    async fn start(&mut self, version: u32, worker: usize) {
+        let process = Process::start(&self.addresses, version, worker, &self.ledger).await;
         if version == CONSUMERS { &mut self.consumers } else { &mut self.relays }.push(process);
     }
 
     /// Starts the first version.
     pub(crate) async fn begin(&mut self) {
-        for version in [[1; INSTANCES], [CONSUMERS; INSTANCES]].concat() {
-            self.start(version).await;
+        for (version, worker) in
+            [[(1, 0); INSTANCES], [(1, 1); INSTANCES], [(CONSUMERS, 0); INSTANCES]].concat()
+        {
+            self.start(version, worker).await;
         }
     }
 
-    /// Replaces the relays one by one.
+    /// Replaces the workers one by one, in any order.
     async fn deploy(&mut self, version: u32) {
-        for _ in 0..INSTANCES {
-            self.start(version).await;
-            wait(1..10).await;
+        fastrand::shuffle(&mut self.relays);
+        for _ in 0..self.relays.len() {
+            self.start(version, self.relays[0].worker).await;
+            wait(1..6).await;
             self.relays.remove(0).stop().await;
         }
     }
 
     async fn restart(&mut self, killed: Process) {
-        let version = killed.version;
+        let Process { version, worker, .. } = killed;
         killed.kill().await;
         wait(0..5).await;
-        self.start(version).await;
+        self.start(version, worker).await;
     }
 
     /// Causes one trouble after the other until `ends`. Afterwards all servers and processes work.
@@ -109,12 +112,11 @@ impl World<'_> {
     }
 
     async fn cause(&mut self, trouble: Trouble) {
-        let (begin, version, chosen) =
-            (Instant::now(), lock(&self.ledger).version, fastrand::usize(..INSTANCES));
+        let (begin, version) = (Instant::now(), lock(&self.ledger).version);
         match trouble {
             Trouble::KillRelay | Trouble::KillConsumer => {
                 let kind = if trouble == Trouble::KillRelay { &mut self.relays } else { &mut self.consumers };
-                let killed = kind.swap_remove(chosen);
+                let killed = kind.swap_remove(fastrand::usize(..kind.len()));
                 self.restart(killed).await;
             }
             Trouble::CutOff => {
@@ -144,10 +146,8 @@ impl World<'_> {
                 self.deploy(version).await;
                 let gone = Instant::now();
                 wait(10..90).await;
-                self.start(version + 1).await;
-                lock(&self.ledger).failed_since(gone, Some(version + 1));
-                self.relays.remove(0).stop().await;
                 self.deploy(version + 1).await;
+                lock(&self.ledger).failed_since(gone, Some(version + 1));
             }
         }
     }

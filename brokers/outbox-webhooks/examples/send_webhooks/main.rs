@@ -11,7 +11,7 @@ mod customers;
 mod server;
 
 use customers::Customers;
-use outbox_seaorm::{CircuitPolicy, OutboxEvent, RelayConfig, SeaOrmStore, StartOptions, append};
+use outbox_seaorm::{CircuitPolicy, OutboxEvent, RelayConfig, StartOptions, append};
 use outbox_webhooks::{Requests, Webhooks};
 use schemars::JsonSchema;
 use sea_orm::{Database, DatabaseConnection, TransactionTrait};
@@ -37,10 +37,17 @@ async fn move_parcel(db: &DatabaseConnection, stop: u64) -> Result<(), Box<dyn E
 #[tokio::main]
 pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     let db = Database::connect("sqlite::memory:").await?;
-    let (store, customers) = (SeaOrmStore::new(db.clone()), Customers::create_tables(&db).await?);
-    let webhooks = Webhooks::new(store.clone(), customers.clone()).events("shop.*");
-    let webhooks = webhooks.allow(|address| address.is_loopback()); // only because the customers run here
-    let portal = webhooks.portal()?;
+    // Short pauses, so that the example ends in seconds.
+    let circuit = CircuitPolicy { cap: Duration::from_secs(1), ..CircuitPolicy::default() };
+    let options = StartOptions::new().config(RelayConfig { circuit, ..RelayConfig::default() });
+    let options = options.router(|router| router.discover_only([])); // this program has no handlers of its own
+    let (store, customers) = (options.store(&db), Customers::create_tables(&db).await?);
+    let endpoints = customers.clone();
+    // Loopback addresses are allowed only because the customers run here.
+    let webhooks = move |store| {
+        Webhooks::new(store, endpoints.clone()).events("shop.*").allow(|address| address.is_loopback())
+    };
+    let portal = webhooks(store.clone()).portal()?;
 
     // Each customer enters a URL, and gets a secret.
     let (acme, globex) = (Server::start().await?, Server::start().await?);
@@ -49,11 +56,8 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
         server.use_secret(customers.add(id, &server.url).await?);
     }
 
-    // Short pauses, so that the example ends in seconds.
-    let circuit = CircuitPolicy { cap: Duration::from_secs(1), ..CircuitPolicy::default() };
-    let options = StartOptions::new().config(RelayConfig { circuit, ..RelayConfig::default() });
-    let options = options.router(|router| router.discover_only([])); // this program has no handlers of its own
-    let relay = options.router(webhooks.build()?).start(&db).await?;
+    let options = options.router_with(move |router, store| webhooks(store).add_to(router));
+    let relay = options.start(&db).await?;
 
     move_parcel(&db, 1).await?;
     globex.wait_for(1).await;

@@ -7,7 +7,7 @@ mod handlers;
 mod outage;
 mod processes;
 
-use crate::settings::Settings;
+use crate::{database, mail::Mailer, processes::options, settings::Settings};
 use config::Environment;
 use outbox_contracts::{ContractCheck, ContractErrors};
 use std::time::Duration;
@@ -27,4 +27,12 @@ fn settings_come_from_the_environment() {
     assert_eq!(read("OUTBOX__RETRY__CAP", "10m").unwrap().outbox.retry.cap, Duration::from_mins(10));
     assert_eq!(read("DATABASE_URL", "postgres://db").unwrap().database_url.unwrap(), "postgres://db");
     assert!(read("OUTBOX__THREADS", "8").err().unwrap().to_string().contains("threads"));
+}
+
+#[tokio::test]
+async fn no_process_has_a_warning_about_its_set_up() {
+    let db = database::open(None).await.unwrap();
+    let worker = || options(&Settings::default(), Mailer::Log);
+    assert_eq!(worker().warnings(&db).await.unwrap(), []);
+    assert_eq!(worker().without_relay().warnings(&db).await.unwrap(), []);
 }

@@ -1,14 +1,20 @@
 //! Records OpenTelemetry metrics.
 
-use super::names::{self, MetricInfo};
+use super::{
+    instruments::{
+        Counter, Gauge, Histogram, LONG, SHORT, counter, durations, gauge, histogram, id_gauge, seconds,
+    },
+    names,
+};
 use crate::{
     observe::{AttemptResult, Observed, time_since, written_events},
-    operate::{EventSignals, HandlerSignals, Signals},
+    operate::{BlockedSchedule, EventSignals, HandlerSignals, Signals},
+    origin::Origin,
     row::ErrorClass,
 };
 use opentelemetry::{
     KeyValue,
-    metrics::{Counter, Gauge, Histogram, Meter, ObservableCounter},
+    metrics::{Meter, ObservableCounter},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -49,12 +55,13 @@ struct Instruments {
     handler_dead: Gauge<u64>,
     handler_unroutable: Gauge<u64>,
     handler_running: Gauge<u64>,
+    schedule_blocked: Gauge<i64>,
     relays: Gauge<u64>,
     pauses: Gauge<u64>,
     signals_at: Gauge<f64>,
     old_signals_at: Gauge<f64>,
-    /// The label values recorded so far, by outbox table name. Each outbox has its own monitor.
-    seen: Mutex<BTreeMap<String, Seen>>,
+    /// The label values recorded so far, by shard and table name. Each outbox has its own monitor.
+    seen: Mutex<BTreeMap<(Option<String>, String), Seen>>,
 }
 
 /// The label values for which gauges have been recorded. A gauge keeps its last value, so it must be reset to zero when
@@ -64,33 +71,7 @@ struct Seen {
     events: BTreeSet<String>,
     dead: BTreeSet<(String, &'static str)>,
     handlers: BTreeSet<String>,
-}
-
-fn counter(meter: &Meter, info: MetricInfo) -> Counter<u64> {
-    meter.u64_counter(info.name).with_unit(info.unit).with_description(info.meaning).build()
-}
-
-fn gauge(meter: &Meter, info: MetricInfo) -> Gauge<u64> {
-    meter.u64_gauge(info.name).with_unit(info.unit).with_description(info.meaning).build()
-}
-
-fn seconds(meter: &Meter, info: MetricInfo) -> Gauge<f64> {
-    meter.f64_gauge(info.name).with_unit(info.unit).with_description(info.meaning).build()
-}
-
-/// The bucket boundaries of all durations, in seconds.
-const SHORT: [f64; 16] =
-    [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0];
-/// The further boundaries of latencies, which include outages.
-const LONG: [f64; 5] = [900.0, 3_600.0, 14_400.0, 86_400.0, 604_800.0];
-
-fn durations(meter: &Meter, info: MetricInfo) -> Histogram<f64> {
-    histogram(meter, info, SHORT.to_vec())
-}
-
-fn histogram(meter: &Meter, info: MetricInfo, bounds: Vec<f64>) -> Histogram<f64> {
-    let histogram = meter.f64_histogram(info.name).with_unit(info.unit).with_description(info.meaning);
-    histogram.with_boundaries(bounds).build()
+    schedules: Vec<BlockedSchedule>,
 }
 
 impl Metrics {
@@ -129,6 +110,7 @@ impl Metrics {
             handler_dead: gauge(meter, names::HANDLER_DEAD),
             handler_unroutable: gauge(meter, names::HANDLER_UNROUTABLE),
             handler_running: gauge(meter, names::HANDLER_RUNNING),
+            schedule_blocked: id_gauge(meter, names::SCHEDULE_BLOCKED),
             relays: gauge(meter, names::RELAYS),
             pauses: gauge(meter, names::PAUSES),
             signals_at: seconds(meter, names::SIGNALS_AT),
@@ -237,7 +219,7 @@ impl Instruments {
         self.old_blocked_followers.record(blocked.followers, label);
         // No user code runs while the lock is held.
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        let seen = seen.entry(signals.tables.clone()).or_default();
+        let seen = seen.entry((Origin::current().shard.clone(), signals.tables.clone())).or_default();
         let mut stale_events = seen.events.clone();
         let mut stale_dead = seen.dead.clone();
         for event in &signals.events {
@@ -264,6 +246,23 @@ impl Instruments {
         for handler in &signals.handlers {
             self.handler(&tables, &handler.id, handler, signals);
         }
+        let earlier = std::mem::replace(&mut seen.schedules, signals.blocked_schedules.clone());
+        for freed in earlier.iter().filter(|blocked| !seen.schedules.contains(blocked)) {
+            self.schedule(&tables, freed, 0);
+        }
+        for blocked in &seen.schedules {
+            self.schedule(&tables, blocked, blocked.row.0);
+        }
+    }
+
+    fn schedule(&self, tables: &KeyValue, blocked: &BlockedSchedule, row: i64) {
+        let labels = [
+            tables.clone(),
+            KeyValue::new("schedule", blocked.schedule.clone()),
+            KeyValue::new("event", blocked.event.name.to_string()),
+            KeyValue::new("handler", blocked.handler.clone().unwrap_or_default()),
+        ];
+        self.schedule_blocked.record(row, &labels);
     }
 
     fn handler(&self, tables: &KeyValue, id: &str, handler: &HandlerSignals, signals: &Signals) {

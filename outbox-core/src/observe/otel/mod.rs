@@ -17,6 +17,7 @@
 //! # }
 //! ```
 
+mod instruments;
 mod metrics;
 mod names;
 #[cfg(feature = "prometheus")]

@@ -9,7 +9,7 @@ pub struct MetricInfo {
     pub name: &'static str,
     /// The unit.
     pub unit: &'static str,
-    /// The names of the metric's labels.
+    /// The names of the metric's labels. With `StartOptions::shard`, the metrics of relays, consumers and monitors also have `shard`.
     pub labels: &'static [&'static str],
     /// A description of what the metric measures.
     pub meaning: &'static str,
@@ -55,6 +55,7 @@ metrics! {
     HANDLER_DEAD = "outbox.handler.dead_letters", "{row}", ["tables", "handler"], "dead letters that a handler hasn't finished";
     HANDLER_UNROUTABLE = "outbox.handler.unroutable", "{row}", ["tables", "handler"], "events that wait for a handler which no live relay has for them";
     HANDLER_RUNNING = "outbox.handler.running", "{handler}", ["tables", "handler"], "1 if a live relay has the handler, otherwise 0";
+    SCHEDULE_BLOCKED = "outbox.schedule.blocking_row", "{id}", ["tables", "schedule", "event", "handler"], "the id of the row that stops a schedule while its handler is missing, otherwise 0";
     RELAYS = "outbox.relays", "{relay}", ["tables"], "live relays";
     PAUSES = "outbox.pauses", "{pause}", ["tables"], "active pauses";
     SIGNALS_AT = "outbox.monitor.timestamp", "s", ["tables"], "when the monitor last read the signals, in seconds since 1970 by the database's clock";

@@ -21,6 +21,7 @@ use super::{
     shared::RelayShared,
 };
 use crate::{
+    origin::Origin,
     row::Transition,
     store::{OutboxStore, delivery::Table},
     tuning::{MARK_DELAY, MAX_FIRST_TRY_ROUNDS, MAX_FIRST_TRY_TIMEOUT, MAX_HELD_BATCHES},
@@ -202,7 +203,8 @@ impl FirstTries {
         }
         if !rows.is_empty() {
             let round = Round { shared: self.shared.clone(), slots: self.slots.clone() };
-            let task = self.rounds.spawn(round.run(candidates, self.is_interrupted.subscribe()));
+            let task =
+                self.rounds.spawn(Origin::inherit(round.run(candidates, self.is_interrupted.subscribe())));
             self.rows_of_round.insert(task.id(), rows);
         }
     }

@@ -2,6 +2,7 @@
 
 use crate::{
     handler::Dispatch,
+    origin::Origin,
     relay::{
         batch::Packer,
         call::call_handlers,
@@ -91,7 +92,11 @@ impl Round {
         for rows in self.chains(&candidates) {
             let first_incomplete =
                 rows.iter().position(|candidate| !candidate.completes_row).unwrap_or(rows.len());
-            calls.spawn(call_sequentially(self.shared.clone(), self.own(&rows, begin_by), first_incomplete));
+            calls.spawn(Origin::inherit(call_sequentially(
+                self.shared.clone(),
+                self.own(&rows, begin_by),
+                first_incomplete,
+            )));
         }
         tokio::select! {
             biased;

@@ -9,6 +9,7 @@ use super::{
     waits::{Wait, Waits, circuit_failure},
 };
 use crate::{
+    origin::log,
     router::CircuitPolicy,
     row::{ClaimedRow, ErrorClass, Failure, NOT_CALLED, RowId},
     tuning::{MAX_REPEATED_FAILURES, OUTAGE_THRESHOLD},
@@ -55,7 +56,7 @@ impl Breaker {
     /// events should be retried now.
     pub(super) fn record_success(&mut self, call: &EndedCall<'_>) -> bool {
         if self.circuit.take().is_some() {
-            tracing::info!(handler = call.handler, tenant = call.tenant, "the handler works again");
+            log!(info, handler = call.handler, tenant = call.tenant, "the handler works again");
         }
         let succeeded_at = self.succeeded_at.replace(Instant::now());
         let has_failed = !std::mem::take(&mut self.failed).is_empty();
@@ -113,7 +114,8 @@ impl Breaker {
     }
 
     pub(super) fn log_open_circuit(&self, handler: &str, tenant: Option<&str>) {
-        tracing::warn!(
+        log!(
+            warn,
             handler,
             tenant,
             events = self.failed.len(),
@@ -170,7 +172,7 @@ impl Breaker {
     fn postpone_event(&mut self, call: &EndedCall<'_>, failure: &mut Failure) {
         if self.waits.should_log() {
             let EndedCall { handler, tenant, .. } = call;
-            tracing::warn!(handler, tenant, error = failure.error, "an event waits, and others continue");
+            log!(warn, handler, tenant, error = failure.error, "an event waits, and others continue");
         }
         *failure = self.waits.add(Wait::SingleEvent { error: &failure.error, claims: call.row.claims });
     }

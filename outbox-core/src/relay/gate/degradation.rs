@@ -1,7 +1,7 @@
 //! Tracks whether a handler is *degraded*: a recent call has failed or was slow. A degraded handler gets no first
 //! tries.
 
-use crate::tuning::MIN_DEGRADED_TIME;
+use crate::{origin::log, tuning::MIN_DEGRADED_TIME};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::time::Instant;
 
@@ -21,7 +21,8 @@ impl Degradation {
     pub(in crate::relay) fn record_bad_call(&self, handler: &str) {
         let is_new = self.lock().replace(Instant::now()).is_none();
         if is_new {
-            tracing::info!(
+            log!(
+                info,
                 handler,
                 "a call has failed, was slow or couldn't begin in time, so the handler gets deliveries instead of first tries"
             );

@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     observe::AttemptResult,
+    origin::{Origin, log},
     router::Entry,
     row::{
         ErrorClass, Failure, HandlerReport, Isolation, LeaseToken, Recovery, Transition, decide_unreadable,
@@ -116,7 +117,8 @@ impl InFlight {
         self.report.add_recovered(recovered);
         for row in &claimed.unreadable {
             let transition = decide_unreadable(row, &self.shared.config.retry, fastrand::f64());
-            tracing::error!(
+            log!(
+                error,
                 id = row.id.0,
                 attempt = row.attempts,
                 error = row.error,
@@ -154,8 +156,8 @@ impl InFlight {
         }
         for runs in packer.batches {
             match <[Run; 1]>::try_from(runs) {
-                Ok([run]) => self.tasks.spawn(handle_run(self.shared.clone(), run)),
-                Err(runs) => self.tasks.spawn(handle_batch(self.shared.clone(), runs)),
+                Ok([run]) => self.tasks.spawn(Origin::inherit(handle_run(self.shared.clone(), run))),
+                Err(runs) => self.tasks.spawn(Origin::inherit(handle_batch(self.shared.clone(), runs))),
             };
         }
     }
@@ -212,7 +214,7 @@ impl InFlight {
             }
             match message {
                 Some(TaskMessage::SpawnRun(run)) => {
-                    self.tasks.spawn(handle_run(self.shared.clone(), run));
+                    self.tasks.spawn(Origin::inherit(handle_run(self.shared.clone(), run)));
                 }
                 // An interrupted row can be reported twice.
                 Some(TaskMessage::Ended(number, transition)) => {

@@ -9,11 +9,12 @@ mod registration;
 
 pub(super) use hand_over::HandOvers;
 pub(super) use plan::Plan;
-pub(super) use registration::rename_problems;
+pub(super) use registration::{register_others, rename_problems};
 
 use super::{RelayError, config::is_of_this_process, log::log_other_relays, shared::RelayShared};
 use crate::{
     event::UNREADABLE_MESSAGE,
+    origin::log,
     store::{
         Announcement, Control, HandlerSets, LiveRelay, OutboxStore, Pause, RegistryUpdate, STORE_TIMEOUT,
         StoreError, with_time_limit,
@@ -173,7 +174,7 @@ impl Peers {
         let update = RegistryUpdate { change: &change, now: self.shared.now };
         let deleted = with_time_limit(STORE_TIMEOUT, self.shared.store.update_registry(&update)).await?;
         if deleted > 0 {
-            tracing::info!(deliveries = deleted, "deleted deliveries that their handlers are no longer owed");
+            log!(info, deliveries = deleted, "deleted deliveries that their handlers are no longer owed");
         }
         Ok(deleted >= u64::from(RegistryUpdate::MAX_DELETED))
     }
@@ -220,7 +221,7 @@ impl Peers {
         let paused: BTreeSet<_> = control.pauses.iter().map(|entry| stored(&entry.pause)).collect();
         let text: Vec<_> = paused.iter().map(ToString::to_string).collect();
         if self.shared.gates.set_pauses(paused) {
-            tracing::warn!(paused = text.join(", "), "the pauses have changed");
+            log!(warn, paused = text.join(", "), "the pauses have changed");
         }
         self.shared.health.set_blocked(self.shared.gates.blocked_reason(&self.shared.router, &plan.awaited));
         let plan = Arc::new(plan);
@@ -237,18 +238,19 @@ impl Peers {
     fn log_changes(&self, before: &Plan, plan: &Plan) {
         let relay = &self.shared.name;
         for event in before.deferred.keys().filter(|event| !plan.deferred.contains_key(event)) {
-            tracing::warn!(relay, "{event} is now delivered by this relay again");
+            log!(warn, relay, "{event} is now delivered by this relay again");
         }
         for (event, reason) in &plan.deferred {
             if before.deferred.get(event) != Some(reason) {
-                tracing::warn!(relay, "{event} is left to other relays: {reason}");
+                log!(warn, relay, "{event} is left to other relays: {reason}");
             }
         }
         let waits = |plan: &Plan, id: &str| plan.needed.contains(id) && !plan.queues.contains(id);
         for own in
             self.shared.router.subscribers().filter(|own| waits(plan, own.id) && !waits(before, own.id))
         {
-            tracing::warn!(
+            log!(
+                warn,
                 relay,
                 handler = own.id,
                 "the handler isn't independent yet, because relays of an older version of this library are running"

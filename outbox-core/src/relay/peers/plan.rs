@@ -5,6 +5,7 @@
 
 use crate::{
     event::EventName,
+    origin::Origin,
     relay::{config::RelayConfig, gate::OpenRoute},
     router::Router,
     store::{
@@ -137,9 +138,9 @@ impl Planner<'_> {
             let mut more = self.extra_handlers(theirs.get(route), ours, missing);
             more.retain(|id| self.absent_for(id, route).is_some_and(|gone| gone < longest));
             let more = Some(more.join(", ")).filter(|more| !more.is_empty())?;
-            Some(format!(
-                "{name} also handles it with {more}, and isn't running. Start it, or run `outbox forget {name}` if it was removed for good"
-            ))
+            let advice =
+                self.control.advice_on_stopped(name, |arguments| Origin::current().command(arguments));
+            Some(format!("{name} also handles it with {more}, and isn't running; {advice}"))
         })
     }
 

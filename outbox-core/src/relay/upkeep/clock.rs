@@ -1,6 +1,7 @@
 //! Repairs due times after the database's clock was set back.
 
 use crate::{
+    origin::log,
     relay::shared::RelayShared,
     store::{OutboxStore, STORE_TIMEOUT, StoreError, with_time_limit},
 };
@@ -20,10 +21,7 @@ pub(super) async fn correct_due_times(
         }
     }
     if rows > 0 {
-        tracing::warn!(
-            rows,
-            "the database's clock was ahead when these events were stored; they are due now"
-        );
+        log!(warn, rows, "the database's clock was ahead when these events were stored; they are due now");
     }
     Ok(())
 }

@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     operate::{OperateError, finish_catch_up},
+    origin::log,
     store::{
         LOCK_TIMEOUT, OutboxStore, Purge, PurgeTarget, Renewal, RenewalReport, RetryFailing, STORE_TIMEOUT,
         StoreError, StoreErrorKind,
@@ -68,7 +69,8 @@ impl Upkeep {
         drop(timeout(CLEANUP_TIMEOUT, self.peers.register(false)).await);
         let withdrawn = timeout(CLEANUP_TIMEOUT, self.shared.store.withdraw(&self.shared.name)).await;
         if !matches!(withdrawn, Ok(Ok(()))) {
-            tracing::debug!(
+            log!(
+                debug,
                 relay = self.shared.name,
                 "the relay could not withdraw its announcement, which expires soon"
             );
@@ -212,7 +214,7 @@ impl Upkeep {
             }
         }
         if rows > 0 {
-            tracing::info!(handler, rows, "the handler can be called again, so its events are due now");
+            log!(info, handler, rows, "the handler can be called again, so its events are due now");
         }
         Ok(())
     }
@@ -295,7 +297,7 @@ impl Upkeep {
             }
         }
         if deleted > 0 {
-            tracing::debug!(rows = deleted, ?target, "purged");
+            log!(debug, rows = deleted, ?target, "purged");
         }
         Ok(())
     }

@@ -6,6 +6,8 @@
 use super::next_occurrence::{MAX_COUNTED, Next, corrected, first_after, following};
 use crate::{
     event::MessageId,
+    operate::{BlockedSchedule, blocked_schedules, overdue_schedules},
+    origin::{Origin, log},
     raise::Envelope,
     relay::{peers::Peers, shared::RelayShared},
     router::recurring::Recurring,
@@ -13,7 +15,7 @@ use crate::{
         Control, Cursor, OutboxStore, STORE_TIMEOUT, ScheduleAdvance, StoreError, StoreErrorKind,
         with_time_limit,
     },
-    tuning::HEARTBEAT_INTERVAL,
+    tuning::{HEARTBEAT_INTERVAL, LOG_REPEAT_INTERVAL},
     wake::wake_local_relays_of,
 };
 use chrono::{DateTime, TimeDelta, Utc};
@@ -34,6 +36,10 @@ pub(in crate::relay) struct Schedules {
     is_logged: bool,
     /// For each schedule, the last occurrence of another relay whose payload was compared with this build's.
     compared: BTreeMap<String, MessageId>,
+    /// When each blocked schedule was last logged.
+    blocked: BTreeMap<BlockedSchedule, Instant>,
+    /// For each schedule, the differing expression of another relay that was logged.
+    conflicts: BTreeMap<String, String>,
 }
 
 /// What to do about the stored occurrence of a schedule.
@@ -48,7 +54,13 @@ enum Step {
 
 impl Schedules {
     pub(in crate::relay) fn new(started: Option<Instant>) -> Self {
-        Self { started, is_logged: started.is_none(), compared: BTreeMap::new() }
+        Self {
+            started,
+            is_logged: started.is_none(),
+            compared: BTreeMap::new(),
+            blocked: BTreeMap::new(),
+            conflicts: BTreeMap::new(),
+        }
     }
 
     /// Stores the next occurrence of each recurring event, if it is missing. Returns the delay until the next check, and
@@ -117,6 +129,13 @@ impl Schedules {
                 event,
             };
             if !with_time_limit(STORE_TIMEOUT, shared.store.advance_schedule(&request)).await? {
+                if let Some(stored) = stored.filter(|_| follows.is_some()) {
+                    let overdue = overdue_schedules(&[(schedule.name.clone(), stored)].into(), now);
+                    self.log_blocked(
+                        with_time_limit(STORE_TIMEOUT, blocked_schedules(&shared.store, overdue, control))
+                            .await?,
+                    );
+                }
                 // Another relay was faster, or the last occurrence still runs. The checks become rarer while it does.
                 let running_for = cursor.map_or(TimeDelta::zero(), |cursor| now - cursor.due);
                 let soon = now + running_for.max(TimeDelta::seconds(1));
@@ -127,6 +146,29 @@ impl Schedules {
                 wake_local_relays_of(shared.store.outbox_name().as_ref());
             }
             stored = Some(to);
+        }
+    }
+
+    fn log_blocked(&mut self, found: Vec<BlockedSchedule>) {
+        self.blocked.retain(|_, logged| logged.elapsed() < LOG_REPEAT_INTERVAL);
+        for blocked in found {
+            self.blocked.entry(blocked).or_insert_with_key(|blocked| {
+                log!(warn, "{blocked}; {}", blocked.fix(|arguments| Origin::current().command(arguments)));
+                Instant::now()
+            });
+        }
+    }
+
+    /// Warns once if the live relay that has stored the occurrence has another expression or zone.
+    fn log_conflict(&mut self, schedule: &Recurring, Cursor { declaration, relay, .. }: &Cursor) {
+        let ours = schedule.timetable.declaration();
+        let Some(theirs) = declaration.as_ref().filter(|theirs| **theirs != ours) else { return };
+        if self.conflicts.insert(schedule.name.clone(), theirs.clone()).as_ref() != Some(theirs) {
+            log!(
+                warn,
+                schedule = schedule.name,
+                "this process declares the schedule as {ours:?}, but its occurrence follows {theirs:?} of relay {relay}. Unless a deploy is replacing one of them, give all processes the same schedule"
+            );
         }
     }
 
@@ -142,11 +184,14 @@ impl Schedules {
         let Some(cursor) = cursor else {
             return first_after(schedule, now).map(Step::Advance).ok_or_else(ended);
         };
+        let is_owner_live =
+            cursor.relay == shared.name || control.relays.iter().any(|relay| relay.name == cursor.relay);
+        if is_owner_live {
+            self.log_conflict(schedule, cursor);
+        }
         if cursor.due <= now {
             return following(schedule, cursor, now).map(Step::Advance).ok_or_else(ended);
         }
-        let is_owner_live =
-            cursor.relay == shared.name || control.relays.iter().any(|relay| relay.name == cursor.relay);
         // A relay of 0.1.4 doesn't undo a correction while this relay is live, and would otherwise repeat the occurrence.
         if let Some(next) =
             corrected(schedule, cursor).filter(|_| !is_owner_live || cursor.declaration.is_none())
@@ -215,10 +260,10 @@ fn log_stored(recurring: &Recurring, Next { due, skipped, .. }: &Next, is_replac
     let schedule = &recurring.name;
     let at_least = (*skipped == MAX_COUNTED).then_some(true);
     if is_replacement {
-        tracing::info!(schedule, %due, "the schedule, its function or the rules of its zone have changed, so its next occurrence was replaced");
+        log!(info, schedule, %due, "the schedule, its function or the rules of its zone have changed, so its next occurrence was replaced");
     } else if *skipped > 0 && recurring.may_overlap {
-        tracing::warn!(schedule, skipped, at_least, next = %due, "occurrences were skipped, because no relay with the schedule was running");
+        log!(warn, schedule, skipped, at_least, next = %due, "occurrences were skipped, because no relay with the schedule was running");
     } else if *skipped > 0 {
-        tracing::warn!(schedule, skipped, at_least, next = %due, "occurrences were skipped, because an earlier one was unfinished, or no relay with the schedule was running");
+        log!(warn, schedule, skipped, at_least, next = %due, "occurrences were skipped, because an earlier one was unfinished, or no relay with the schedule was running");
     }
 }

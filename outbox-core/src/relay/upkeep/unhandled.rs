@@ -3,6 +3,7 @@
 use crate::{
     event::EventName,
     operate::{UndeclaredOccurrence, stored_cursors, undeclared_occurrences},
+    origin::{Origin, log},
     relay::peers::Peers,
     row::RowId,
     store::{
@@ -41,10 +42,12 @@ impl Unhandled {
         let found = undeclared_occurrences(&shared.store, cursors, &peers.control().await?).await?;
         for UndeclaredOccurrence { schedule, row, due } in &found {
             if self.occurrences.insert(*row) {
-                tracing::warn!(
+                log!(
+                    warn,
                     schedule,
                     %due,
-                    "no running relay declares this schedule, but its next occurrence is stored and will be delivered; if you removed or renamed the schedule, run `outbox skip {row}`, with `--schema` and `--prefix` if your tables have other names"
+                    "no running relay declares this schedule, but its next occurrence is stored and will be delivered; if you removed or renamed the schedule, run `{}`",
+                    command(&format!("skip {row}"))
                 );
             }
         }
@@ -64,7 +67,8 @@ impl Unhandled {
         let (deliveries, events): (BTreeSet<_>, _) =
             waiting.into_iter().partition(|event| split_queue_name(&event.name).is_some());
         for event in events.difference(&self.events) {
-            tracing::warn!(
+            log!(
+                warn,
                 %event,
                 "no running relay handles this event; it waits, and so do later events of its aggregate; start the relay that handles it, add a handler, or `.ignore` it; if you renamed the event, add `alias = \"…\"` with the old name"
             );
@@ -74,7 +78,7 @@ impl Unhandled {
         self.handlers.retain(|id, at| problems.contains_key(id) && at.elapsed() < LOG_REPEAT_INTERVAL);
         for (handler, problem) in problems {
             self.handlers.entry(handler.clone()).or_insert_with(|| {
-                tracing::warn!(handler, "{problem}");
+                log!(warn, handler, "{problem}");
                 Instant::now()
             });
         }
@@ -89,11 +93,12 @@ fn problems(
     unread: &BTreeSet<EventName>,
 ) -> BTreeMap<String, String> {
     let mut problems = BTreeMap::new();
+    let [skip, retire] = ["skip", "retire"].map(command);
     for event in unread {
         let Some((id, name)) = split_queue_name(&event.name) else { continue };
         let problem = if control.runs(id, |_| true) {
             format!(
-                "no running relay has handler {id} for {name}.v{0}; these events wait for it, and so do later ones of their keys. Deploy a build in which it reads them, or `.ignore` them, or run `outbox skip --handler {id} --live --event {name}.v{0}`. If it has dropped all versions, run `outbox retire {id} --event {name}`",
+                "no running relay has handler {id} for {name}.v{0}; these events wait for it, and so do later ones of their keys. Deploy a build in which it reads them, or `.ignore` them, or run `{skip} --handler {id} --live --event {name}.v{0}`. If it has dropped all versions, run `{retire} {id} --event {name}`",
                 event.version
             )
         } else {
@@ -110,13 +115,23 @@ fn problems(
     problems
 }
 
+fn command(arguments: &str) -> String {
+    Origin::current().command(arguments)
+}
+
 fn absent(control: &Control, id: &str) -> String {
+    let [handlers, retire] = ["handlers", "retire"].map(command);
+    if control.registered(id).any(RegisteredHandler::has_never_run) {
+        return format!(
+            "handler {id} is left to another process, and has never run; its events are kept for it, and `{handlers}` counts them. Start a process with it, or run `{retire} {id}` if it runs nowhere on purpose"
+        );
+    }
     let registered = control.registry.handlers.get(id).and_then(|handler| {
         let seen_at = handler.seen_at()?.format("%Y-%m-%d %H:%M UTC");
         Some(format!(" (last seen {seen_at}, registered by {})", handler.registered_by))
     });
     format!(
-        "no running relay has handler {id}{}; its events are kept for it, and `outbox handlers` counts them. Start it, or add `.retired({id:?})`, or run `outbox retire {id}`",
+        "no running relay has handler {id}{}; its events are kept for it, and `{handlers}` counts them. Start it, or add `.retired({id:?})`, or run `{retire} {id}`",
         registered.unwrap_or_default()
     )
 }

@@ -6,7 +6,7 @@ mod zone;
 
 use super::{CodeLocation, RouterBuilder, RouterError, handler_id::check_id, recurring::Recurring};
 use crate::{
-    event::{OutboxEvent, Unordered},
+    event::{EventInfo, OutboxEvent, Unordered},
     raise::{Envelope, Scheduled},
 };
 use chrono::{DateTime, FixedOffset};
@@ -53,6 +53,7 @@ impl RouterBuilder {
                 let timetable = Arc::new(timetable);
                 self.recurring.push(Recurring {
                     name: name.to_owned(),
+                    event: EventInfo::of::<E>(),
                     timetable: timetable.clone(),
                     give_up_after: E::GIVE_UP_AFTER,
                     may_overlap: true,

@@ -3,6 +3,7 @@
 use super::MemoryStore;
 use crate::{
     consume::{InboundStore, KnownEvents, PositionChange, Positions, Records},
+    event::EventName,
     raise::Envelope,
     store::{StoreError, StoreErrorKind, delivery::Table},
     whole_rows::new_row,
@@ -51,6 +52,17 @@ impl InboundStore for MemoryStore {
 
     async fn positions(&self, subscription: &str) -> Result<Positions, StoreError> {
         Ok(self.lock().positions.get(subscription).cloned().unwrap_or_default())
+    }
+
+    async fn unfinished_of(&self, stored: &EventName, limit: u32) -> Result<u32, StoreError> {
+        let table = Table::of_events(std::slice::from_ref(stored));
+        let rows = self
+            .table(table)
+            .rows
+            .values()
+            .filter(|row| row.finished_at.is_none() && row.envelope.event_name() == *stored)
+            .count();
+        Ok(u32::try_from(rows).unwrap_or(limit).min(limit))
     }
 
     async fn unfinished(&self, limit: u32) -> Result<u32, StoreError> {

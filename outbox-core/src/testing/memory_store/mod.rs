@@ -303,6 +303,19 @@ impl OutboxStore for MemoryStore {
         Ok(self.lock().schedules.clone())
     }
 
+    async fn unfinished_rows(&self, message: MessageId) -> Result<Vec<(RowId, EventName)>, StoreError> {
+        let mut found = Vec::new();
+        for table in Table::ALL {
+            let stored = self.table(table);
+            let rows = stored
+                .rows
+                .values()
+                .filter(|row| row.envelope.message_id == message && row.finished_at.is_none());
+            found.extend(rows.map(|row| (table.id(row.id), row.envelope.event_name())));
+        }
+        Ok(found)
+    }
+
     async fn advance_schedule(&self, advance: &ScheduleAdvance<'_>) -> Result<bool, StoreError> {
         let mut tables = self.lock();
         let is_running =

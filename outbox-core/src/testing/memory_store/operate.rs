@@ -4,8 +4,8 @@ use super::{MemoryStore, Tables};
 use crate::{
     event::MessageId,
     operate::{
-        BlockedKey, Erase, ListPage, ListRequest, OperateError, OutboxOperator, PublishAgain, RowDetails,
-        RowState, Signals, list_both, only_for_events,
+        BlockedKey, BlockedSchedule, Erase, ListPage, ListRequest, OperateError, OutboxOperator,
+        PublishAgain, RowDetails, RowState, Signals, list_both, only_for_events,
     },
     row::{OutboxRow, RowId},
     store::{EffectState, OutboxStore, Pause, PauseEntry, StoreError, delivery::Table},
@@ -152,7 +152,8 @@ impl OutboxOperator for MemoryStore {
     async fn signals_at(&self, now: Option<DateTime<Utc>>) -> Result<Signals, StoreError> {
         let now = self.at(now);
         let control = self.control(Some(now)).await?;
-        Ok(self.snapshot(now, control))
+        let blocked_schedules = BlockedSchedule::find(self, &control).await?;
+        Ok(Signals { blocked_schedules, ..self.snapshot(now, control) })
     }
 
     async fn list(&self, request: &ListRequest<'_>) -> Result<ListPage, StoreError> {

@@ -128,7 +128,7 @@ fn unroutable(
         let (missing, fix) = if let Some((program, _)) = away {
             let forget = cx.store.command(&format!("forget {}", shell(program)));
             let fix = format!(
-                "start {}, which also handles it; if it was removed for good, run `{forget}`",
+                "start {}, which also handles it; if it was removed for good, and the programs that take over its handlers have started, run `{forget}`",
                 prose(program)
             );
             (format!("no running relay has all handlers of {name}"), fix)

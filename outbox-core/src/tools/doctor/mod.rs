@@ -8,7 +8,9 @@ mod finding;
 mod handlers;
 mod leases;
 mod problems;
+mod programs;
 mod queue;
+mod received;
 mod relays;
 mod schedules;
 mod text;
@@ -17,6 +19,8 @@ pub use finding::{Diagnosis, DoctorOptions, Finding, Severity, SkippedCheck, Sub
 pub use leases::ExpiredLease;
 #[doc(hidden)]
 pub use problems::{AffectedRows, DeliveryProblems, LateRows};
+#[doc(hidden)]
+pub use received::check_received;
 #[doc(hidden)]
 pub use text::{purge_behind, span, time};
 
@@ -58,7 +62,7 @@ pub struct Context<'a, S> {
 pub async fn check_delivery(cx: &Context<'_, impl OutboxTools>, diagnosis: &mut Diagnosis) {
     relays::check(cx, diagnosis).await;
     delivery::check(cx, diagnosis).await;
-    diagnosis.add("schedules", schedules::undeclared(cx).await);
+    diagnosis.add("schedules", schedules::check(cx).await);
 }
 
 /// Reports catch-ups (jobs that deliver past events to one handler) that are stalled, or that wait for ordering keys

@@ -1,7 +1,7 @@
 //! Checks live relays and pauses.
 
 use super::{
-    Context, Diagnosis, Finding, OutboxTools, Subject,
+    Context, Diagnosis, Finding, OutboxTools, Subject, programs,
     text::{prose, shell, time},
 };
 use crate::{
@@ -14,6 +14,7 @@ pub(super) async fn check(cx: &Context<'_, impl OutboxTools>, diagnosis: &mut Di
     match cx.store.control(Some(cx.at)).await {
         Ok(control) => {
             diagnosis.add("handlers of the live relays", Ok(differences(&control.relays)));
+            diagnosis.add("stopped programs", Ok(programs::stopped(cx, &control)));
             diagnosis.add("pauses", Ok(pauses(cx, &control)));
         }
         Err(error) => {

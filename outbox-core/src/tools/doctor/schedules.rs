@@ -1,9 +1,12 @@
-//! Reports the stored occurrences of schedules that no live relay declares.
+//! Reports the stored occurrences of schedules that no live relay declares, and schedules that a missing handler stops.
 
 use super::{CheckResult, Context, Finding, OutboxTools, text::time};
-use crate::operate::{UndeclaredOccurrence, stored_cursors, undeclared_occurrences};
+use crate::operate::{
+    BlockedSchedule, UndeclaredOccurrence, blocked_schedules, overdue_schedules, stored_cursors,
+    undeclared_occurrences,
+};
 
-pub(super) async fn undeclared(cx: &Context<'_, impl OutboxTools>) -> CheckResult {
+pub(super) async fn check(cx: &Context<'_, impl OutboxTools>) -> CheckResult {
     let cursors = stored_cursors(cx.store).await?;
     let control = cx.store.control(cx.options.now).await?;
     let finding = |UndeclaredOccurrence { schedule, row, due }| {
@@ -16,5 +19,12 @@ pub(super) async fn undeclared(cx: &Context<'_, impl OutboxTools>) -> CheckResul
         )
         .about(vec![row])
     };
-    Ok(undeclared_occurrences(cx.store, cursors, &control).await?.into_iter().map(finding).collect())
+    let stopped = |blocked: BlockedSchedule| {
+        let why = "it has `without_overlap`, so none of its handlers runs until that row is finished";
+        let fix = blocked.fix(|arguments| cx.store.command(arguments));
+        Finding::error("schedule-blocked", blocked.to_string(), why, fix).about(vec![blocked.row])
+    };
+    let blocked = blocked_schedules(cx.store, overdue_schedules(&cursors, control.at), &control).await?;
+    let undeclared = undeclared_occurrences(cx.store, cursors, &control).await?;
+    Ok(blocked.into_iter().map(stopped).chain(undeclared.into_iter().map(finding)).collect())
 }

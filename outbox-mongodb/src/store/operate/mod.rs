@@ -17,8 +17,8 @@ use mongodb::bson::doc;
 use outbox_core::{
     MessageId, OutboxOperator, OutboxStore, RowId, StoreError, StoreErrorKind,
     operate::{
-        BlockedKey, Erase, EventSignals, ListPage, ListRequest, OperateError, Pause, PublishAgain,
-        RowDetails, Signals, list_both,
+        BlockedKey, BlockedSchedule, Erase, EventSignals, ListPage, ListRequest, OperateError, Pause,
+        PublishAgain, RowDetails, Signals, list_both,
     },
     spi::delivery::Table,
 };
@@ -39,7 +39,10 @@ impl MongoStore {
                 format!("{problem}; {RESTORE_MAJORITY}"),
             ));
         }
-        signals::signals(&self.db, control, limit).await
+        let schedules = BlockedSchedule::find(self, &control).await?;
+        let mut signals = signals::signals(&self.db, control, limit).await?;
+        signals.blocked_schedules = schedules;
+        Ok(signals)
     }
 }
 

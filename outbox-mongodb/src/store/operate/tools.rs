@@ -83,6 +83,7 @@ impl OutboxTools for MongoStore {
         diagnosis.add("purges", purges(&cx).await);
         doctor::check_delivery(&cx, &mut diagnosis).await;
         doctor::check_catch_ups(&cx, &mut diagnosis).await;
+        doctor::check_received(&cx, &self.received(), &mut diagnosis).await;
         diagnosis.sort();
         Ok(diagnosis)
     }

@@ -74,7 +74,7 @@ fn readers(build: &Build, event: Event) -> impl Iterator<Item = Handler> {
 fn knows(build: &Build, event: Event) -> bool {
     readers(build, event).next().is_some()
         || (build.ignores_v2 && event.is_v2)
-        || (build.ignores_others && build.handlers_of(event.kind).next().is_none())
+        || (build.ignores_others && build.whole().handlers_of(event.kind).next().is_none())
 }
 
 /// Whether a relay may wait for a stopped program, because that has all its ordinary handlers of the event and more.

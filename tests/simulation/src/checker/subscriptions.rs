@@ -1,4 +1,5 @@
-//! Which handlers are owed new events: a start subscribes, and only a command or a rule ends that.
+//! Which handlers are owed new events: the start of any process of their build subscribes them, and
+//! only a command or a rule ends that.
 
 use crate::{
     history::Process,
@@ -22,6 +23,8 @@ impl Scope {
 #[derive(Default)]
 pub(super) struct Subscriptions {
     subscribed: BTreeSet<(Handler, Kind)>,
+    /// Handlers that only a process which runs them subscribes again.
+    retired: BTreeSet<Handler>,
     read_v2: BTreeSet<Handler>,
     ignore_v2: BTreeSet<Handler>,
     /// The processes that haven't ended. Their rules can take effect at any moment.
@@ -44,10 +47,16 @@ impl Subscriptions {
     }
 
     pub(super) fn start(&mut self, process: Process) {
-        let build = &self.alive[&process];
+        // The tasks of a killed process can still begin a claim.
+        let Some(own) = self.alive.get(&process) else { return };
+        let build = own.whole();
         for handler in build.handlers.iter().copied() {
+            if own.elsewhere.contains(&handler) && self.retired.contains(&handler) {
+                continue;
+            }
             let counts = |scope| !self.overruled.contains(&(process, handler, scope));
             if counts(Scope::All) {
+                self.retired.remove(&handler);
                 let reads = |kind: &Kind| build.handlers_of(*kind).any(|own| own == handler);
                 self.subscribed.extend(Kind::ALL.into_iter().filter(reads).map(|kind| (handler, kind)));
             }
@@ -66,7 +75,10 @@ impl Subscriptions {
         self.overruled.extend(self.alive.keys().map(|process| (*process, handler, scope)));
         self.read_v2.remove(&handler);
         match scope {
-            Scope::All => self.subscribed.retain(|(other, _)| *other != handler),
+            Scope::All => {
+                self.retired.insert(handler);
+                self.subscribed.retain(|(other, _)| *other != handler);
+            }
             Scope::V2 => drop(self.ignore_v2.insert(handler)),
         }
     }

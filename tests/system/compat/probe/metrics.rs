@@ -5,13 +5,24 @@ use opentelemetry_sdk::metrics::{
     InMemoryMetricExporter,
     data::{self, AggregatedMetrics, MetricData},
 };
-use outbox_core::{OutboxOperator, StoreError, StoreErrorKind, observe::Observed, otel::Metrics};
+use outbox_core::{
+    EventName, OutboxOperator, RowId, StoreError, StoreErrorKind, observe::Observed,
+    operate::BlockedSchedule, otel::Metrics,
+};
 use outbox_seaorm::SeaOrmStore;
 use std::time::Duration;
 
 /// Records what a healthy relay doesn't report: the state of the tables, failures, and the work of a consumer.
 pub(super) async fn record_the_rest(metrics: &Metrics, store: &SeaOrmStore) {
-    metrics.signals()(&store.signals().await.unwrap());
+    let mut signals = store.signals().await.unwrap();
+    let event = EventName::new("probe.due", 1);
+    signals.blocked_schedules.push(BlockedSchedule {
+        schedule: "probe".to_owned(),
+        row: RowId(1),
+        event,
+        handler: None,
+    });
+    metrics.signals()(&signals);
     let (record, error) = (metrics.relay(), &StoreError::new(StoreErrorKind::Unavailable, "away"));
     record(&Observed::StoreFailed { operation: "claim", error });
     record(&Observed::LeasesLost { rows: 1 });

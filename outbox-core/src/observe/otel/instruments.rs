@@ -1,0 +1,74 @@
+//! Instruments that add the label `shard`, if the task that records has one.
+
+use super::names::MetricInfo;
+use crate::origin::Origin;
+use opentelemetry::{
+    KeyValue,
+    metrics::{self, Meter},
+};
+use std::borrow::Cow;
+
+#[derive(Debug)]
+pub(super) struct Counter<T>(metrics::Counter<T>);
+
+impl<T> Counter<T> {
+    pub(super) fn add(&self, value: T, labels: &[KeyValue]) {
+        self.0.add(value, &with_shard(labels));
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Gauge<T>(metrics::Gauge<T>);
+
+impl<T> Gauge<T> {
+    pub(super) fn record(&self, value: T, labels: &[KeyValue]) {
+        self.0.record(value, &with_shard(labels));
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Histogram<T>(metrics::Histogram<T>);
+
+impl<T> Histogram<T> {
+    pub(super) fn record(&self, value: T, labels: &[KeyValue]) {
+        self.0.record(value, &with_shard(labels));
+    }
+}
+
+fn with_shard(labels: &[KeyValue]) -> Cow<'_, [KeyValue]> {
+    match &Origin::current().shard {
+        Some(shard) => [labels, &[KeyValue::new("shard", shard.clone())]].concat().into(),
+        None => labels.into(),
+    }
+}
+
+pub(super) fn counter(meter: &Meter, info: MetricInfo) -> Counter<u64> {
+    Counter(meter.u64_counter(info.name).with_unit(info.unit).with_description(info.meaning).build())
+}
+
+pub(super) fn gauge(meter: &Meter, info: MetricInfo) -> Gauge<u64> {
+    Gauge(meter.u64_gauge(info.name).with_unit(info.unit).with_description(info.meaning).build())
+}
+
+pub(super) fn id_gauge(meter: &Meter, info: MetricInfo) -> Gauge<i64> {
+    Gauge(meter.i64_gauge(info.name).with_unit(info.unit).with_description(info.meaning).build())
+}
+
+pub(super) fn seconds(meter: &Meter, info: MetricInfo) -> Gauge<f64> {
+    Gauge(meter.f64_gauge(info.name).with_unit(info.unit).with_description(info.meaning).build())
+}
+
+/// The bucket boundaries of all durations, in seconds.
+pub(super) const SHORT: [f64; 16] =
+    [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0];
+/// The further boundaries of latencies, which include outages.
+pub(super) const LONG: [f64; 5] = [900.0, 3_600.0, 14_400.0, 86_400.0, 604_800.0];
+
+pub(super) fn durations(meter: &Meter, info: MetricInfo) -> Histogram<f64> {
+    histogram(meter, info, SHORT.to_vec())
+}
+
+pub(super) fn histogram(meter: &Meter, info: MetricInfo, bounds: Vec<f64>) -> Histogram<f64> {
+    let histogram = meter.f64_histogram(info.name).with_unit(info.unit).with_description(info.meaning);
+    Histogram(histogram.with_boundaries(bounds).build())
+}
