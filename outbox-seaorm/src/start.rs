@@ -246,6 +246,9 @@ impl StartOptions {
             received,
             for_states: pool.connection().clone(),
         };
+        if let Some(pools) = stores.own.db.own_pools().filter(|_| startup.keeps_pool) {
+            pools.record_state(&stores.for_states);
+        }
         let mut assembled = startup.assemble(&stores, |router| {
             router
                 .consumer_state(pool.sibling(received_tables))

@@ -8,6 +8,7 @@ mod handler;
 mod operate;
 mod order;
 mod passwords;
+mod pools;
 mod publish;
 mod repo;
 mod workers;

@@ -1,41 +1,77 @@
 //! Decides whether the server has capacity for the pools of a relay, and follows the relays that start and stop later.
 
-use super::demand::{ConnectionDemand, ConnectionLimit, LimitScope, Shortage};
+use super::{
+    demand::{ConnectionDemand, ConnectionLimit, LimitScope, Sharing, Shortage},
+    other_clients::{OtherClients, SessionSample},
+};
 use outbox_core::spi::log;
+use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
     fmt::Display,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
+use tokio::time::Instant;
+
+/// The shortest time between two periodic counts of the sessions. Each relay of a process asks for one every ten seconds.
+const MIN_REVIEW_INTERVAL: Duration = Duration::from_secs(9);
+
+/// What the log and the doctor report about a state that has the handlers' pool during a shortage.
+pub(crate) const STATE_KEEPS_POOL: &str =
+    "a state from `state_with` keeps using the handlers' own pool, so the limit can still be exceeded";
+
+/// What the log and the doctor report about a state that has the application's pool.
+pub(crate) const STATE_SHARES: &str = "the process started while connections were short, so handlers with a state from `state_with` \
+    share the application's pool until a restart, and in a backlog requests can time out";
+
+/// The remedy for [`STATE_SHARES`].
+pub(crate) const STATE_REMEDY: &str =
+    "set `StartOptions::handler_connections`, or let them take `State<DatabaseConnection>`";
 
 /// The live relays of one outbox, by name. A relay of an older release announces no demand.
 pub(crate) type LiveDemands = BTreeMap<String, Option<ConnectionDemand>>;
 
+/// What a relay reports with each heartbeat.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct ConnectionUsage {
+    /// The open connections of its process.
+    pub(crate) open: u32,
+    /// The sessions of other applications that it counts, for each [`LimitScope`].
+    pub(crate) other_clients: [u32; 3],
+}
+
 /// The share of one process in the connections of its server.
 #[derive(Debug)]
-pub(crate) struct ConnectionBudget {
-    /// Whether the relay and its handlers use the application's pool until there is capacity.
-    is_sharing: AtomicBool,
-    state: Mutex<BudgetState>,
-}
+pub(crate) struct ConnectionBudget(Mutex<BudgetState>);
 
 #[derive(Debug)]
 struct BudgetState {
     own: ConnectionDemand,
+    sharing: Sharing,
     limits: Vec<ConnectionLimit>,
     /// The live relays of each outbox that this process serves.
     outboxes: BTreeMap<String, LiveDemands>,
+    /// The last reports of these relays, by name.
+    usage: BTreeMap<String, ConnectionUsage>,
+    other_clients: [OtherClients; 3],
+    counted_at: Option<Instant>,
     /// Whether a shortage was logged that doesn't make the relay share.
     has_warned: bool,
 }
 
 impl ConnectionBudget {
     pub(super) fn new(own: ConnectionDemand) -> Self {
-        let state = BudgetState { own, limits: Vec::new(), outboxes: BTreeMap::new(), has_warned: false };
-        Self { is_sharing: false.into(), state: Mutex::new(state) }
+        Self(Mutex::new(BudgetState {
+            own,
+            sharing: Sharing::Nothing,
+            limits: Vec::new(),
+            outboxes: BTreeMap::new(),
+            usage: BTreeMap::new(),
+            other_clients: Default::default(),
+            counted_at: None,
+            has_warned: false,
+        }))
     }
 
     /// Counts the connection outside the pools on which the process receives wake-ups.
@@ -44,11 +80,21 @@ impl ConnectionBudget {
     }
 
     fn state(&self) -> MutexGuard<'_, BudgetState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn is_sharing(&self) -> bool {
-        self.is_sharing.load(Relaxed)
+    pub(crate) fn sharing(&self) -> Sharing {
+        self.state().sharing
+    }
+
+    /// Records that a state keeps one of the pools for the life of the process.
+    pub(super) fn record_state(&self, has_own_pool: bool) {
+        let own = &mut self.state().own;
+        own.state_has_own_pool |= has_own_pool;
+        own.state_shares |= !has_own_pool;
+        if !has_own_pool {
+            log!(warn, "{STATE_SHARES}; {STATE_REMEDY}");
+        }
     }
 
     /// The demand that the relays of this process announce.
@@ -56,6 +102,26 @@ impl ConnectionBudget {
         let state = self.state();
         let login_limit = state.limits.iter().find(|limit| limit.scope == LimitScope::Login);
         ConnectionDemand { login_limit: login_limit.map(|limit| limit.allowed), ..state.own.clone() }
+    }
+
+    /// The report of this process, whose pools have `pooled` open connections.
+    pub(crate) fn usage(&self, pooled: u32) -> ConnectionUsage {
+        let state = self.state();
+        let listens =
+            state.own.receives_wakeups() && state.sharing == Sharing::Nothing && state.counted_at.is_some();
+        let mut usage = ConnectionUsage { open: pooled + u32::from(listens), ..ConnectionUsage::default() };
+        for limit in &state.limits {
+            usage.other_clients[limit.scope as usize] = limit.other_clients;
+        }
+        usage
+    }
+
+    /// Returns the known limits if it is time to count their sessions again.
+    pub(crate) fn limits_to_review(&self) -> Option<Vec<ConnectionLimit>> {
+        let mut state = self.state();
+        let counted_at = state.counted_at.as_mut().filter(|at| at.elapsed() >= MIN_REVIEW_INTERVAL)?;
+        *counted_at = Instant::now();
+        Some(state.limits.clone())
     }
 
     /// Whether an outbox's live relays are unchanged since they were last [recorded](Self::record_relays).
@@ -71,62 +137,122 @@ impl ConnectionBudget {
 
     /// Records the live relays of an outbox, and begins to share the application's pool if they exceed the known limits.
     pub(crate) fn record_relays(&self, outbox: String, relays: LiveDemands) {
-        let mut state = self.state();
+        let state = &mut *self.state();
         state.outboxes.insert(outbox, relays);
-        let limits = state.limits.clone();
-        self.compare(&mut state, &limits);
+        state.usage.retain(|relay, _| state.outboxes.values().any(|live| live.contains_key(relay)));
+        // The sessions of other clients may have been those of a process that has announced itself only now.
+        state.other_clients.iter_mut().for_each(OtherClients::restart);
+        let limits: Vec<_> =
+            state.limits.iter().map(|limit| ConnectionLimit { other_clients: 0, ..*limit }).collect();
+        state.compare(&limits);
+    }
+
+    pub(crate) fn record_usage(&self, reports: BTreeMap<String, ConnectionUsage>) {
+        self.state().usage.extend(reports);
     }
 
     pub(crate) fn forget_relays(&self, outbox: &str) {
         self.state().outboxes.remove(outbox);
     }
 
-    /// Records limits that were just read, and returns whether the pools may be used. If not, the relay shares the
-    /// application's pool from now on.
-    pub(crate) fn record_limits(&self, limits: &[ConnectionLimit]) -> bool {
+    /// Records limits, each with the sessions outside this process, and returns what has to be shared. More sharing begins
+    /// immediately, and less with [`share_only`](Self::share_only).
+    pub(crate) fn record_sessions(&self, counted: &[(ConnectionLimit, u32)]) -> Sharing {
         let mut state = self.state();
-        // The count of open sessions is soon outdated.
-        state.limits = limits.iter().map(|limit| ConnectionLimit { open: 0, ..*limit }).collect();
-        self.compare(&mut state, limits)
+        let limits: Vec<_> =
+            counted.iter().map(|(limit, open)| state.with_other_clients(*limit, *open)).collect();
+        let sharing = state.compare(&limits);
+        state.limits = limits;
+        state.counted_at = Some(Instant::now());
+        sharing
     }
 
-    fn compare(&self, state: &mut BudgetState, limits: &[ConnectionLimit]) -> bool {
-        let demand = |(relay, demand): (&String, &Option<ConnectionDemand>)| {
-            demand.clone().unwrap_or_else(|| state.own.replicated_as(relay))
-        };
-        let others: Vec<_> = state.outboxes.values().flatten().map(demand).collect();
-        let Some(shortage) = Shortage::find(limits, &state.own, &others) else { return true };
-        if state.own.yields_to(&shortage) {
-            self.share(shortage);
-            return false;
-        }
-        if !std::mem::replace(&mut state.has_warned, true) {
-            log!(
-                warn,
-                "{shortage}. Requests can fail under load, unless a pooler limits the connections; raise the limit, or make the \
-                 pools smaller"
-            );
-        }
-        true
+    /// Begins to run everything on the application's pool.
+    pub(crate) fn share_all(&self, reason: impl Display) {
+        self.state().share(Sharing::All, reason);
     }
 
-    /// Begins to use the application's pool, and logs the reason once.
-    pub(crate) fn share(&self, reason: impl Display) {
-        if !self.is_sharing.swap(true, Relaxed) {
-            log!(
-                warn,
-                "{reason}. So the relay and its handlers share the application's pool for now, and a backlog slows down requests. \
-                 Raise the limit, make the pool smaller, or choose `StartOptions::shared_pool` or `handler_connections`"
-            );
+    /// Takes back the pools for which the server has capacity again.
+    pub(crate) fn share_only(&self, sharing: Sharing) {
+        let mut state = self.state();
+        if sharing >= state.sharing {
+            return;
         }
-    }
-
-    pub(crate) fn stop_sharing(&self) {
-        if self.is_sharing.swap(false, Relaxed) {
+        state.sharing = sharing;
+        if sharing == Sharing::Handlers {
+            log!(info, "the relay has its own connections again; {}", sharing.consequence());
+        } else if state.own.state_shares {
+            log!(warn, "the database has enough connections again, but {STATE_SHARES}; {STATE_REMEDY}");
+        } else {
             log!(
                 info,
                 "the database has enough connections again, so the relay and its handlers use their own pools"
             );
         }
+    }
+}
+
+impl BudgetState {
+    fn demands(&self) -> impl Iterator<Item = (&String, ConnectionDemand)> {
+        let live = self.outboxes.values().flatten();
+        live.map(|(relay, demand)| (relay, demand.clone().unwrap_or_else(|| self.own.replicated_as(relay))))
+    }
+
+    fn with_other_clients(&mut self, limit: ConnectionLimit, open: u32) -> ConnectionLimit {
+        let mut processes = BTreeMap::new();
+        for (relay, demand) in self.demands() {
+            if demand.application != self.own.application && demand.counts_for(&self.own, limit.scope) {
+                // The relays of one process share its pools, unless their sizes were chosen.
+                let pools = demand.added.first().unwrap_or(&demand.application).id;
+                processes.insert(pools, (demand.maximum(), self.usage.get(relay)));
+            }
+        }
+        let (mut sample, mut of_peers) = (SessionSample { open, reported: 0, possible: 0 }, 0);
+        for (maximum, usage) in processes.into_values() {
+            sample.possible = sample.possible.saturating_add(maximum);
+            sample.reported = sample.reported.saturating_add(usage.map_or(maximum, |usage| usage.open));
+            of_peers = of_peers.max(usage.map_or(0, |usage| usage.other_clients[limit.scope as usize]));
+        }
+        ConnectionLimit {
+            other_clients: self.other_clients[limit.scope as usize].update(sample, of_peers, limit.allowed),
+            ..limit
+        }
+    }
+
+    fn compare(&mut self, limits: &[ConnectionLimit]) -> Sharing {
+        let others: Vec<_> = self.demands().map(|(_, demand)| demand).collect();
+        let Some(shortage) = Shortage::find(limits, &self.own, &others) else { return Sharing::Nothing };
+        if self.own.yields_to(&shortage) {
+            self.share(shortage.sharing, &shortage);
+            return shortage.sharing;
+        }
+        if !std::mem::replace(&mut self.has_warned, true) {
+            log!(
+                warn,
+                "{shortage}. So {}; raise the limit, or make the pools smaller",
+                Sharing::Nothing.consequence()
+            );
+        }
+        Sharing::Nothing
+    }
+
+    /// Begins to share more, and logs the reason once.
+    fn share(&mut self, sharing: Sharing, reason: impl Display) {
+        if sharing <= self.sharing {
+            return;
+        }
+        self.sharing = sharing;
+        let except = if self.own.state_has_own_pool {
+            format!("{STATE_KEEPS_POOL}. Apart from that, ")
+        } else {
+            String::new()
+        };
+        log!(
+            warn,
+            "{reason}. For now, {except}{}. Raise the limit, make the pool smaller, or choose `StartOptions::shared_pool` or \
+             `handler_connections`; {}",
+            sharing.consequence(),
+            self.own.advice_on_concurrency()
+        );
     }
 }

@@ -4,6 +4,7 @@ use super::driver;
 use sea_orm::DatabaseConnection;
 use serde::{Deserialize, Serialize};
 use std::{
+    cmp::Reverse,
     collections::BTreeMap,
     fmt,
     hash::{BuildHasher, RandomState},
@@ -20,7 +21,7 @@ const SMALL_LIMIT: u32 = 6;
 /// The maximum size of a pool, with an id, because several relays of a process can use the same pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PoolSize {
-    id: u32,
+    pub(super) id: u32,
     pub(crate) connections: u32,
 }
 
@@ -43,17 +44,55 @@ pub(crate) struct ConnectionDemand {
     /// The limit of the login when the relay started. MySQL shows it to no other login.
     pub(crate) login_limit: Option<u32>,
     pub(crate) application: PoolSize,
-    /// The pools of the relay and its handlers, even while they aren't used.
+    /// The pools of the relay and its handlers and the connection for wake-ups, in this order, even while they aren't used.
     pub(crate) added: Vec<PoolSize>,
     /// Whether the added pools have default sizes, so that they are given up if they don't fit.
     pub(crate) is_default: bool,
+    /// Whether a state from `state_with` has the handlers' pool, which then stays in use.
+    #[serde(default)]
+    pub(crate) state_has_own_pool: bool,
+    /// Whether such a state has the application's pool, because the process started during a shortage.
+    #[serde(default)]
+    pub(crate) state_shares: bool,
+}
+
+/// What runs on the application's pool, because the server has too few connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Sharing {
+    Nothing,
+    /// The relay keeps its connections, so that renewals and heartbeats don't queue behind handlers.
+    Handlers,
+    All,
+}
+
+impl Sharing {
+    pub(crate) fn consequence(self) -> &'static str {
+        match self {
+            Self::Nothing => "requests can fail under load, unless a pooler limits the connections",
+            Self::Handlers => {
+                "handlers share the application's pool, so in a backlog requests wait, and can time out"
+            }
+            Self::All => {
+                "the relay and its handlers share the application's pool, so in a backlog requests can time out, and effects can \
+                 repeat because leases expire"
+            }
+        }
+    }
 }
 
 impl ConnectionDemand {
     /// The demand of a relay that runs on `db`. Returns `None` for SQLite and mocks.
     pub(crate) fn of(db: &DatabaseConnection) -> Option<Self> {
         let (login, application) = (driver::login(db)?, PoolSize::of(db)?);
-        Some(Self { login, login_limit: None, application, added: Vec::new(), is_default: false })
+        Some(Self {
+            login,
+            login_limit: None,
+            application,
+            added: Vec::new(),
+            is_default: false,
+            state_has_own_pool: false,
+            state_shares: false,
+        })
     }
 
     /// Adds the connection outside the pools on which the process receives wake-ups, unless it is counted already.
@@ -72,6 +111,38 @@ impl ConnectionDemand {
             added: self.added.iter().map(copy).collect(),
             ..self.clone()
         }
+    }
+
+    /// The added pools that stay in use while handlers share the application's pool.
+    fn kept(&self) -> impl Iterator<Item = &PoolSize> {
+        self.added.iter().take(if self.is_default {
+            1 + usize::from(self.state_has_own_pool)
+        } else {
+            usize::MAX
+        })
+    }
+
+    pub(super) fn receives_wakeups(&self) -> bool {
+        self.added.len() > 2
+    }
+
+    /// The most connections that the process can open.
+    pub(super) fn maximum(&self) -> u32 {
+        sum(self.added.iter().chain([&self.application])).1
+    }
+
+    /// Whether the connections of this process count towards a limit of the `other` one.
+    pub(crate) fn counts_for(&self, other: &Self, scope: LimitScope) -> bool {
+        scope != LimitScope::Login || self.login == other.login
+    }
+
+    /// Advises the `concurrency` at which handlers take no more of the application's pool than they would have of their own.
+    pub(crate) fn advice_on_concurrency(&self) -> String {
+        let handlers = self.added.get(1).map_or(1, |pool| pool.connections);
+        let calls = handlers.min(self.application.connections.saturating_sub(1)).max(1);
+        format!(
+            "if handlers query the database, set `concurrency` to {calls} or less (for all relays and consumers of a process together)"
+        )
     }
 
     /// Whether a relay with this demand shares the application's pool during a shortage. An application whose pool alone exceeds
@@ -95,8 +166,8 @@ pub(crate) enum LimitScope {
 pub(crate) struct ConnectionLimit {
     pub(crate) scope: LimitScope,
     pub(crate) allowed: u32,
-    /// The open sessions that count towards the limit, excluding this process's sessions. 0 if they weren't counted.
-    pub(crate) open: u32,
+    /// The sessions that count towards the limit, and belong to no process with a relay.
+    pub(crate) other_clients: u32,
 }
 
 /// A limit that is lower than the connections that can be opened.
@@ -108,12 +179,12 @@ pub(crate) struct Shortage {
     pools: usize,
     applications: u32,
     relays: u32,
-    /// The open sessions that can't belong to these pools.
-    other_clients: u32,
+    /// What relays with default pools have to give up.
+    pub(crate) sharing: Sharing,
 }
 
 impl Shortage {
-    /// Returns the lowest limit that `own` and the `others` can exceed together.
+    /// Returns the tightest limit that `own` and the `others` can exceed together.
     pub(crate) fn find(
         limits: &[ConnectionLimit],
         own: &ConnectionDemand,
@@ -122,22 +193,22 @@ impl Shortage {
         let shortages = limits.iter().map(|limit| Self::under(*limit, own, others));
         shortages
             .filter(|shortage| shortage.total() > shortage.limit.allowed)
-            .min_by_key(|shortage| shortage.limit.allowed)
+            .min_by_key(|shortage| (Reverse(shortage.sharing), shortage.limit.allowed))
     }
 
     fn under(limit: ConnectionLimit, own: &ConnectionDemand, others: &[ConnectionDemand]) -> Self {
-        let counts = |other: &&ConnectionDemand| limit.scope != LimitScope::Login || other.login == own.login;
+        let counts = |other: &&ConnectionDemand| other.counts_for(own, limit.scope);
         let all = || others.iter().filter(counts).chain([own]);
         let (pools, applications) = sum(all().map(|demand| &demand.application));
         let (_, relays) = sum(all().flat_map(|demand| &demand.added));
-        let (_, of_this_process) = sum(own.added.iter().chain([&own.application]));
-        let of_other_processes = applications.saturating_add(relays).saturating_sub(of_this_process);
-        let other_clients = limit.open.saturating_sub(of_other_processes);
-        Self { limit, login: own.login.clone(), pools, applications, relays, other_clients }
+        let (_, kept) = sum(all().flat_map(ConnectionDemand::kept));
+        let needed = applications.saturating_add(kept).saturating_add(limit.other_clients);
+        let sharing = if needed <= limit.allowed { Sharing::Handlers } else { Sharing::All };
+        Self { limit, login: own.login.clone(), pools, applications, relays, sharing }
     }
 
     fn total(&self) -> u32 {
-        self.applications.saturating_add(self.relays).saturating_add(self.other_clients)
+        self.applications.saturating_add(self.relays).saturating_add(self.limit.other_clients)
     }
 }
 
@@ -149,7 +220,7 @@ fn sum<'a>(pools: impl Iterator<Item = &'a PoolSize>) -> (usize, u32) {
 
 impl fmt::Display for Shortage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { limit, login, pools, applications, relays, other_clients } = self;
+        let Self { limit, login, pools, applications, relays, .. } = self;
         match limit.scope {
             LimitScope::Server => f.write_str("the server")?,
             LimitScope::Database => f.write_str("the database")?,
@@ -166,9 +237,9 @@ impl fmt::Display for Shortage {
             _ => write!(f, "the pools of {pools} applications")?,
         }
         write!(f, ", {relays} for relays and their handlers")?;
-        match other_clients {
+        match limit.other_clients {
             0 => Ok(()),
-            _ => write!(f, ", {other_clients} of other clients"),
+            sessions => write!(f, ", {sessions} of other clients"),
         }
     }
 }
@@ -182,24 +253,43 @@ mod tests {
             login: login.to_owned(),
             login_limit: None,
             application: PoolSize { id, connections: pool },
-            added: vec![PoolSize { id: id + 1_000, connections: 9 }],
+            added: vec![
+                PoolSize { id: id + 1_000, connections: 2 },
+                PoolSize { id: id + 2_000, connections: 7 },
+            ],
             is_default: true,
+            state_has_own_pool: false,
+            state_shares: false,
         }
     }
 
-    fn shortage(scope: LimitScope, allowed: u32, open: u32, others: &[ConnectionDemand]) -> Option<Shortage> {
-        Shortage::find(&[ConnectionLimit { scope, allowed, open }], &process(0, "shop", 10), others)
+    fn shortage(
+        scope: LimitScope,
+        allowed: u32,
+        other_clients: u32,
+        others: &[ConnectionDemand],
+    ) -> Option<Shortage> {
+        Shortage::find(&[ConnectionLimit { scope, allowed, other_clients }], &process(0, "shop", 10), others)
     }
 
     #[test]
     fn five_replicas_fit_a_default_server_and_six_do_not() {
         let replicas: Vec<_> = (0..6).map(|id| process(id, "shop", 10)).collect();
-        assert_eq!(shortage(LimitScope::Server, 97, 60, &replicas[..5]), None);
+        assert_eq!(shortage(LimitScope::Server, 97, 0, &replicas[..5]), None);
         assert_eq!(
             shortage(LimitScope::Server, 97, 0, &replicas).unwrap().to_string(),
             "the server allows 97 connections, but up to 114 can be open: 60 in the pools of 6 applications, 54 for relays and \
              their handlers"
         );
+    }
+
+    #[test]
+    fn eight_replicas_keep_the_connections_of_their_relays_and_nine_do_not() {
+        let mut replicas: Vec<_> = (0..9).map(|id| process(id, "shop", 10)).collect();
+        let sharing = |replicas: &[_]| shortage(LimitScope::Server, 97, 0, replicas).unwrap().sharing;
+        assert_eq!([sharing(&replicas[..8]), sharing(&replicas)], [Sharing::Handlers, Sharing::All]);
+        replicas[1].state_has_own_pool = true;
+        assert_eq!(sharing(&replicas[..8]), Sharing::All);
     }
 
     #[test]

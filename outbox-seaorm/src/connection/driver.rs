@@ -76,7 +76,7 @@ pub(super) fn close_some_idle(db: &DatabaseConnection, count: usize) {
 }
 
 /// Returns the number of open connections of a PostgreSQL or MySQL pool, idle or not.
-pub(super) fn open_connections(db: &DatabaseConnection) -> u32 {
+pub(crate) fn open_connections(db: &DatabaseConnection) -> u32 {
     with_server_pool!(db, |pool| pool.size()).unwrap_or(0)
 }
 

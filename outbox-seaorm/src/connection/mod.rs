@@ -7,6 +7,7 @@ mod demand;
 mod driver;
 #[cfg(feature = "testing")]
 mod memory;
+mod other_clients;
 mod own_pools;
 mod permits;
 mod pool;
@@ -15,11 +16,12 @@ mod statements;
 mod transaction;
 mod writer;
 
-pub(crate) use budget::ConnectionBudget;
-pub(crate) use budget::LiveDemands;
+pub(crate) use budget::{
+    ConnectionBudget, ConnectionUsage, LiveDemands, STATE_KEEPS_POOL, STATE_REMEDY, STATE_SHARES,
+};
 pub(crate) use close::{Closing, begin_on, cancel_safe};
-pub(crate) use demand::{ConnectionDemand, ConnectionLimit, LimitScope, Shortage};
-pub(crate) use driver::login;
+pub(crate) use demand::{ConnectionDemand, ConnectionLimit, LimitScope, Sharing, Shortage};
+pub(crate) use driver::{login, open_connections};
 #[cfg(feature = "testing")]
 pub(crate) use memory::MemoryDatabaseGuard;
 pub(crate) use own_pools::{OwnPools, is_same_pool};

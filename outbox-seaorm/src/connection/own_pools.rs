@@ -11,7 +11,7 @@
 
 use super::{
     budget::ConnectionBudget,
-    demand::{ConnectionDemand, PoolSize},
+    demand::{ConnectionDemand, PoolSize, Sharing},
     driver,
     permits::{FREE_CONNECTIONS, TransactionPermits},
     shrink::IdleSurplus,
@@ -238,10 +238,26 @@ impl OwnPools {
         self.is_abandoned.store(true, Relaxed);
     }
 
-    /// Whether statements run on the pools created for the relay and its handlers. False during a fallback to the
-    /// application's pool, and after that pool is closed, so that closing it stops all database access.
+    /// What runs on the application's pool. That is everything after the pool is closed, so that closing it stops all database
+    /// access.
+    pub(super) fn sharing(&self) -> Sharing {
+        if self.may_be_used() {
+            self.budget.as_ref().map_or(Sharing::Nothing, ConnectionBudget::sharing)
+        } else {
+            Sharing::All
+        }
+    }
+
+    /// Whether the relay's statements run on its own pool.
     pub(crate) fn are_used(&self) -> bool {
-        self.may_be_used() && !self.budget.as_ref().is_some_and(ConnectionBudget::is_sharing)
+        self.sharing() < Sharing::All
+    }
+
+    /// Records that a state keeps this pool for the life of the process.
+    pub(crate) fn record_state(&self, kept: &DatabaseConnection) {
+        if let Some(budget) = self.budget.as_ref().filter(|_| self.may_be_used() && self.permits.is_some()) {
+            budget.record_state(!is_same_pool(kept, &self.application));
+        }
     }
 
     /// Whether the pools are used if the server has capacity for them.
@@ -264,9 +280,12 @@ impl OwnPools {
         self.copy_connect_options();
         if self.are_used() {
             self.relay_surplus.shrink(&self.relay, SHRINK_PERIOD, MIN_RELAY_CONNECTIONS as usize);
-            self.handler_surplus.shrink(&self.handlers, SHRINK_PERIOD, 1);
         } else {
             self.relay_surplus.shrink(&self.relay, UNUSED_SHRINK_PERIOD, 0);
+        }
+        if self.sharing() == Sharing::Nothing {
+            self.handler_surplus.shrink(&self.handlers, SHRINK_PERIOD, 1);
+        } else {
             self.handler_surplus.shrink(&self.handlers, UNUSED_SHRINK_PERIOD, 0);
         }
     }

@@ -1,10 +1,14 @@
 //! Limits the number of transactions that handlers have open.
 
 use super::driver::max_connections;
+use crate::sql::names::TableNames;
 use sea_orm::{DatabaseConnection, DbBackend};
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -17,15 +21,29 @@ pub(super) const FREE_CONNECTIONS: u32 = 2;
 pub(crate) struct TransactionPermits {
     count: usize,
     all: Arc<Semaphore>,
-    /// A semaphore for each handler id. Each handler can take all permits but one, so a handler that hangs doesn't
+    /// The share of each handler id. Each handler can take all permits but one, so a handler that hangs doesn't
     /// block the others.
-    of_handler: Mutex<HashMap<Arc<str>, Arc<Semaphore>>>,
+    of_handler: Mutex<HashMap<Arc<str>, HandlerShare>>,
+}
+
+#[derive(Debug)]
+struct HandlerShare {
+    permits: Arc<Semaphore>,
+    /// The outboxes that have a handler with this id. If there are several, each leaves a permit of the share to the others.
+    outboxes: Vec<(TableNames, Arc<OutboxShare>)>,
+}
+
+#[derive(Debug)]
+struct OutboxShare {
+    permits: Arc<Semaphore>,
+    /// Whether it has given up one permit for other outboxes.
+    is_reduced: AtomicBool,
 }
 
 /// Allows one transaction until it is dropped.
 #[derive(Debug)]
 pub(crate) struct TransactionPermit {
-    _of_handler: Option<OwnedSemaphorePermit>,
+    _of_handler: Option<[OwnedSemaphorePermit; 2]>,
     _of_all: Option<OwnedSemaphorePermit>,
 }
 
@@ -47,20 +65,52 @@ impl TransactionPermits {
 
     /// Waits for a permit to open a handler's transaction. `handler` is `None` if no other handler uses the pool.
     /// Cancel safe.
-    pub(crate) async fn take(&self, handler: Option<&Arc<str>>) -> TransactionPermit {
+    pub(crate) async fn take(&self, tables: TableNames, handler: Option<&Arc<str>>) -> TransactionPermit {
         // The semaphores are never closed, so acquiring doesn't fail.
         let of_handler = match handler {
-            Some(handler) => self.share_of(handler).acquire_owned().await.ok(),
+            Some(handler) => self.take_share(tables, handler).await,
             None => None,
         };
         TransactionPermit { _of_handler: of_handler, _of_all: self.all.clone().acquire_owned().await.ok() }
     }
 
-    fn share_of(&self, handler: &Arc<str>) -> Arc<Semaphore> {
-        let mut shares = self.of_handler.lock().unwrap_or_else(PoisonError::into_inner);
-        shares
+    /// Records the handlers of an outbox, so that other outboxes leave a permit for them before their first call.
+    pub(crate) fn register<'a>(&self, tables: TableNames, handlers: impl Iterator<Item = &'a String>) {
+        for handler in handlers {
+            self.shares_of(tables, &handler.as_str().into());
+        }
+    }
+
+    async fn take_share(&self, tables: TableNames, handler: &Arc<str>) -> Option<[OwnedSemaphorePermit; 2]> {
+        let (of_handler, of_outbox) = self.shares_of(tables, handler);
+        let mut permit = of_outbox.permits.clone().acquire_owned().await.ok()?;
+        let has_neighbours = self.shares()[handler].outboxes.len() > 1;
+        if has_neighbours && self.per_handler() > 1 && !of_outbox.is_reduced.swap(true, Relaxed) {
+            permit.forget();
+            permit = of_outbox.permits.clone().acquire_owned().await.ok()?;
+        }
+        Some([permit, of_handler.acquire_owned().await.ok()?])
+    }
+
+    fn per_handler(&self) -> usize {
+        (self.count - 1).max(1)
+    }
+
+    fn shares(&self) -> MutexGuard<'_, HashMap<Arc<str>, HandlerShare>> {
+        self.of_handler.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn shares_of(&self, tables: TableNames, handler: &Arc<str>) -> (Arc<Semaphore>, Arc<OutboxShare>) {
+        let new_permits = || Arc::new(Semaphore::new(self.per_handler()));
+        let mut shares = self.shares();
+        let HandlerShare { permits, outboxes } = shares
             .entry(handler.clone())
-            .or_insert_with(|| Arc::new(Semaphore::new((self.count - 1).max(1))))
-            .clone()
+            .or_insert_with(|| HandlerShare { permits: new_permits(), outboxes: Vec::new() });
+        let index = outboxes.iter().position(|(known, _)| *known == tables).unwrap_or_else(|| {
+            outboxes
+                .push((tables, Arc::new(OutboxShare { permits: new_permits(), is_reduced: false.into() })));
+            outboxes.len() - 1
+        });
+        (permits.clone(), outboxes[index].1.clone())
     }
 }

@@ -10,6 +10,7 @@
 
 use super::{
     close::{Closing, breaks_when_dropped},
+    demand::Sharing,
     driver,
     own_pools::{OwnPools, Reservation},
     writer::WriterQueue,
@@ -50,6 +51,8 @@ struct WatchedPoolInner {
     db: DatabaseConnection,
     /// The pools created for a relay and its handlers, if `db` is one of these pools and not the application's pool.
     own_pools: Option<Arc<OwnPools>>,
+    /// The step of a shortage from which the application's pool replaces `db`.
+    given_up_at: Sharing,
     is_server: bool,
     writers: WriterQueue,
     /// The fallback pool while the main pool is exhausted by dead connections. When sqlx returns an unresponsive
@@ -71,24 +74,25 @@ struct SparePool {
 
 impl WatchedPool {
     pub(crate) fn new(db: DatabaseConnection) -> Self {
-        Self::create(db, None)
+        Self::create(db, None, Sharing::All)
     }
 
     pub(crate) fn of_relay(pools: &Arc<OwnPools>) -> Self {
-        Self::create(pools.relay.clone(), Some(pools.clone()))
+        Self::create(pools.relay.clone(), Some(pools.clone()), Sharing::All)
     }
 
     pub(crate) fn of_handlers(pools: &Arc<OwnPools>) -> Self {
         let is_own = driver::max_connections(&pools.handlers).is_some();
-        Self::create(pools.handlers.clone(), is_own.then(|| pools.clone()))
+        Self::create(pools.handlers.clone(), is_own.then(|| pools.clone()), Sharing::Handlers)
     }
 
-    fn create(db: DatabaseConnection, own_pools: Option<Arc<OwnPools>>) -> Self {
+    fn create(db: DatabaseConnection, own_pools: Option<Arc<OwnPools>>, given_up_at: Sharing) -> Self {
         Self(Arc::new(WatchedPoolInner {
             is_server: driver::max_connections(&db).is_some(),
             writers: WriterQueue::of(&db),
             db,
             own_pools,
+            given_up_at,
             spare: Mutex::default(),
             last_state: <_>::default(),
         }))
@@ -113,7 +117,7 @@ impl WatchedPool {
     /// Returns the underlying SeaORM pool, which doesn't detect dead connections.
     pub(crate) fn unwatched(&self) -> &DatabaseConnection {
         match self.own_pools() {
-            Some(pools) if !pools.are_used() => &pools.application,
+            Some(pools) if pools.sharing() >= self.0.given_up_at => &pools.application,
             _ => &self.0.db,
         }
     }

@@ -90,7 +90,7 @@ impl CallTransaction {
         let begin = || async {
             self.is_requested.store(true, SeqCst);
             let _paused = self.deadline.pause();
-            let permit = self.pool.permits.take(self.sharing_handler.as_ref()).await;
+            let permit = self.pool.permits.take(self.pool.tables, self.sharing_handler.as_ref()).await;
             // The timeout is part of the SQL text, so it is the same for all calls of a handler.
             let timeouts = TransactionTimeouts {
                 idle: self.deadline.timeout() + TransactionTimeouts::DEFAULT.idle,

@@ -6,8 +6,8 @@ use super::{
 };
 use crate::{
     connection::{
-        ConnectionBudget, ConnectionDemand, ConnectionLimit, LimitScope, LiveDemands, OwnPools, Shortage,
-        login,
+        ConnectionBudget, ConnectionDemand, ConnectionLimit, ConnectionUsage, LimitScope, LiveDemands,
+        OwnPools, Sharing, Shortage, login, open_connections,
     },
     sql::{limits::LimitsSql, template::Params},
 };
@@ -41,48 +41,84 @@ pub(super) fn demand(store: &SeaOrmStore) -> Option<ConnectionDemand> {
     }
 }
 
+/// The report that the relays of a store add to their heartbeats, as JSON.
+pub(super) fn usage(store: &SeaOrmStore) -> Option<String> {
+    let usage = match budget_of(store) {
+        Some((pools, budget, _)) => budget.usage(pools.open_connections()),
+        None => ConnectionUsage { open: open_connections(store.connection()), ..ConnectionUsage::default() },
+    };
+    store.db.is_server().then(|| serde_json::json!(usage).to_string())
+}
+
+fn budget_of(store: &SeaOrmStore) -> Option<(&OwnPools, &ConnectionBudget, &LimitsSql)> {
+    let pools = store.db.own_pools().filter(|pools| pools.may_be_used())?;
+    Some((pools, pools.budget.as_ref()?, store.dialect.limits.as_ref()?))
+}
+
 /// Decides whether a store uses its own pools or the application's. Needs no outbox tables, so it can run before the migration.
 pub(super) async fn choose_pools(store: &SeaOrmStore) {
-    let Some(pools) = store.db.own_pools().filter(|pools| pools.may_be_used()) else { return };
-    let (Some(budget), Some(sql)) = (&pools.budget, &store.dialect.limits) else { return };
+    let Some((pools, budget, sql)) = budget_of(store) else { return };
     let demand = budget.demand();
     // Later checks report a database that is unreachable. A server that is only compatible can lack the catalogue.
-    let Ok(mut session) = read_limits(store, &pools.application, sql, &demand.login).await else { return };
-    for limit in &mut session.limits {
-        let open = count_sessions(store, &pools.application, sql, limit.scope).await;
-        limit.open = open.unwrap_or(0).saturating_sub(pools.open_connections());
-    }
+    let Ok(session) = read_limits(store, &pools.application, sql, &demand.login).await else { return };
+    let counted = count_foreign_sessions(store, &pools.application, session.limits).await;
     // A new database has no tables yet, and so no relays.
     if let Ok(rows) = read_all(store, &pools.application).await {
         follow_relays(store, &rows);
     }
-    if !budget.record_limits(&session.limits) {
+    let sharing = budget.record_sessions(&counted);
+    if sharing == Sharing::All {
         return;
     }
     pools.maintain();
     let refusal = match timeout(CONNECT_TIMEOUT, read_limits(store, &pools.relay, sql, &demand.login)).await {
-        Ok(Ok(own)) if own.scope == session.scope => return budget.stop_sharing(),
+        Ok(Ok(own)) if own.scope == session.scope => return budget.share_only(sharing),
         Ok(Ok(_)) => return abandon(pools, None),
         Ok(Err(error)) => error.to_string(),
         Err(_) => format!("no answer within {CONNECT_TIMEOUT:?}"),
     };
     if demand.is_default {
-        budget.share(format!("the database refuses a further connection ({refusal})"));
+        budget.share_all(format!("the database refuses a further connection ({refusal})"));
     } else {
         abandon(pools, Some(&refusal));
     }
 }
 
-/// Returns to the store's own pools if it shares the application's pool, and the server has capacity again.
+/// Counts the sessions again, because other applications come and go, and gives up pools or takes them back.
 pub(super) async fn review_sharing(store: &SeaOrmStore) {
-    if is_sharing(store) {
-        Box::pin(choose_pools(store)).await;
-    }
+    let Some((_, budget, sql)) = budget_of(store) else { return };
+    let Some(known) = budget.limits_to_review() else { return };
+    let limits = match budget.sharing() {
+        Sharing::Nothing => known,
+        // An operator may have raised a limit.
+        Sharing::Handlers => match read_limits(store, &store.db, sql, &budget.demand().login).await {
+            Ok(session) => session.limits,
+            Err(_) => return,
+        },
+        Sharing::All => return Box::pin(choose_pools(store)).await,
+    };
+    budget.share_only(budget.record_sessions(&count_foreign_sessions(store, &store.db, limits).await));
 }
 
-/// Whether the store uses the application's pool until the server has capacity.
+/// Adds to each limit its open sessions outside this process.
+async fn count_foreign_sessions(
+    store: &SeaOrmStore,
+    db: &impl ConnectionTrait,
+    limits: Vec<ConnectionLimit>,
+) -> Vec<(ConnectionLimit, u32)> {
+    let mut counted = Vec::new();
+    let Some((pools, budget, sql)) = budget_of(store) else { return counted };
+    for limit in limits {
+        let open = count_sessions(store, db, sql, limit.scope).await.unwrap_or(0);
+        counted.push((limit, open.saturating_sub(budget.usage(pools.open_connections()).open)));
+    }
+    counted
+}
+
+/// Whether the store's handlers use the application's pool until the server has capacity.
+#[cfg(feature = "postgres")]
 pub(crate) fn is_sharing(store: &SeaOrmStore) -> bool {
-    store.db.own_pools().and_then(|pools| pools.budget.as_ref()).is_some_and(ConnectionBudget::is_sharing)
+    budget_of(store).is_some_and(|(_, budget, _)| budget.sharing() > Sharing::Nothing)
 }
 
 /// Falls back to the application's pool permanently.
@@ -96,13 +132,14 @@ pub(super) fn abandon(pools: &OwnPools, error: Option<&str>) {
     pools.abandon();
 }
 
-/// Passes the live relays in these rows of `outbox_control` to the store's budget, if relays have started or stopped.
+/// Passes the live relays in these rows of `outbox_control` to the store's budget.
 pub(super) fn follow_relays(store: &SeaOrmStore, rows: &[ControlRow]) {
     let Some(budget) = store.db.own_pools().and_then(|pools| pools.budget.as_ref()) else { return };
     let outbox = store.names.names().outbox_table();
     if !budget.knows_relays(&outbox, relay_rows(rows).map(|row| &row.name)) {
         budget.record_relays(outbox, live_demands(rows));
     }
+    budget.record_usage(live_usage(rows));
 }
 
 /// Removes a stopped relay from the store's budget and pools.
@@ -122,14 +159,22 @@ fn live_demands(rows: &[ControlRow]) -> LiveDemands {
     relay_rows(rows).map(|row| (row.name.clone(), demand(row))).collect()
 }
 
-/// Returns a limit that the live relays and their applications can exceed, with the demands of those relays. A relay that
-/// announces no demand counts like the first one that does.
+/// The reports are in the column `reason`, because the value of an announcement is cached, and never changes.
+fn live_usage(rows: &[ControlRow]) -> BTreeMap<String, ConnectionUsage> {
+    relay_rows(rows)
+        .filter_map(|row| Some((row.name.clone(), serde_json::from_str(row.reason.as_ref()?).ok()?)))
+        .collect()
+}
+
+/// Returns the demands of the live relays, and a limit that they and their applications can exceed. A relay that announces no
+/// demand counts like the first one that does.
 pub(crate) async fn find_shortage(
     store: &SeaOrmStore,
     sql: &LimitsSql,
-) -> Result<Option<(Shortage, Vec<ConnectionDemand>)>, DbErr> {
-    let live = live_demands(&read_all(store, &store.db).await?);
-    let Some(sample) = live.values().flatten().next() else { return Ok(None) };
+) -> Result<(LiveDemands, Option<Shortage>), DbErr> {
+    let rows = read_all(store, &store.db).await?;
+    let (live, usage) = (live_demands(&rows), live_usage(&rows));
+    let Some(sample) = live.values().flatten().next() else { return Ok((live, None)) };
     let demands: Vec<_> = live
         .iter()
         .map(|(relay, demand)| demand.clone().unwrap_or_else(|| sample.replicated_as(relay)))
@@ -142,14 +187,24 @@ pub(crate) async fn find_shortage(
             limits.extend(demand.login_limit.map(|allowed| ConnectionLimit {
                 scope: LimitScope::Login,
                 allowed,
-                open: 0,
+                other_clients: 0,
             }));
         }
+        for limit in &mut limits {
+            let relays = live
+                .keys()
+                .zip(&demands)
+                .filter(|(_, other)| !other.added.is_empty() && other.counts_for(demand, limit.scope));
+            let counts =
+                relays.filter_map(|(relay, _)| Some(usage.get(relay)?.other_clients[limit.scope as usize]));
+            // A relay that started together with others has counted their sessions too.
+            limit.other_clients = counts.min().unwrap_or(0);
+        }
         if let Some(shortage) = Shortage::find(&limits, demand, &demands) {
-            return Ok(Some((shortage, demands.clone())));
+            return Ok((live, Some(shortage)));
         }
     }
-    Ok(None)
+    Ok((live, None))
 }
 
 async fn read_limits(
@@ -167,7 +222,7 @@ async fn read_limits(
         (LimitScope::Login, "login_limit"),
     ] {
         let allowed = row.try_get::<Option<i64>>("", column)?.and_then(|allowed| u32::try_from(allowed).ok());
-        limits.extend(allowed.map(|allowed| ConnectionLimit { scope, allowed, open: 0 }));
+        limits.extend(allowed.map(|allowed| ConnectionLimit { scope, allowed, other_clients: 0 }));
     }
     Ok(SessionLimits { limits, scope: row.try_get("", "scope")? })
 }

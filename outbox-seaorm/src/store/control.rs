@@ -44,7 +44,7 @@ struct StoredAnnouncement {
 /// The prefix of the column `kind` in the rows of `outbox_control` that store pauses.
 const PAUSE_PREFIX: &str = "pause-";
 
-const WRITE: &str = "INSERT INTO {control} (kind, name, value, updated_at, expires_at) VALUES :entries
+const WRITE: &str = "INSERT INTO {control} (kind, name, value, updated_at, expires_at, reason) VALUES :entries
     {on_conflict kind, name} value = {new value}, updated_at = {new updated_at}, expires_at = {new expires_at}";
 
 pub(super) const FORGET_PROGRAM: &str = "DELETE FROM {control} WHERE kind = 'program' AND name = :program";
@@ -62,8 +62,7 @@ const FIRST_VALUE: &str =
 const NEXT_VALUE: &str = "UPDATE {control} SET value = {json :next}, updated_at = :now
     WHERE kind = :kind AND name = :name AND {text value} = :last";
 
-const RENEW: &str =
-    "UPDATE {control} SET updated_at = :now, expires_at = :expires_at WHERE kind = 'relay' AND name = :relay";
+const RENEW: &str = "UPDATE {control} SET updated_at = :now, expires_at = :expires_at, reason = :usage WHERE kind = 'relay' AND name = :relay";
 
 pub(super) const PAUSE: &str = "INSERT INTO {control} (kind, name, value, set_by, reason, updated_at)
     VALUES (:kind, :name, {json :value}, :by, :reason, :now)
@@ -98,7 +97,8 @@ impl<'a> Entries<'a> {
 
     fn add_expiring(&mut self, kind: &str, name: &str, value: &serde_json::Value, expires_at: Param) {
         let row = self.store.now().with("kind", kind).with("name", name).with("value", value.to_string());
-        self.rows.push(row.with("expires_at", expires_at));
+        let usage = if kind == "relay" { connections::usage(self.store) } else { None };
+        self.rows.push(row.with("expires_at", expires_at).with("usage", usage));
     }
 
     /// Adds a row with a new random version, which signals a change in the stored lists of relays and handlers. Claims
@@ -112,7 +112,7 @@ impl<'a> Entries<'a> {
         if self.rows.is_empty() {
             return None;
         }
-        let entries = Param::Each("(:kind, :name, {json :value}, :now, :expires_at)", self.rows);
+        let entries = Param::Each("(:kind, :name, {json :value}, :now, :expires_at, :usage)", self.rows);
         Some(self.store.statement(WRITE, &Params::default().with("entries", entries)))
     }
 }
@@ -121,11 +121,17 @@ pub(super) async fn announce(store: &SeaOrmStore, announcement: &Announcement<'_
     let failed = |error| store_error("announce the relay", error);
     store.db.own_pools().inspect(|pools| pools.add_relay(announcement.relay));
     if !announcement.is_new {
-        let params =
-            store.now().with("relay", announcement.relay).with("expires_at", store.later(announcement.lasts));
+        let params = store
+            .now()
+            .with("relay", announcement.relay)
+            .with("expires_at", store.later(announcement.lasts))
+            .with("usage", connections::usage(store));
         if write_without_lock_timeout(store, store.statement(RENEW, &params)).await.map_err(failed)? > 0 {
             return Ok(());
         }
+    }
+    if let Some(permits) = store.db.own_pools().and_then(|pools| pools.permits.as_ref()) {
+        permits.register(store.names.names(), announcement.handlers.values().flatten());
     }
     let mut value = json!({
         "program": announcement.program,

@@ -26,7 +26,7 @@ impl OutboxStore for SeaOrmStore {
     }
 
     async fn check_setup(&self) -> Result<(), StoreError> {
-        connections::review_sharing(self).await;
+        Box::pin(connections::review_sharing(self)).await;
         check::check_setup(self).await
     }
 

@@ -46,8 +46,25 @@ pub(super) async fn measure(database: &TestDatabase, table: &mut Table) {
     // First with the statistics of an empty table, and then with current ones.
     for _ in 0..2 {
         table.record("rows that an idle poll reads", reads_of_a_poll(database, 0).await);
-        table.record("rows that a poll reads if two events are due", reads_of_a_poll(database, 2).await);
+        table.record("rows that saving two events and their poll read", reads_of_a_poll(database, 2).await);
         alone(database, analyze).await;
+    }
+    // With these statistics, neither the name of an event nor its key seems to narrow a search.
+    for event_type in ["orders.order-placed", "orders.reminder"] {
+        alone(database, async |db| {
+            db.execute_unprepared("DELETE FROM outbox WHERE ordered = 1 OR finished_at IS NOT NULL")
+                .await
+                .unwrap();
+            let rename = format!("UPDATE outbox SET event_type = '{event_type}'");
+            db.execute_unprepared(&rename).await.unwrap();
+            if database.backend == Backend::Postgres {
+                db.execute_unprepared("VACUUM outbox").await.unwrap();
+            }
+            analyze(db).await;
+        })
+        .await;
+        table.record("rows that an idle poll reads", reads_of_a_poll(database, 0).await);
+        table.record("rows that saving two events and their poll read", reads_of_a_poll(database, 2).await);
     }
 }
 
@@ -103,7 +120,7 @@ async fn alone<T>(database: &TestDatabase, work: impl AsyncFnOnce(&DatabaseConne
     output
 }
 
-/// The average reads of a poll that finds `due` events: rows and index entries, or on SQLite the steps of its virtual machine.
+/// The average reads of saving `due` events and polling for them: rows and index entries, or on SQLite the steps of its virtual machine.
 async fn reads_of_a_poll(database: &TestDatabase, due: usize) -> usize {
     let before = reads_on_postgres(database).await;
     let reads = alone(database, async |db| {
@@ -111,9 +128,9 @@ async fn reads_of_a_poll(database: &TestDatabase, due: usize) -> usize {
         let store = checked(db).await;
         let mut reads = 0;
         for round in 0..POLLS {
-            append(db, &[placed(1), placed(2).with_ordering_key(&format!("due-{round}"))][..due]).await;
             let so_far = async || usize::try_from(rows_read(db).await).unwrap() + steps.load(SeqCst);
             let before = so_far().await;
+            append(db, &[placed(1), placed(2).with_ordering_key(&format!("due-{round}"))][..due]).await;
             assert_eq!(poll(&store).await, due);
             reads += so_far().await - before;
         }

@@ -25,10 +25,12 @@ pub(super) enum Analysed {
     Aged,
     /// Only waiting events.
     Backlog,
+    /// Only scheduled events of one type, without ordering keys.
+    Reminders,
 }
 
 impl Analysed {
-    pub(super) const ALL: [Self; 3] = [Self::Empty, Self::Aged, Self::Backlog];
+    pub(super) const ALL: [Self; 4] = [Self::Empty, Self::Aged, Self::Backlog, Self::Reminders];
 
     /// Leaves these statistics, and both delivered and waiting rows in the outbox and in the deliveries.
     pub(super) async fn prepare(self, database: &TestDatabase) {
@@ -37,7 +39,12 @@ impl Analysed {
             freeze_statistics(database).await;
         }
         add_waiting_rows(database).await;
-        if self == Self::Backlog {
+        for table in ["outbox", "outbox_deliveries"].into_iter().filter(|_| self == Self::Reminders) {
+            let later =
+                "SET ordered = 0, ordering_key = NULL, available_at = '2100-01-01', turn_at = '2100-01-01'";
+            run(database, &format!("UPDATE {table} {later}")).await;
+        }
+        if matches!(self, Self::Backlog | Self::Reminders) {
             freeze_statistics(database).await;
         }
         for table in ["outbox", "outbox_deliveries"] {
