@@ -168,7 +168,7 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("live_index", "FORCE INDEX ({name:outbox_live})"),
         // A correlated subquery can't use a range of the index. With this condition, it would read all rows that are due later.
         ("and_head_is_due", ""),
-        ("head_order", "event_type, event_version, turn_at, id"),
+        ("is_of_route", "event_type = r.event_type"),
         ("live_order", ""),
         ("live_key_index", "FORCE INDEX ({name:outbox_live_key})"),
         // With the statistics of an empty table, MySQL estimates that all rows have the same message id. These hints follow

@@ -269,7 +269,7 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("same_key", "ordering_key >= @ AND ordering_key <= @"),
         ("live_index", ""),
         ("and_head_is_due", " AND turn_at <= :now"),
-        ("head_order", "event_type, event_version, turn_at, id"),
+        ("is_of_route", "event_type = r.event_type"),
         ("live_order", ""),
         ("live_key_index", ""),
         ("by_message", ""),

@@ -136,8 +136,8 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("same_key", "ordering_key = @"),
         ("live_index", ""),
         ("and_head_is_due", " AND turn_at <= :now"),
-        // With the event's name in the order, the planner sorts. It then scans a table that was analysed with one event type.
-        ("head_order", "turn_at, id"),
+        // Otherwise, the planner scans a table that was analysed with only one event type.
+        ("is_of_route", "unlikely(event_type = r.event_type)"),
         // Selects the index of live rows. Without an order, a table that was analysed during a backlog is scanned.
         ("live_order", " ORDER BY event_type, event_version"),
         ("live_key_index", ""),

@@ -21,9 +21,9 @@ const FREE: &str = "ordered = 0 AND lease_token IS NULL AND crashes = 0";
 /// ORDER BY also names the columns before `turn_at`.
 const DUE_EVENTS: &str = "SELECT n, head FROM (SELECT {bigint r.n} AS n, (
         SELECT turn_at FROM {outbox} {live_index}
-         WHERE finished_at IS NULL AND event_type = r.event_type AND event_version = r.event_version
+         WHERE finished_at IS NULL AND {is_of_route} AND event_version = r.event_version
            AND turn_at >= :since{and_head_is_due} AND :state
-         ORDER BY {head_order} LIMIT 1) AS head
+         ORDER BY event_type, event_version, turn_at, id LIMIT 1) AS head
       FROM {route_list}) AS heads WHERE head <= :now";
 
 const PICK: &str = "SELECT id, payload_bytes, turn_at FROM {outbox} {live_index}

@@ -27,9 +27,9 @@ const LOST: &str = "ordered = 0 AND (lease_expires_at <= :now OR (lease_token IS
 /// nothing to recover yet; see [`PICK`].
 const HELD_EVENTS: &str = "SELECT n, head FROM (SELECT {bigint r.n} AS n, (
         SELECT CASE WHEN lease_token IS NULL AND crashes = 0 THEN NULL ELSE turn_at END FROM {outbox} {live_index}
-         WHERE finished_at IS NULL AND event_type = r.event_type AND event_version = r.event_version
+         WHERE finished_at IS NULL AND {is_of_route} AND event_version = r.event_version
            AND ordered = 0 AND turn_at >= :since{and_head_is_due}
-         ORDER BY {head_order} LIMIT 1) AS head
+         ORDER BY event_type, event_version, turn_at, id LIMIT 1) AS head
       FROM {route_list}) AS heads WHERE head <= :now";
 
 const FIRST_FREE: &str = "SELECT turn_at FROM {outbox} {live_index}
