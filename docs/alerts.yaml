@@ -8,128 +8,128 @@ groups:
   - name: outbox
     rules:
       - alert: OutboxLate
-        expr: max by (namespace, job, tables, event) (max_over_time(outbox_lag_seconds[1m])) > 60
+        expr: max by (namespace, job, tables, event, shard) (max_over_time(outbox_lag_seconds[1m])) > 60
         for: 2m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.job }} ({{ $labels.tables }}): {{ $labels.event }}: due events have waited for {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.job }}{{ with $labels.shard }}/{{ . }}{{ end }} ({{ $labels.tables }}): {{ $labels.event }}: due events have waited for {{ $value | humanizeDuration }}"
           runbook_url: https://example.com/outbox/runbook#late
       - alert: OutboxDeadLetters
-        expr: max by (namespace, job, tables, event, class) (outbox_dead_letters) > 0
+        expr: max by (namespace, job, tables, event, class, shard) (outbox_dead_letters) > 0
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.job }} ({{ $labels.tables }}): {{ $labels.event }}: {{ $value }} dead letters ({{ $labels.class }}) need a decision"
+          summary: "{{ $labels.job }}{{ with $labels.shard }}/{{ . }}{{ end }} ({{ $labels.tables }}): {{ $labels.event }}: {{ $value }} dead letters ({{ $labels.class }}) need a decision"
           runbook_url: https://example.com/outbox/runbook#dead-letters
       - alert: OutboxKeysBlocked
-        expr: max by (namespace, job, tables) (outbox_blocked_keys{cause="dead"}) > 0 and max by (namespace, job, tables) (outbox_blocked_rows) > 0
+        expr: max by (namespace, job, tables, shard) (outbox_blocked_keys{cause="dead"}) > 0 and max by (namespace, job, tables, shard) (outbox_blocked_rows) > 0
         for: 5m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.job }} ({{ $labels.tables }}): {{ $value }} ordering keys are blocked by dead letters"
+          summary: "{{ $labels.job }}{{ with $labels.shard }}/{{ . }}{{ end }} ({{ $labels.tables }}): {{ $value }} ordering keys are blocked by dead letters"
           runbook_url: https://example.com/outbox/runbook#blocked-keys
       - alert: OutboxUnroutable
-        expr: max by (namespace, job, tables, event) (outbox_unroutable) > 0
+        expr: max by (namespace, job, tables, event, shard) (outbox_unroutable) > 0
         for: 15m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.job }} ({{ $labels.tables }}): {{ $labels.event }}: no running relay can read {{ $value }} rows"
+          summary: "{{ $labels.job }}{{ with $labels.shard }}/{{ . }}{{ end }} ({{ $labels.tables }}): {{ $labels.event }}: no running relay can read {{ $value }} rows"
           runbook_url: https://example.com/outbox/runbook#unroutable-rows
       - alert: OutboxHandlerMissing
-        expr: max by (namespace, job, tables, handler) (outbox_handler_unroutable) > 0
+        expr: max by (namespace, job, tables, handler, shard) (outbox_handler_unroutable) > 0
         for: 10m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.job }} ({{ $labels.tables }}): {{ $value }} events wait for {{ $labels.handler }}, which no running relay has for them"
+          summary: "{{ $labels.job }}{{ with $labels.shard }}/{{ . }}{{ end }} ({{ $labels.tables }}): {{ $value }} events wait for {{ $labels.handler }}, which no running relay has for them"
           runbook_url: https://example.com/outbox/runbook#a-handler-is-missing
       - alert: OutboxScheduleBlocked
-        expr: max by (namespace, job, tables, schedule, event, handler) (outbox_schedule_blocking_row != 0)
+        expr: max by (namespace, job, tables, schedule, event, handler, shard) (outbox_schedule_blocking_row != 0)
         for: 5m
         labels: { severity: page }
         annotations:
-          summary: '{{ $labels.job }} ({{ $labels.tables }}): the schedule {{ $labels.schedule }} has stopped: row {{ printf "%.0f" $value }} waits for {{ with $labels.handler }}{{ . }}. Start it, or run `outbox retire {{ . }} --event {{ $labels.event }}`{{ else }}a handler{{ end }}'
+          summary: '{{ $labels.job }}{{ with $labels.shard }}/{{ . }}{{ end }} ({{ $labels.tables }}): the schedule {{ $labels.schedule }} has stopped: row {{ printf "%.0f" $value }} waits for {{ with $labels.handler }}{{ . }}. Start it, or run `outbox retire {{ . }} --event {{ $labels.event }}`{{ else }}a handler{{ end }}'
           runbook_url: https://example.com/outbox/runbook#a-handler-is-missing
       - alert: OutboxHandlerLate
-        expr: max by (namespace, job, tables, handler) (max_over_time(outbox_handler_lag_seconds[1m])) > 900
+        expr: max by (namespace, job, tables, handler, shard) (max_over_time(outbox_handler_lag_seconds[1m])) > 900
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.job }} ({{ $labels.tables }}): {{ $labels.handler }} is {{ $value | humanizeDuration }} behind"
+          summary: "{{ $labels.job }}{{ with $labels.shard }}/{{ . }}{{ end }} ({{ $labels.tables }}): {{ $labels.handler }} is {{ $value | humanizeDuration }} behind"
           runbook_url: https://example.com/outbox/runbook#late
       - alert: OutboxHandlerLatency
-        expr: histogram_quantile(0.9, sum by (namespace, job, handler, le) (rate(outbox_handler_latency_seconds_bucket[15m]))) > 300
+        expr: histogram_quantile(0.9, sum by (namespace, job, handler, le, shard) (rate(outbox_handler_latency_seconds_bucket[15m]))) > 300
         for: 15m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.job }}: {{ $labels.handler }} succeeds more than {{ $value | humanizeDuration }} late for one event in ten"
+          summary: "{{ $labels.job }}{{ with $labels.shard }}/{{ . }}{{ end }}: {{ $labels.handler }} succeeds more than {{ $value | humanizeDuration }} late for one event in ten"
           runbook_url: https://example.com/outbox/runbook#late
       - alert: OutboxNoRelay
-        expr: max by (namespace, job, tables) (outbox_relays) == 0 and max by (namespace, job, tables) (outbox_rows{state!="scheduled"}) > 0
+        expr: max by (namespace, job, tables, shard) (outbox_relays) == 0 and max by (namespace, job, tables, shard) (outbox_rows{state!="scheduled"}) > 0
         for: 2m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.job }} ({{ $labels.tables }}): events wait and no relay is running"
+          summary: "{{ $labels.job }}{{ with $labels.shard }}/{{ . }}{{ end }} ({{ $labels.tables }}): events wait and no relay is running"
           runbook_url: https://example.com/outbox/runbook#no-relay
       - alert: OutboxConsumerBehind
-        expr: max by (namespace, job, subscription) (outbox_consumer_behind) > 1000
+        expr: max by (namespace, job, subscription, shard) (outbox_consumer_behind) > 1000
         for: 10m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.job }}: {{ $value }} messages wait in the broker for {{ $labels.subscription }}"
+          summary: "{{ $labels.job }}{{ with $labels.shard }}/{{ . }}{{ end }}: {{ $value }} messages wait in the broker for {{ $labels.subscription }}"
           runbook_url: https://example.com/outbox/runbook#consumer-behind
       - alert: OutboxUnwatched
-        expr: time() - max by (namespace, job, tables) (max_over_time(outbox_monitor_timestamp_seconds[1d])) > 120 or absent_over_time(outbox_monitor_timestamp_seconds[1d])
+        expr: time() - max by (namespace, job, tables, shard) (max_over_time(outbox_monitor_timestamp_seconds[1d])) > 120 or absent_over_time(outbox_monitor_timestamp_seconds[1d])
         for: 2m
         labels: { severity: page }
         annotations:
-          summary: '{{ or $labels.job "all services" }}{{ with $labels.tables }} ({{ . }}){{ end }}: the outbox monitor is not running or cannot reach the database'
+          summary: '{{ or $labels.job "all services" }}{{ with $labels.shard }}/{{ . }}{{ end }}{{ with $labels.tables }} ({{ . }}){{ end }}: the outbox monitor is not running or cannot reach the database'
           runbook_url: https://example.com/outbox/runbook#unwatched
       - alert: OutboxFailing
-        expr: max by (namespace, job, tables, event) (outbox_failing) > 0
+        expr: max by (namespace, job, tables, event, shard) (outbox_failing) > 0
         for: 2m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.job }} ({{ $labels.tables }}): {{ $labels.event }}: {{ $value }} events have failed for ten minutes or longer"
+          summary: "{{ $labels.job }}{{ with $labels.shard }}/{{ . }}{{ end }} ({{ $labels.tables }}): {{ $labels.event }}: {{ $value }} events have failed for ten minutes or longer"
           runbook_url: https://example.com/outbox/runbook#failing-events
       - alert: OutboxRetrying
-        expr: max by (namespace, job, tables, event) (outbox_rows{state="retrying"}) >= 100
+        expr: max by (namespace, job, tables, event, shard) (outbox_rows{state="retrying"}) >= 100
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.job }} ({{ $labels.tables }}): {{ $labels.event }}: {{ $value }} events are being retried; `outbox status` names the handler"
+          summary: "{{ $labels.job }}{{ with $labels.shard }}/{{ . }}{{ end }} ({{ $labels.tables }}): {{ $labels.event }}: {{ $value }} events are being retried; `outbox status` names the handler"
           runbook_url: https://example.com/outbox/runbook#failing-events
       - alert: OutboxHandlerFailing
-        expr: sum by (namespace, job, event, handler) (rate(outbox_handler_calls_total{outcome!="done"}[5m])) / sum by (namespace, job, event, handler) (rate(outbox_handler_calls_total[5m])) > 0.2
+        expr: sum by (namespace, job, event, handler, shard) (rate(outbox_handler_calls_total{outcome!="done"}[5m])) / sum by (namespace, job, event, handler, shard) (rate(outbox_handler_calls_total[5m])) > 0.2
         for: 10m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.job }}: {{ $labels.handler }} fails in more than 20 % of its calls"
+          summary: "{{ $labels.job }}{{ with $labels.shard }}/{{ . }}{{ end }}: {{ $labels.handler }} fails in more than 20 % of its calls"
           runbook_url: https://example.com/outbox/runbook#failing-events
       - alert: OutboxLeasesLost
-        expr: sum by (namespace, job) (rate(outbox_leases_lost_total[10m])) > 0.1
+        expr: sum by (namespace, job, shard) (rate(outbox_leases_lost_total[10m])) > 0.1
         for: 10m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.job }}: relays lose leases, so some events are handled twice"
+          summary: "{{ $labels.job }}{{ with $labels.shard }}/{{ . }}{{ end }}: relays lose leases, so some events are handled twice"
           runbook_url: https://example.com/outbox/runbook#lost-leases
       - alert: OutboxExpiredLeases
-        expr: max by (namespace, job, tables, event) (outbox_rows{state="expired"}) > 0
+        expr: max by (namespace, job, tables, event, shard) (outbox_rows{state="expired"}) > 0
         for: 10m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.job }} ({{ $labels.tables }}): {{ $labels.event }}: no relay recovers the events of a dead relay"
+          summary: "{{ $labels.job }}{{ with $labels.shard }}/{{ . }}{{ end }} ({{ $labels.tables }}): {{ $labels.event }}: no relay recovers the events of a dead relay"
           runbook_url: https://example.com/outbox/runbook#expired-leases
       - alert: OutboxStoreFailing
-        expr: sum by (namespace, job, operation) (rate(outbox_store_failures_total[5m])) > 0.1
+        expr: sum by (namespace, job, operation, shard) (rate(outbox_store_failures_total[5m])) > 0.1
         for: 5m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.job }}: relays cannot {{ $labels.operation }}: database errors"
+          summary: "{{ $labels.job }}{{ with $labels.shard }}/{{ . }}{{ end }}: relays cannot {{ $labels.operation }}: database errors"
           runbook_url: https://example.com/outbox/runbook#the-database
       - alert: OutboxPausedForLong
-        expr: max by (namespace, job, tables) (outbox_pauses) > 0
+        expr: max by (namespace, job, tables, shard) (outbox_pauses) > 0
         for: 6h
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.job }} ({{ $labels.tables }}): something has been paused for hours"
+          summary: "{{ $labels.job }}{{ with $labels.shard }}/{{ . }}{{ end }} ({{ $labels.tables }}): something has been paused for hours"
           runbook_url: https://example.com/outbox/runbook#paused

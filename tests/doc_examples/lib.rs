@@ -41,6 +41,7 @@ pages! {
     save "docs/save.md"
     schedule "docs/schedule.md"
     settings "docs/settings.md"
+    shards "docs/shards.md"
     sqlx "docs/sqlx.md"
     testing "docs/testing.md"
     transactions "docs/transactions.md"

@@ -11,4 +11,5 @@ mod passwords;
 mod pools;
 mod publish;
 mod repo;
+mod shards;
 mod workers;

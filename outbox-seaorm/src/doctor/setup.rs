@@ -19,6 +19,7 @@ pub(super) async fn check_tables(cx: &SqlDoctorContext<'_>, diagnosis: &mut Diag
         diagnosis.add("the storage of the tables", findings(cx, setup::storage(&target).await));
     }
     if backend == DbBackend::Postgres {
+        diagnosis.add("distributed tables", findings(cx, setup::citus(&target).await));
         diagnosis.add("the encoding", findings(cx, setup::encoding(&target).await));
         diagnosis.add("row-level security", findings(cx, setup::row_security(&target, true).await));
         diagnosis.add("the sequence of ids", findings(cx, setup::sequences(&target).await));

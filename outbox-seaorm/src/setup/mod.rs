@@ -4,10 +4,12 @@
 //! sequences and row-level security every ten seconds. To repair a sequence, it locks the table, advances the sequence, and gives
 //! new ids to the ordered rows that were stored meanwhile.
 
+mod citus;
 mod postgres;
 mod server;
 mod tables;
 
+pub(crate) use citus::citus;
 pub(crate) use postgres::{
     SequenceReport, behind_sequences, encoding, ids, is_only_in_later_schema, row_security, search_path,
     sequences,

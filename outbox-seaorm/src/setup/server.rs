@@ -8,10 +8,18 @@ const OTHER_LOCKS: &str = "the order of a key and the single commit of a `Tx` ha
     row locks and ids";
 const LOCAL_LOCKS: &str = "the order of a key holds only while one node takes all writes: row locks aren't shared between \
     nodes, and two relays can run an event at once";
+const NO_LOCK: &str = "two relays can claim one event, and the order of a key isn't certain: by its documentation, \
+    a read that skips locked rows takes no lock";
+const CACHED_IDS: &str =
+    "the order of a key isn't certain: by its documentation, ids don't follow the order of commits";
 
-/// Untested servers, as pairs of a substring of `version()` and the product's name.
-const SERVERS: [(&str, &str); 4] =
-    [("CockroachDB", "CockroachDB"), ("-YB-", "YugabyteDB"), ("TiDB", "TiDB"), ("Vitess", "Vitess")];
+/// Untested servers, each with a substring of `version()`, the product's name and the risk.
+const SERVERS: [(&str, &str, &str); 4] = [
+    ("CockroachDB", "CockroachDB", OTHER_LOCKS),
+    ("-YB-", "YugabyteDB", CACHED_IDS),
+    ("TiDB", "TiDB", NO_LOCK),
+    ("Vitess", "Vitess", OTHER_LOCKS),
+];
 
 pub(crate) async fn server_kind(target: &CheckTarget<'_, impl ConnectionTrait>) -> SetupResult {
     let backend = target.db.get_database_backend();
@@ -28,9 +36,9 @@ pub(crate) async fn server_kind(target: &CheckTarget<'_, impl ConnectionTrait>) 
     let mut problems = Vec::new();
     for row in target.query(VERSION, "outbox").await? {
         let version: String = row.try_get_by_index(0)?;
-        problems.extend(SERVERS.iter().filter(|(part, _)| version.contains(part)).map(|(_, name)| {
+        problems.extend(SERVERS.iter().filter(|(part, ..)| version.contains(part)).map(|(_, name, risk)| {
             let fix = "run the tests of this library against it, or use PostgreSQL, MariaDB or MySQL";
-            problem(format!("the server is {name}"), OTHER_LOCKS, fix)
+            problem(format!("the server is {name}"), *risk, fix)
         }));
     }
     if backend == DbBackend::MySql && target.finds(CLUSTER).await? {

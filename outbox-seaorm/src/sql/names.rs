@@ -147,7 +147,7 @@ pub(crate) struct QuotedNames {
 }
 
 /// The placeholder of each table in our SQL.
-const TABLES: [(&str, &str); 10] = [
+pub(crate) const TABLES: [(&str, &str); 10] = [
     ("outbox", "outbox"),
     ("attempts", "outbox_attempts"),
     ("inbox", "outbox_inbox"),

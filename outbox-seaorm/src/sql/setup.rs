@@ -95,3 +95,11 @@ pub(crate) fn is_abandoned(outbox: &str, control: &str) -> String {
             AND NOT EXISTS (SELECT 1 FROM {control} WHERE kind = 'relay' AND expires_at > statement_timestamp())"
     )
 }
+
+/// Finds the catalogue of Citus, which every login may read.
+pub(crate) const CITUS: &str = "SELECT 1 AS one WHERE to_regclass('pg_dist_partition') IS NOT NULL";
+
+pub(crate) const CITUS_DISTRIBUTES: &str = "SELECT 1 AS one FROM pg_dist_partition LIMIT 1";
+
+pub(crate) const CITUS_MANAGES: &str =
+    "SELECT 1 AS one FROM pg_dist_partition WHERE logicalrelid = to_regclass(:table)";

@@ -329,3 +329,23 @@ async fn a_cluster_with_several_writers_gets_a_warning() {
     append(&db, &mixed(0..4)).await;
     assert_eq!(accepting(&db).pass().await.unwrap().dispatched, 4);
 }
+
+/// The tests have no Citus, so a table imitates its catalogue.
+#[outbox_tests::test]
+#[ignore = "needs PostgreSQL"]
+async fn distributed_tables_get_a_warning_and_a_distributed_outbox_is_refused() {
+    let (database, log) = (TestDatabase::ready(Backend::Postgres, "citus").await, Log::of_all_threads());
+    let db = &database.db;
+    execute(db, r#"CREATE TABLE pg_dist_partition (logicalrelid regclass, partmethod "char")"#).await;
+    assert_eq!(findings(db, "citus").await, []);
+    execute(db, "INSERT INTO pg_dist_partition VALUES ('orders', 'h')").await;
+    accepting(db).pass().await.unwrap();
+    assert!(log.text().contains(findings(db, "citus").await[0].why), "{}", log.text());
+    execute(db, "INSERT INTO pg_dist_partition VALUES ('outbox_keys', 'n')").await;
+    let error = accepting(db).pass().await.unwrap_err().to_string();
+    assert!(
+        error.contains("outbox_keys") && error.contains(&findings(db, "citus-table").await[0].what),
+        "{error}"
+    );
+    database.drop().await;
+}

@@ -4,8 +4,9 @@ use axum::{body::Body, extract::Request};
 use opentelemetry::{KeyValue, metrics::MeterProvider};
 use opentelemetry_sdk::metrics::{InMemoryMetricExporter, SdkMeterProvider, data};
 use outbox_core::{
-    Envelope, HandlerError, MessageId, Monitor, OutboxOperator, Relay, Router,
+    Envelope, HandlerError, MessageId, Monitor, OutboxOperator, Relay, Router, RowId,
     observe::Observed,
+    operate::BlockedSchedule,
     otel::{METRICS, MetricInfo, Metrics},
     testing::MemoryStore,
 };
@@ -136,7 +137,13 @@ async fn record_all(collected: &Collected) -> MemoryStore {
     let (record, subscription) = (metrics.relay(), "mail");
     record(&Observed::Received { subscription, stored: 2, skipped: 1, took: Duration::ZERO });
     record(&Observed::Behind { subscription, messages: 3 });
-    let monitor = Monitor::new(store.clone()).every(Duration::from_millis(100)).on_signals(metrics.signals());
+    let report = metrics.signals();
+    let monitor = Monitor::new(store.clone()).every(Duration::from_millis(100)).on_signals(move |signals| {
+        let (mut signals, event) = (signals.clone(), "tests.nightly.v1".parse().unwrap());
+        let blocked = BlockedSchedule { schedule: "nightly".into(), row: RowId(7), event, handler: None };
+        signals.blocked_schedules.push(blocked);
+        report(&signals);
+    });
     let (stop, stopped) = oneshot::channel::<()>();
     let watching = tokio::spawn(monitor.run(async { drop(stopped.await) }));
     until("the monitor has seen what is left", async || {
@@ -235,9 +242,9 @@ fn metrics_of(expr: &str, known: &BTreeMap<String, BTreeSet<&str>>) -> BTreeSet<
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         words.filter(|word| !word.is_empty()).map(str::to_owned).collect()
     };
-    // Histograms have this label.
+    // Histograms have `le`, and all metrics of a named shard have `shard`.
     // Prometheus adds the others when it reads the metrics of a service.
-    let (mut used, mut labels) = (BTreeSet::new(), BTreeSet::from(["le", "namespace", "job"]));
+    let (mut used, mut labels) = (BTreeSet::new(), BTreeSet::from(["le", "namespace", "job", "shard"]));
     for word in words(expr).iter().filter(|word| word.starts_with("outbox_")) {
         let parts = ["_bucket", "_sum", "_count"];
         let name = parts.iter().find_map(|part| word.strip_suffix(part)).unwrap_or(word);
@@ -295,7 +302,10 @@ async fn alerts_and_the_dashboard_use_existing_metrics_and_each_alert_has_a_runb
             let labels = if has_tables { "namespace, job, tables" } else { "namespace, job" };
             let groups: Vec<_> = expr.split("by (").skip(1).collect();
             assert!(!groups.is_empty() && !expr.contains("max(") && !expr.contains("sum("), "{expr}");
-            assert!(groups.iter().all(|group| group.starts_with(labels)), "{expr}");
+            assert!(
+                groups.iter().all(|group| group.starts_with(labels) && group.contains(", shard)")),
+                "{expr}"
+            );
             used.extend(own);
         }
         if let Some(link) = line.trim().strip_prefix("runbook_url: https://example.com/outbox/runbook#") {
