@@ -114,6 +114,19 @@ impl TestDatabase {
         count(&self.db, from).await.unwrap()
     }
 
+    /// Creates a trigger with which PostgreSQL or SQLite silently skip the deletion of rows that meet a condition.
+    pub async fn keep_rows(&self, table: &str, condition: &str) {
+        let trigger = format!("CREATE TRIGGER keep BEFORE DELETE ON {table} FOR EACH ROW WHEN ({condition})");
+        let sql = match self.backend {
+            Backend::Sqlite => format!("{trigger} BEGIN SELECT RAISE(IGNORE); END"),
+            _ => format!(
+                "CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+                 {trigger} EXECUTE FUNCTION keep()"
+            ),
+        };
+        self.db.execute_unprepared(&sql).await.unwrap();
+    }
+
     /// The number of sessions of this database that wait for a lock on a row.
     pub async fn waiting_sessions(&self) -> i64 {
         if self.backend != Backend::MySql {

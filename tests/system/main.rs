@@ -11,5 +11,6 @@ mod passwords;
 mod pools;
 mod publish;
 mod repo;
+mod save;
 mod shards;
 mod workers;

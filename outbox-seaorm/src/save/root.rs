@@ -1,12 +1,12 @@
 //! Checks and locks an aggregate's root.
 
 use super::{Aggregate, Operation, OutboxEntity, SaveError, insert::KeyLocks};
-use crate::sql::{Dialect, is_lock_conflict, undoes_transaction};
+use crate::sql::{Dialect, is_invalid_on_sqlite, is_lock_conflict, undoes_transaction};
 use sea_orm::{
     ActiveModelTrait, ColumnTrait, Condition, ConnectionTrait, DbBackend, DbErr, DeleteResult, EntityTrait,
-    Iterable, ModelTrait, PrimaryKeyToColumn, PrimaryKeyTrait, QueryFilter, QueryOrder, QuerySelect,
-    QueryTrait, Select, Statement,
-    sea_query::{Expr, LockType},
+    IdenStatic, Iterable, ModelTrait, PrimaryKeyToColumn, PrimaryKeyTrait, QueryFilter, QueryOrder,
+    QuerySelect, QueryTrait, Select, Statement,
+    sea_query::{Expr, LockType, Query, TableRef},
 };
 
 type PrimaryKey<A> = <<A as ActiveModelTrait>::Entity as EntityTrait>::PrimaryKey;
@@ -156,13 +156,25 @@ pub(super) fn lock_in_key_order<E: EntityTrait>(
 /// Takes SQLite's write lock with an UPDATE that matches no rows. A transaction that reads first fails if
 /// there is a concurrent writer, whereas one that writes first waits. Does nothing on other databases.
 pub(super) async fn begin_writing<E: EntityTrait>(tx: &impl ConnectionTrait) -> Result<(), DbErr> {
-    let Some(column) = E::Column::iter().next() else { return Ok(()) };
-    if tx.get_database_backend() == DbBackend::Sqlite {
-        let nothing =
-            E::update_many().col_expr(column, Expr::col(column)).filter(Expr::Constant(false.into()));
-        nothing.exec(tx).await?;
+    let key = E::PrimaryKey::iter().next();
+    match key {
+        Some(key) if tx.get_database_backend() == DbBackend::Sqlite => {
+            write_no_row(tx, E::default().table_ref(), key.into_column().as_str()).await
+        }
+        _ => Ok(()),
     }
-    Ok(())
+}
+
+async fn write_no_row(tx: &impl ConnectionTrait, table: TableRef, key: &'static str) -> Result<(), DbErr> {
+    let never = || Expr::Constant(false.into());
+    match tx.execute(Query::update().table(table.clone()).value(key, Expr::col(key)).and_where(never())).await
+    {
+        // No UPDATE may set a generated column. A table's primary key has none, but an entity can declare another key.
+        Err(error) if is_invalid_on_sqlite(&error) => {
+            tx.execute(Query::delete().from_table(table).and_where(never())).await.map(drop).or(Err(error))
+        }
+        result => result.map(drop),
+    }
 }
 
 /// Reloads a saved root from the latest version of its row, on MySQL. The transaction must have locked the

@@ -115,6 +115,16 @@ pub(crate) fn refuses_lock(error: &DbErr) -> bool {
     matches!(driver::code(error), Some(Code::Postgres(state)) if state == "40001" || state == "42501")
 }
 
+/// Whether MySQL has rejected an INSERT because neither the statement, a default nor a trigger sets a required column.
+pub(crate) fn lacks_default(error: &DbErr) -> bool {
+    matches!(driver::code(error), Some(Code::MySql(1364)))
+}
+
+/// Whether SQLite has returned its generic error, as it does for a statement that it can't prepare.
+pub(crate) fn is_invalid_on_sqlite(error: &DbErr) -> bool {
+    matches!(driver::code(error), Some(Code::Sqlite(1)))
+}
+
 /// Whether MySQL has reported an unknown system variable.
 pub(crate) fn is_unknown_variable(error: &DbErr) -> bool {
     matches!(driver::code(error), Some(Code::MySql(1193)))

@@ -1,6 +1,7 @@
 //! The SQL that differs between databases. Outside this folder and `migration/`, all SQL works on every backend.
 
 pub(crate) mod doctor;
+pub(crate) mod entity_table;
 mod error_codes;
 pub(crate) mod handler;
 pub(crate) mod limits;
@@ -21,9 +22,9 @@ mod without_lateral;
 
 use error_codes::is_in_transaction;
 pub(crate) use error_codes::{
-    Fault, RejectedText, fails_check, fails_count, fault, has_no_savepoint, is_lock_conflict,
-    is_out_of_range, is_read_only, is_stored_already, is_unconfirmed, is_unknown_session,
-    is_unknown_variable, lacks_named_locks, may_undo_transaction, refuses_lock, rejected_text,
+    Fault, RejectedText, fails_check, fails_count, fault, has_no_savepoint, is_invalid_on_sqlite,
+    is_lock_conflict, is_out_of_range, is_read_only, is_stored_already, is_unconfirmed, is_unknown_session,
+    is_unknown_variable, lacks_default, lacks_named_locks, may_undo_transaction, refuses_lock, rejected_text,
     rejects_values, unconfirmed, undoes_transaction,
 };
 #[cfg(feature = "postgres")]
@@ -35,11 +36,21 @@ use doctor::Doctor;
 use limits::LimitsSql;
 use outbox_core::DueTime;
 use probe::ServerProbeSql;
-use sea_orm::{DbBackend, DbErr, SqliteTransactionMode, TransactionOptions, Value};
+use sea_orm::{DbBackend, DbErr, SqliteTransactionMode, TransactionOptions, Value, sea_query::Expr};
 use std::time::Duration;
 
 /// A condition that no row meets. MariaDB can't prove that, so it still scans the rows. MySQL skips the comment and the scan.
 pub(crate) const SCAN_WITHOUT_MATCH: &str = "(FALSE /*M!100618 OR RAND() < 0 */)";
+
+/// Builds the condition that a tuple is one of `rows`, for PostgreSQL. The server would turn a plain list into a tree of
+/// `OR`s, which JIT takes seconds to compile.
+pub(crate) fn in_values(tuple: Expr, rows: Vec<Expr>) -> Expr {
+    let placeholders: Vec<_> = (0..rows.len()).map(|index| format!("${}", index + 2)).collect();
+    Expr::cust_with_exprs(
+        format!("$1 IN (VALUES {})", placeholders.join(", ")),
+        [tuple].into_iter().chain(rows),
+    )
+}
 
 /// The statements of one backend, as templates with placeholders for values and table names (see [`template`]).
 #[derive(Debug)]

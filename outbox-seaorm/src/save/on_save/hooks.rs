@@ -5,14 +5,19 @@
 #![allow(missing_docs, clippy::missing_errors_doc)]
 
 use super::{
-    change::{Change, OnSaveEntity, OwnHooks, store},
+    change::{Change, OnSaveEntity, OwnHooks, events_of, store, store_events},
     links, mock, row,
 };
 use crate::save::{
-    Operation, Raising, SaveError, hooks::require_transaction, raising::as_seaorm_error, root::is_changed,
-    running::one_at_a_time, savepoint, version::advance_version,
+    Operation, Raising, SaveError,
+    hooks::require_transaction,
+    raising::as_seaorm_error,
+    root::{by_key, is_changed},
+    running::one_at_a_time,
+    savepoint,
+    version::advance_version,
 };
-use sea_orm::{ConnectionTrait, DbErr, IntoActiveModel, TryIntoModel};
+use sea_orm::{ConnectionTrait, DbBackend, DbErr, IntoActiveModel, QueryFilter, TryIntoModel};
 
 /// Implements SeaORM's `before_save` hook. For an insert, it creates the savepoint that `after_save` ends. An
 /// update is written here with its events, because `after_save` doesn't get the old row and
@@ -87,11 +92,26 @@ pub async fn after_delete<E: OnSaveEntity>(
         mock::deleted::<E>(&root)?;
     } else {
         let model = links::deleted::<E>(db, root.clone().try_into_model()?);
-        savepoint::end(db, store::<E>(db, &[Change::Deleted(&model)]).await)
+        savepoint::end(db, store_unless_kept::<E>(db, &root, &model).await)
             .await
             .map_err(not_written::<E>)?;
     }
     OwnHooks::own_after_delete(root, db).await
+}
+
+/// Stores the events of a deleted row, unless a trigger or a policy has kept the row. SeaORM doesn't pass the number of
+/// deleted rows to its hook. On MySQL, only an error can keep a row.
+async fn store_unless_kept<E: OnSaveEntity>(
+    tx: &impl ConnectionTrait,
+    root: &E::ActiveModel,
+    model: &E::Model,
+) -> Result<(), SaveError> {
+    let events = events_of::<E>(&[Change::Deleted(model)])?;
+    let must_check = !events.is_empty() && tx.get_database_backend() != DbBackend::MySql;
+    if must_check && E::find().filter(by_key(root)?).one(tx).await?.is_some() {
+        return Ok(());
+    }
+    store_events(tx, E::TABLES, &events).await
 }
 
 /// Rewords "Nothing was saved" in an error so that it refers only to this row. The caller can be another

@@ -30,6 +30,7 @@ use sea_orm::{
 };
 use std::{
     any::{Any, TypeId},
+    collections::HashSet,
     future::Future,
 };
 
@@ -159,8 +160,14 @@ async fn with_events<P: ActiveModelTrait, J: EntityTrait>(
     for relation in relations {
         of_parent = of_parent.add(refers_to::<P, J>(parent, relation)?);
     }
-    let links = locked_rows::<J>(tx, of_parent).await?;
+    let mut links = locked_rows::<J>(tx, of_parent.clone()).await?;
     let result = delete.await?;
+    // A trigger or a policy has kept rows.
+    if result.rows_affected < links.len() as u64 {
+        let kept: HashSet<_> =
+            locked_rows::<J>(tx, of_parent).await?.iter().map(ModelTrait::get_primary_key_value).collect();
+        links.retain(|link| !kept.contains(&link.get_primary_key_value()));
+    }
     if result.rows_affected != links.len() as u64 {
         return Err(DbErr::Custom(format!(
             "another transaction has added a row to {} during the delete. Nothing was deleted; try again",

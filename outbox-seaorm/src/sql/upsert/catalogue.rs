@@ -1,14 +1,19 @@
-//! Reads the unique indexes of an application's table, with one statement.
+//! Reads the unique indexes of an application's table, and the defaults of its columns.
 
 use super::formula::{Formula, is_blank, name_of, split_list, tokens, without_order};
-use crate::sql::{Fault, fault};
+use crate::sql::{
+    Fault,
+    entity_table::{EntityTable, quoted},
+    fault,
+};
 use sea_orm::{
-    ConnectionTrait, DbBackend, DbErr, EntityTrait, QueryResult, Statement,
+    ConnectionTrait, DbBackend, DbErr, QueryResult, Statement,
     sea_query::{Expr, ExprTrait},
 };
 
 /// What an upsert needs to know about a table.
 #[derive(Debug, Default)]
+#[allow(clippy::struct_excessive_bools)] // They are independent properties.
 pub(crate) struct Catalogue {
     pub(crate) indexes: Vec<UniqueIndex>,
     /// Whether the table has a deferrable constraint, which makes PostgreSQL reject a conflict clause without a target.
@@ -17,8 +22,19 @@ pub(crate) struct Catalogue {
     pub(crate) has_fixed_snapshot: bool,
     /// Whether the login may not update the table, without which PostgreSQL locks no row.
     pub(crate) forbids_locks: bool,
-    /// The columns whose default MySQL can compute in a query.
-    defaults: Vec<String>,
+    /// The table's columns. Except on MySQL, they are empty until [`read_columns`](Self::read_columns).
+    pub(crate) columns: Vec<TableColumn>,
+    /// Whether a trigger may change a new row. MySQL hides triggers from a login that may not create them.
+    pub(crate) may_have_trigger: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct TableColumn {
+    pub(crate) name: String,
+    /// The SQL for the column's default, if a query can compute it.
+    pub(crate) default: Option<String>,
+    /// Whether an INSERT or its trigger has to set the column.
+    pub(crate) is_required: bool,
 }
 
 #[derive(Debug, Default)]
@@ -34,6 +50,13 @@ pub(crate) struct UniqueIndex {
     pub(crate) is_inexact: bool,
     /// Whether MySQL may have printed `?` for a character of an expression, so that no lookup can compute it.
     pub(crate) is_garbled: bool,
+}
+
+impl UniqueIndex {
+    /// Whether the index has only columns, and covers all rows.
+    pub(crate) fn is_plain(&self) -> bool {
+        self.condition.is_none() && self.parts.iter().all(|part| part.formula.column().is_some())
+    }
 }
 
 /// A column or an expression of an index.
@@ -87,27 +110,49 @@ const SQLITE: &str = r#"SELECT l.name, x.seqno AS position, x.name AS part, x.co
      WHERE pk > 0 AND NOT EXISTS (SELECT 1 FROM pragma_index_list(?{in_schema}) WHERE origin = 'pk')
      ORDER BY 1, 2"#;
 
+/// A default that calls a function is put into a subquery, so that even a volatile function can be used to search an index.
+/// The bits of `tgtype` mean `BEFORE INSERT … FOR EACH ROW`.
+const POSTGRES_COLUMNS: &str = "SELECT a.attname::text AS name,
+        CASE WHEN NOT (is_generated OR is_required OR COALESCE(given, '') LIKE '%nextval(%')
+             THEN format(CASE WHEN given LIKE '%(%' THEN '(SELECT CAST(%s AS %s))' ELSE 'CAST(%s AS %s)' END,
+                         COALESCE(given, 'NULL'), format_type(a.atttypid, a.atttypmod)) END AS value,
+        is_required,
+        EXISTS (SELECT FROM pg_trigger WHERE tgtype & 7 = 7 AND tgenabled <> 'D' AND tgrelid IN (
+            SELECT to_regclass($1) UNION SELECT relid FROM pg_partition_tree(to_regclass($1)))) AS has_trigger
+      FROM pg_attribute AS a JOIN pg_type AS t ON t.oid = a.atttypid
+      LEFT JOIN pg_attrdef AS d ON d.adrelid = a.attrelid AND d.adnum = a.attnum,
+      LATERAL (SELECT COALESCE(pg_get_expr(d.adbin, d.adrelid), pg_get_expr(t.typdefaultbin, 0)) AS given,
+                      a.attidentity <> '' OR a.attgenerated <> '' AS is_generated) AS source,
+      LATERAL (SELECT (a.attnotnull OR t.typnotnull) AND given IS NULL AND NOT is_generated AS is_required) AS need
+     WHERE a.attrelid = to_regclass($1) AND a.attnum > 0";
+
+/// In a default, SQLite takes a bare or quoted name for a text, but a query would take it for a column.
+const SQLITE_COLUMNS: &str = r#"SELECT name,
+        CASE WHEN hidden THEN NULL WHEN dflt_value IS NULL AND NOT "notnull" THEN 'NULL'
+             WHEN dflt_value GLOB '[-''0-9]*' OR dflt_value GLOB '*)' OR upper(dflt_value) IN ('NULL', 'TRUE', 'FALSE')
+             THEN '(' || dflt_value || ')' END AS value,
+        "notnull" AND dflt_value IS NULL AND NOT hidden AS is_required, FALSE AS has_trigger
+      FROM pragma_table_xinfo(?{in_schema})"#;
+
+/// Builds the query about a table for PostgreSQL or for SQLite.
+fn about_table(backend: DbBackend, table: &EntityTable, postgres: &str, sqlite: &str) -> Statement {
+    if backend == DbBackend::Postgres {
+        return Statement::from_sql_and_values(backend, postgres, [table.quoted(backend).into()]);
+    }
+    let in_schema =
+        table.schema.as_ref().map(|schema| format!(", '{}'", schema.replace('\'', "''"))).unwrap_or_default();
+    let sql = sqlite.replace("{schema}", &table.prefix(backend)).replace("{in_schema}", &in_schema);
+    Statement::from_sql_and_values(backend, sql, sqlite.matches('?').map(|_| table.name.into()))
+}
+
 impl Catalogue {
-    pub(crate) async fn read<E: EntityTrait>(tx: &impl ConnectionTrait) -> Result<Self, DbErr> {
+    /// Reads the unique indexes with one statement.
+    pub(crate) async fn read(tx: &impl ConnectionTrait, table: &EntityTable) -> Result<Self, DbErr> {
         let backend = tx.get_database_backend();
-        let entity = E::default();
-        let table = entity.table_name();
-        let schema = entity.schema_name();
-        let prefix = schema.map(|schema| quoted(backend, schema) + ".").unwrap_or_default();
-        let (sql, values) = match backend {
-            DbBackend::Postgres => (POSTGRES.to_owned(), vec![prefix + &quoted(backend, table)]),
-            DbBackend::MySql => return Self::read_of_mysql(tx, &(prefix + &quoted(backend, table))).await,
-            _ => {
-                let in_schema =
-                    schema.map(|schema| format!(", '{}'", schema.replace('\'', "''"))).unwrap_or_default();
-                (
-                    SQLITE.replace("{schema}", &prefix).replace("{in_schema}", &in_schema),
-                    vec![table.to_owned(); 3],
-                )
-            }
-        };
-        let statement = Statement::from_sql_and_values(backend, sql, values.into_iter().map(Into::into));
-        let rows = tx.query_all_raw(statement).await?;
+        if backend == DbBackend::MySql {
+            return Self::read_of_mysql(tx, &table.quoted(backend)).await;
+        }
+        let rows = tx.query_all_raw(about_table(backend, table, POSTGRES, SQLITE)).await?;
         let mut catalogue = Self::default();
         match backend {
             DbBackend::Postgres => rows.iter().try_for_each(|row| catalogue.add_of_postgres(row))?,
@@ -116,18 +161,30 @@ impl Catalogue {
         Ok(catalogue)
     }
 
+    /// Reads the columns and triggers on PostgreSQL or SQLite, with one statement.
+    pub(crate) async fn read_columns(
+        &mut self,
+        tx: &impl ConnectionTrait,
+        table: &EntityTable,
+    ) -> Result<(), DbErr> {
+        let query = about_table(tx.get_database_backend(), table, POSTGRES_COLUMNS, SQLITE_COLUMNS);
+        for row in tx.query_all_raw(query).await? {
+            self.may_have_trigger = row.try_get("", "has_trigger")?;
+            self.columns.push(TableColumn {
+                name: row.try_get("", "name")?,
+                default: text(&row, "value")?,
+                is_required: row.try_get("", "is_required")?,
+            });
+        }
+        Ok(())
+    }
+
     /// Whether a NULL can make two rows conflict.
     pub(crate) fn compares_nulls(&self) -> bool {
         self.indexes.iter().any(|index| {
             let has_expression = index.parts.iter().any(|part| part.formula.column().is_none());
             index.has_equal_nulls || index.condition.is_some() || has_expression
         })
-    }
-
-    /// The value that MySQL inserts into a column that isn't set, if it is known.
-    pub(crate) fn default_of(&self, column: &str) -> Option<Expr> {
-        let column = self.defaults.iter().find(|name| name.eq_ignore_ascii_case(column))?;
-        Some(Expr::cust(format!("DEFAULT({})", quoted(DbBackend::MySql, column))))
     }
 
     /// Returns the index of that name, and adds it at its first part. The parts of an index are adjacent.
@@ -185,7 +242,7 @@ impl Catalogue {
         };
         let definition = String::from_utf8_lossy(definition.as_deref().unwrap_or_default());
         let tokens = tokens(DbBackend::MySql, &definition);
-        let mut catalogue = Self::default();
+        let mut catalogue = Self { may_have_trigger: true, ..Self::default() };
         let mut generated = Vec::new();
         for item in split_list(&tokens).0 {
             let words = item.iter().copied().filter(|token| !is_blank(token)).collect::<Vec<_>>();
@@ -198,9 +255,17 @@ impl Catalogue {
                     let start = item.iter().position(|token| *token == "AS").unwrap_or_default();
                     generated.push((name(column), split_list(&item[start..]).0.concat().concat()));
                 }
-                // MySQL can't compute a default in a query if it is an expression.
-                [column, ..] if after("DEFAULT").map_or(after("NOT") != Some("NULL"), is_constant) => {
-                    catalogue.defaults.push(name(column));
+                [column, ..] if !["KEY", "CONSTRAINT", "FULLTEXT", "SPATIAL", "PERIOD"].contains(&column) => {
+                    let is_nullable = after("NOT") != Some("NULL");
+                    // MySQL can't compute a default in a query if it is an expression.
+                    let is_known = after("DEFAULT").map_or(is_nullable, is_constant);
+                    catalogue.columns.push(TableColumn {
+                        name: name(column),
+                        default: is_known.then(|| format!("DEFAULT({column})")),
+                        is_required: !is_nullable
+                            && after("DEFAULT").is_none()
+                            && !words.contains(&"AUTO_INCREMENT"),
+                    });
                 }
                 _ => {}
             }
@@ -233,9 +298,4 @@ fn is_constant(token: &str) -> bool {
 
 fn text(row: &QueryResult, column: &str) -> Result<Option<String>, DbErr> {
     row.try_get("", column)
-}
-
-fn quoted(backend: DbBackend, name: &str) -> String {
-    let quote = if backend == DbBackend::MySql { "`" } else { "\"" };
-    format!("{quote}{}{quote}", name.replace(quote, &quote.repeat(2)))
 }

@@ -69,6 +69,12 @@ impl Formula {
         }
     }
 
+    /// Whether the expression tests for NULL or returns it, as MySQL's imitations of a partial index do.
+    pub(crate) fn imitates_condition(&self) -> bool {
+        let mut words = self.pieces.iter().flat_map(|(text, _)| tokens(self.backend, text));
+        self.is_for(DbBackend::MySql) && words.any(|word| word.eq_ignore_ascii_case("NULL"))
+    }
+
     /// The expression as it applies to a stored row.
     pub(crate) fn of_row(&self) -> Expr {
         Expr::cust(format!("({})", self.pieces.iter().map(|(text, _)| &**text).collect::<String>()))

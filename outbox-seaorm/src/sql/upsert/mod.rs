@@ -5,7 +5,7 @@
 mod catalogue;
 mod formula;
 
-pub(crate) use catalogue::{Catalogue, UniqueIndex};
+pub(crate) use catalogue::{Catalogue, TableColumn, UniqueIndex};
 pub(crate) use formula::Formula;
 
 use sea_orm::{
@@ -124,15 +124,32 @@ pub(crate) fn stop_at_conflict<E: EntityTrait>() -> OnConflict {
 /// MySQL has deprecated `:=` in expressions, and has no other way to pass a key out of a statement. So this is only for
 /// a row that no lookup finds, because a trigger or the column's type has changed the model's values.
 pub(crate) fn note_conflict<E: EntityTrait>() -> (OnConflict, Select<E>) {
+    let (clause, is_noted) = note::<E>(key_columns::<E>().map(Expr::col));
+    let has_key = |(index, column)| Expr::col((E::default(), column)).eq(noted_value(index));
+    (
+        clause,
+        key_columns::<E>().enumerate().map(has_key).fold(E::find().filter(is_noted), QueryFilter::filter),
+    )
+}
+
+/// Builds a clause like [`note_conflict`] that notes what the INSERT, with its defaults and triggers, has put into these
+/// columns. Also returns the condition that each [`noted_value`] comes from this clause.
+pub(crate) fn note_new_values<E: EntityTrait>(columns: &[&TableColumn]) -> (OnConflict, Expr) {
+    note::<E>(columns.iter().map(|column| Expr::cust_with_expr("VALUES(?)", Expr::col(column.name.clone()))))
+}
+
+fn note<E: EntityTrait>(values: impl Iterator<Item = Expr>) -> (OnConflict, Expr) {
     let token = Uuid::now_v7().as_u64_pair().1.cast_signed();
     let mut noted = Expr::cust_with_values("LENGTH(@outbox_upsert := ?)", [token]);
-    let mut row = E::find().filter(Expr::cust("@outbox_upsert").eq(token));
-    for (index, column) in key_columns::<E>().enumerate() {
-        let variable = format!("@outbox_key_{index}");
-        noted = noted.add(Expr::cust_with_expr(format!("LENGTH({variable} := ?)"), Expr::col(column)));
-        row = row.filter(Expr::col((E::default(), column)).eq(Expr::cust(variable)));
+    for (index, value) in values.enumerate() {
+        noted = noted.add(Expr::cust_with_exprs("COALESCE(LENGTH(? := ?), 0)", [noted_value(index), value]));
     }
-    (overflow::<E>(noted), row)
+    (overflow::<E>(noted), Expr::cust("@outbox_upsert").eq(token))
+}
+
+/// Returns the variable in which a clause has noted one of its values.
+pub(crate) fn noted_value(index: usize) -> Expr {
+    Expr::cust(format!("@outbox_key_{index}"))
 }
 
 /// Builds a MySQL conflict clause that fails after it has evaluated a positive number.

@@ -9,6 +9,7 @@ use sea_orm::{IsolationLevel, Set, TransactionTrait, Unchanged, entity::prelude:
 for_each_database! {
     a_link_has_one_event_when_it_is_added_and_one_when_it_is_removed,
     a_cascading_delete_raises_the_events_of_its_links,
+    a_link_that_a_trigger_keeps_has_no_event on [sqlite, postgres], // MySQL's triggers can only fail a delete.
 }
 
 mod article {
@@ -119,6 +120,21 @@ async fn a_link_has_one_event_when_it_is_added_and_one_when_it_is_removed(databa
     }
     let expected = ["1/1 +", "1/2 +", "1/1 -", "1/2 -", "1/2 +"];
     assert_eq!(events(database).await, expected.map(|event| format!("link/{event}")));
+}
+
+async fn a_link_that_a_trigger_keeps_has_no_event(database: &TestDatabase) {
+    let db = &database.db;
+    let mut article = labelled(db).await;
+    // Without a foreign key, a link can outlive its article.
+    let copy =
+        "CREATE TABLE copied AS SELECT * FROM links; DROP TABLE links; ALTER TABLE copied RENAME TO links";
+    db.execute_unprepared(copy).await.unwrap();
+    database.keep_rows("links", "OLD.label_id = 1").await;
+    article.labels.replace_all([]);
+    Box::pin(article.save(db)).await.unwrap();
+    db.execute_unprepared("INSERT INTO links VALUES (1, 3, NULL)").await.unwrap();
+    Box::pin(article::Model { id: 1, title: "a".into() }.cascade_delete(db)).await.unwrap();
+    assert_eq!(events(database).await[2..], ["link/1/2 -", "link/1/3 -"]);
 }
 
 async fn a_cascading_delete_raises_the_events_of_its_links(database: &TestDatabase) {

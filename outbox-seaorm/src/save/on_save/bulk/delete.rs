@@ -61,7 +61,7 @@ async fn delete<E: OnSaveEntity>(
         let mut kept = HashSet::new();
         // The filter, a trigger or a policy has kept rows, or a cascade within the table has already deleted them.
         if result.rows_affected != part.len() as u64 {
-            kept = keys::<E>(tx, by_primary_keys::<E>(part)).await?;
+            kept = keys::<E>(tx, by_primary_keys::<E>(tx, part)).await?;
         }
         deleted.extend(part.iter().filter(|row| !kept.contains(&row.get_primary_key_value())).cloned());
     }

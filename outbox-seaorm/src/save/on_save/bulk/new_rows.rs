@@ -43,7 +43,7 @@ pub(super) async fn insert_and_read<E: OnSaveEntity>(
     let keys: Option<Vec<_>> = models.iter().map(ActiveModelTrait::get_primary_key_value).collect();
     if let Some(keys) = keys {
         execute(tx, insert).await?;
-        return E::find().filter(with_keys::<E>(keys.into_iter())).all(tx).await;
+        return E::find().filter(with_keys::<E>(tx, keys.into_iter())).all(tx).await;
     }
     let columns: Vec<_> = E::PrimaryKey::iter().map(PrimaryKeyToColumn::into_column).collect();
     let (&[id], true) = (&columns[..], E::PrimaryKey::auto_increment()) else { return Ok(Vec::new()) };

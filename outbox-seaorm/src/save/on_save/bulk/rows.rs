@@ -6,7 +6,7 @@ use crate::{
         root::{begin_writing, lock_in_key_order},
         snapshot::despite_snapshot,
     },
-    sql::{Dialect, SCAN_WITHOUT_MATCH},
+    sql::{Dialect, SCAN_WITHOUT_MATCH, in_values},
 };
 use sea_orm::{
     ActiveModelTrait, ColumnTrait, ColumnType, Condition, ConnectionTrait, DbBackend, DbErr, EntityTrait,
@@ -132,8 +132,8 @@ pub(super) async fn check_snapshot(
 }
 
 /// Returns the condition that selects these rows by their primary keys.
-pub(super) fn by_primary_keys<E: EntityTrait>(models: &[E::Model]) -> Condition {
-    with_keys::<E>(models.iter().map(ModelTrait::get_primary_key_value))
+pub(super) fn by_primary_keys<E: EntityTrait>(tx: &impl ConnectionTrait, models: &[E::Model]) -> Condition {
+    with_keys::<E>(tx, models.iter().map(ModelTrait::get_primary_key_value))
 }
 
 /// Returns the WHERE condition for updating or deleting the rows that were locked with `filter`.
@@ -147,7 +147,7 @@ pub(super) fn write_condition<E: EntityTrait>(
 ) -> Condition {
     let is_mysql = tx.get_database_backend() == DbBackend::MySql;
     Condition::all()
-        .add(by_primary_keys::<E>(locked))
+        .add(by_primary_keys::<E>(tx, locked))
         .add_option((is_mysql && !filter.is_empty()).then(|| filter.clone()))
 }
 
@@ -156,10 +156,20 @@ pub(super) const KEY_DIFFERS: &str =
     "a key is stored in another form than SeaORM writes, such as a time that SQL has set on SQLite";
 
 /// The condition for the rows with these keys.
-pub(super) fn with_keys<E: EntityTrait>(keys: impl Iterator<Item = ValueTuple>) -> Condition {
+pub(super) fn with_keys<E: EntityTrait>(
+    tx: &impl ConnectionTrait,
+    keys: impl ExactSizeIterator<Item = ValueTuple>,
+) -> Condition {
     let columns: Vec<_> = E::PrimaryKey::iter().map(PrimaryKeyToColumn::into_column).collect();
     if let [column] = columns[..] {
         return Condition::all().add(column.is_in(keys.flatten()));
+    }
+    if tx.get_database_backend() == DbBackend::Postgres && keys.len() > 1 {
+        let row = |key| {
+            Expr::tuple(columns.iter().zip(key).map(|(column, value)| column.save_as(Expr::Value(value))))
+        };
+        let stored = Expr::tuple(columns.iter().map(|column| column.into_expr()));
+        return Condition::all().add(in_values(stored, keys.map(row).collect()));
     }
     Condition::any().add_option(any_of(keys.map(has_key::<E>)))
 }

@@ -89,7 +89,7 @@ async fn write<E: OnSaveEntity>(
     for part in before.chunks(rows_per_statement::<E>()) {
         affected +=
             update.clone().filter(write_condition::<E>(tx, part, &condition)).exec(tx).await?.rows_affected;
-        after.extend(lock_latest::<E>(tx, by_primary_keys::<E>(part)).await?);
+        after.extend(lock_latest::<E>(tx, by_primary_keys::<E>(tx, part)).await?);
     }
     let key = E::Model::get_primary_key_value;
     if !before.iter().map(key).eq(after.iter().map(key)) {

@@ -48,7 +48,7 @@ pub(super) async fn conflicting_row<E: OnSaveEntity>(
         row_of::<E>(tx, dry_run(statement)).await?
     };
     let Some(row) = row else { return Ok(None) };
-    E::find().filter(by_primary_keys::<E>(&[row])).one(tx).await
+    E::find().filter(by_primary_keys::<E>(tx, &[row])).one(tx).await
 }
 
 /// Whether the clause's action is an update. The action is private, so this tests it with an empty `update_columns`,
@@ -110,7 +110,7 @@ async fn on_sqlite<E: OnSaveEntity>(
         return Ok(Upserted::Inserted(row_of::<E>(tx, only_insert).await?.ok_or(DbErr::RecordNotInserted)?));
     }
     let before = match row_of::<E>(tx, dry_run(statement(clause))).await? {
-        Some(predicted) => E::find().filter(by_primary_keys::<E>(&[predicted])).one(tx).await?,
+        Some(predicted) => E::find().filter(by_primary_keys::<E>(tx, &[predicted])).one(tx).await?,
         None => None,
     };
     match row_of::<E>(tx, statement(clause)).await? {

@@ -74,8 +74,11 @@ async fn write_set<E: OnSaveEntity>(
 ) -> Result<Option<Outcomes<E::Model>>, DbErr> {
     let Found::Rows(before) = find(tx, target, models).await? else { return Ok(None) };
     let locked: Vec<_> = before.iter().flatten().cloned().collect();
-    let is_locked =
-        if locked.is_empty() { Expr::Constant(false.into()) } else { by_primary_keys::<E>(&locked).into() };
+    let is_locked = if locked.is_empty() {
+        Expr::Constant(false.into())
+    } else {
+        by_primary_keys::<E>(tx, &locked).into()
+    };
     let clause = clause.clone().action_and_where(is_locked).to_owned();
     savepoint::begin(tx).await?;
     match E::insert_many(models.iter().cloned()).on_conflict(clause).exec_with_returning(tx).await {

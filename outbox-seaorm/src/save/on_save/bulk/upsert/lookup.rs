@@ -102,16 +102,15 @@ pub(super) async fn lock_in_order<E: OnSaveEntity>(
     found.extend(matches(tx, target, &models, Lock::None).await?);
     let rows: Vec<_> = found.into_iter().map(|found| found.row).collect();
     let lock = async {
-        for part in rows.chunks(MAX_ORDERED_LOCKS / E::PrimaryKey::iter().count().pow(2)) {
-            lock_latest::<E>(tx, by_primary_keys::<E>(part)).await?;
+        for part in rows.chunks(MAX_ORDERED_LOCKS / E::PrimaryKey::iter().count()) {
+            lock_latest::<E>(tx, by_primary_keys::<E>(tx, part)).await?;
         }
         Ok(())
     };
     unless_outdated(tx, target.catalogue.has_fixed_snapshot && !rows.is_empty(), lock).await.map(drop)
 }
 
-/// The maximum number of rows that PostgreSQL sorts and locks in one statement, if their key has one column. Conditions
-/// on several columns take much longer to plan.
+/// The maximum number of key values in a statement with which PostgreSQL sorts and locks rows.
 const MAX_ORDERED_LOCKS: usize = 30_000;
 
 async fn lock_stand_ins<E: OnSaveEntity>(
@@ -182,7 +181,7 @@ async fn matches<E: OnSaveEntity>(
             if rows.is_empty() {
                 continue;
             }
-            filter = by_primary_keys::<E>(&rows);
+            filter = by_primary_keys::<E>(tx, &rows);
         }
         let select = match lock {
             Lock::None => E::find().filter(filter),

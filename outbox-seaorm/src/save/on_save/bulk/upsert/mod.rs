@@ -3,10 +3,12 @@
 //! No database returns the old row of an upsert, or reports which model has met which row. So `on_conflict` looks the
 //! rows up as their index compares them (`target`, `lookup`), and then inserts and updates them in sets (`sets`). A model
 //! that doesn't fit into a set is written alone (`single`), and the database's own conflict detection has the last word.
+//! If a trigger may set a column of the index, a trial INSERT replaces the lookup (`assigned`).
 //!
 //! `on_conflict_with` runs the application's clause, so indexes and triggers work as in SeaORM's upsert: on sets
 //! (`clause_sets`), or for each model (`clause`, `mysql`).
 
+mod assigned;
 mod clause;
 mod clause_sets;
 mod lookup;
@@ -25,7 +27,7 @@ use crate::{
         root::begin_writing,
         version::{advance_version, version_column},
     },
-    sql::upsert::{Catalogue, ClauseText},
+    sql::upsert::ClauseText,
 };
 use clause::has_updates;
 use outcome::{Upserted, invalid_upsert_error};
@@ -84,7 +86,7 @@ async fn by_columns<E: OnSaveEntity>(
         return Ok(Vec::new());
     }
     begin_writing::<E>(tx).await?;
-    let target = Target::<E>::new(tx.get_database_backend(), Catalogue::read::<E>(tx).await?, unique, update);
+    let target = Target::<E>::read(tx, models, unique, update).await?;
     let snapshot = if owns_transaction { mysql::Snapshot::Ignored } else { mysql::Snapshot::Checked };
     match models {
         [model] => Ok(vec![single::upsert(tx, &target, model, snapshot).await?]),
@@ -110,13 +112,17 @@ async fn by_clause<E: OnSaveEntity>(
         clause.value(version, Expr::col((E::default(), version)).add(1));
     }
     begin_writing::<E>(tx).await?;
-    let needs_order = models.len() > 1 && backend != DbBackend::Sqlite;
-    let needs_catalogue = models.len() > 1 || backend == DbBackend::MySql;
-    let catalogue = if needs_catalogue { Catalogue::read::<E>(tx).await? } else { Catalogue::default() };
+    match models {
+        [] => return Ok(Vec::new()),
+        [model] if backend != DbBackend::MySql => {
+            return Ok(vec![clause::run::<E>(tx, model, &clause).await?]);
+        }
+        _ => {}
+    }
     let with_target = ClauseText::new(&clause, DbBackend::Postgres);
     let unique = E::Column::iter().filter(|column| with_target.targets(*column)).collect::<Vec<_>>();
-    let target = Target::<E>::new(backend, catalogue, unique, Vec::new());
-    if needs_order {
+    let target = Target::<E>::read(tx, models, unique, Vec::new()).await?;
+    if models.len() > 1 && backend != DbBackend::Sqlite {
         lookup::lock_in_order(tx, &target, models, updates).await?;
     }
     if backend != DbBackend::MySql {

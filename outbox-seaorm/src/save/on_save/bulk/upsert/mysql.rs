@@ -45,7 +45,7 @@ impl Snapshot {
         }
     }
 
-    async fn insert<E: OnSaveEntity>(
+    pub(super) async fn insert<E: OnSaveEntity>(
         self,
         tx: &impl ConnectionTrait,
         model: &E::ActiveModel,
@@ -65,7 +65,7 @@ impl Snapshot {
         if rows.len() > 1 { Err(several_rows_error::<E>()) } else { Ok(rows.pop()) }
     }
 
-    async fn lock_where<E: OnSaveEntity>(
+    pub(super) async fn lock_where<E: OnSaveEntity>(
         self,
         tx: &impl ConnectionTrait,
         condition: Option<Expr>,
@@ -116,7 +116,7 @@ pub(super) async fn insert_or_lock<E: OnSaveEntity>(
     };
     let expected = match &target.catalogue.indexes[..] {
         _ if is_named => target.condition(model),
-        [only] => target.conflict_in(only, model, false),
+        [only] => target.conflict_in(only, model),
         _ => None,
     };
     if let Some(row) = snapshot.lock_where::<E>(tx, expected).await? {
@@ -135,7 +135,7 @@ pub(super) async fn insert_or_lock<E: OnSaveEntity>(
     if is_named && !index.is_some_and(|index| target.is_named(index)) {
         return Err(error);
     }
-    let condition = index.and_then(|index| target.conflict_in(index, model, false));
+    let condition = index.and_then(|index| target.conflict_in(index, model));
     if let Some(row) = snapshot.lock_where::<E>(tx, condition).await? {
         return Ok(Err(row));
     }

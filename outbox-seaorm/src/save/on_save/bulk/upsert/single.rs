@@ -1,6 +1,7 @@
 //! Writes one model of `on_conflict`.
 
 use super::{
+    assigned::{self, Trial},
     clause,
     lookup::{Found, find},
     mysql::{self, Conflict, Snapshot},
@@ -22,8 +23,14 @@ pub(super) fn upsert<'a, E: OnSaveEntity, C: ConnectionTrait>(
     snapshot: Snapshot,
 ) -> Pin<Box<impl Future<Output = Outcome<E::Model>> + use<'a, E, C>>> {
     Box::pin(async move {
-        match tx.get_database_backend() {
-            DbBackend::MySql => on_mysql(tx, target, model, snapshot).await,
+        let found = match Box::pin(assigned::find(tx, target, model, snapshot)).await? {
+            Trial::Inserted(row) => return Ok(Upserted::Inserted(row)),
+            Trial::Met(row) => Some(row),
+            Trial::New | Trial::Rejected => None,
+        };
+        match (tx.get_database_backend(), found) {
+            (DbBackend::MySql, found) => on_mysql(tx, target, model, found, snapshot).await,
+            (_, Some(row)) if target.has_all_updates(model) => apply(tx, target, model, row).await,
             _ => after_lookup(tx, target, model).await,
         }
     })
@@ -56,11 +63,12 @@ async fn on_mysql<E: OnSaveEntity>(
     tx: &impl ConnectionTrait,
     target: &Target<E>,
     model: &E::ActiveModel,
+    mut found: Option<E::Model>,
     snapshot: Snapshot,
 ) -> Outcome<E::Model> {
-    let mut found = None;
     // Without an index, the INSERT wouldn't notice the row.
-    if (snapshot == Snapshot::Ignored || !target.has_index())
+    if found.is_none()
+        && (snapshot == Snapshot::Ignored || !target.has_index())
         && let Found::Rows(mut rows) = lookup(tx, target, model).await?
     {
         found = rows.pop().flatten();
@@ -141,7 +149,8 @@ async fn insert_or_read<E: OnSaveEntity>(
             row = E::find().filter(condition).one(tx).await?;
         }
         if row.is_none() {
-            row = clause::conflicting_row::<E>(tx, model, clause.clone(), target.unique[0]).await?;
+            row = clause::conflicting_row::<E>(tx, model, clause.clone(), target.writable_column(model))
+                .await?;
         }
         if row.is_some() {
             return Ok(Upserted::Skipped(row));

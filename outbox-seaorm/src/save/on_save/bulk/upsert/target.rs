@@ -2,10 +2,14 @@
 
 use crate::{
     save::{Raising, on_save::change::OnSaveEntity, version::version_column},
-    sql::upsert::{Catalogue, Formula, UniqueIndex},
+    sql::{
+        entity_table::EntityTable,
+        upsert::{Catalogue, Formula, TableColumn, UniqueIndex},
+    },
 };
 use sea_orm::{
-    ActiveModelTrait, ColumnTrait, DbBackend, DbErr, IdenStatic, Iterable, PrimaryKeyToColumn, Value,
+    ActiveModelTrait, ColumnTrait, ConnectionTrait, DbBackend, DbErr, IdenStatic, Iterable,
+    PrimaryKeyToColumn, Value,
     sea_query::{Expr, ExprTrait, OnConflict},
 };
 use std::collections::BTreeSet;
@@ -23,6 +27,9 @@ enum Fit {
     Wider,
 }
 
+/// Supplies the values of [assigned columns](Target::assigned_columns).
+type AssignedValues<'a> = &'a dyn Fn(&TableColumn) -> Option<Expr>;
+
 pub(super) struct Target<E: OnSaveEntity> {
     pub(super) unique: Vec<E::Column>,
     pub(super) update: Vec<E::Column>,
@@ -34,7 +41,25 @@ pub(super) struct Target<E: OnSaveEntity> {
 }
 
 impl<E: OnSaveEntity> Target<E> {
-    pub(super) fn new(
+    /// Reads what the database's catalogue has about the rows of these models.
+    pub(super) async fn read(
+        tx: &impl ConnectionTrait,
+        models: &[E::ActiveModel],
+        unique: Vec<E::Column>,
+        update: Vec<E::Column>,
+    ) -> Result<Self, DbErr> {
+        let table = EntityTable::of::<E>();
+        let mut target =
+            Self::new(tx.get_database_backend(), Catalogue::read(tx, &table).await?, unique, update);
+        let is_unset =
+            |name| !target.names(name) && models.iter().any(|model| target.given(model, name).is_none());
+        if target.backend != DbBackend::MySql && target.identifying().flat_map(Formula::names).any(is_unset) {
+            target.catalogue.read_columns(tx, &table).await?;
+        }
+        Ok(target)
+    }
+
+    fn new(
         backend: DbBackend,
         catalogue: Catalogue,
         unique: Vec<E::Column>,
@@ -59,11 +84,25 @@ impl<E: OnSaveEntity> Target<E> {
         target
     }
 
-    fn column(&self, name: &str) -> Option<E::Column> {
-        E::Column::iter().find(|column| match self.backend {
-            DbBackend::Postgres => column.as_str() == name,
-            _ => column.as_str().eq_ignore_ascii_case(name),
-        })
+    fn is_same_name(&self, first: &str, second: &str) -> bool {
+        if self.backend == DbBackend::Postgres { first == second } else { first.eq_ignore_ascii_case(second) }
+    }
+
+    pub(super) fn column(&self, name: &str) -> Option<E::Column> {
+        E::Column::iter().find(|column| self.is_same_name(column.as_str(), name))
+    }
+
+    fn table_column(&self, name: &str) -> Option<&TableColumn> {
+        self.catalogue.columns.iter().find(|column| self.is_same_name(&column.name, name))
+    }
+
+    /// Whether the caller has named this column as unique.
+    fn names(&self, name: &str) -> bool {
+        self.unique.iter().any(|column| self.is_same_name(column.as_str(), name))
+    }
+
+    pub(super) fn given(&self, model: &E::ActiveModel, name: &str) -> Option<(E::Column, Value)> {
+        self.column(name).and_then(|column| Some((column, model.get(column).into_value()?)))
     }
 
     fn fit_of(&self, index: &UniqueIndex) -> Option<Fit> {
@@ -74,16 +113,14 @@ impl<E: OnSaveEntity> Target<E> {
             let known = |name| self.column(name).map(|column| column.as_str()).or(is_certain.then_some(name));
             used.extend(formula.names().filter_map(known));
         }
-        let is_plain =
-            index.condition.is_none() && index.parts.iter().all(|part| part.formula.column().is_some());
         if used.is_empty() || named.is_empty() {
             None
         } else if used == named && !index.is_inexact {
-            Some(if is_plain { Fit::Exact } else { Fit::Equivalent })
+            Some(if index.is_plain() { Fit::Exact } else { Fit::Equivalent })
         } else if used.is_subset(&named) {
             Some(Fit::Narrower)
         } else {
-            (used.is_superset(&named) && !index.is_inexact).then_some(Fit::Wider)
+            (used.is_superset(&named) && (!index.is_inexact || index.is_plain())).then_some(Fit::Wider)
         }
     }
 
@@ -105,16 +142,14 @@ impl<E: OnSaveEntity> Target<E> {
     /// Whether a conflict in this index is one in the named columns.
     pub(super) fn is_named(&self, index: &UniqueIndex) -> bool {
         let fit = self.fit_of(index);
-        matches!(fit, Some(Fit::Exact | Fit::Equivalent)) || (fit == self.fit && self.follows_indexes())
+        matches!(fit, Some(Fit::Exact | Fit::Equivalent))
+            || (fit == self.fit && self.follows_indexes() && !index.is_inexact)
     }
 
     /// Returns the condition for the row that a model means, or `None` if no lookup can find one.
     pub(super) fn condition(&self, model: &E::ActiveModel) -> Option<Expr> {
         if self.follows_indexes() {
-            return self
-                .indexes()
-                .filter_map(|index| self.conflict_in(index, model, true))
-                .reduce(ExprTrait::or);
+            return self.condition_with(model, &|_| None);
         }
         let equals = |column: &E::Column| {
             let value = model.get(*column).into_value().filter(|value| !is_null(value))?;
@@ -126,43 +161,93 @@ impl<E: OnSaveEntity> Target<E> {
         equal.into_iter().chain(is_indexed).reduce(ExprTrait::and)
     }
 
-    /// Returns the condition for the row with which a model conflicts in one index. With `is_lenient`, a required column
-    /// that is neither named nor set can have any value: such a model can only mean an existing row.
-    pub(super) fn conflict_in(
+    /// Returns the condition for the row that a model means in the chosen indexes.
+    pub(super) fn condition_with(
+        &self,
+        model: &E::ActiveModel,
+        assigned: AssignedValues<'_>,
+    ) -> Option<Expr> {
+        self.indexes().filter_map(|index| self.equal_in(index, model, assigned)).reduce(ExprTrait::or)
+    }
+
+    /// Returns the condition for the row with which a model conflicts in one index.
+    pub(super) fn conflict_in(&self, index: &UniqueIndex, model: &E::ActiveModel) -> Option<Expr> {
+        self.equal_in(index, model, &|_| None).filter(|_| !index.is_inexact)
+    }
+
+    fn equal_in(
         &self,
         index: &UniqueIndex,
         model: &E::ActiveModel,
-        is_lenient: bool,
+        assigned: AssignedValues<'_>,
     ) -> Option<Expr> {
-        let given =
-            |name: &str| self.column(name).and_then(|column| Some((column, model.get(column).into_value()?)));
-        let value = |name: &str| match given(name) {
-            Some((column, value)) => Some(column.save_as(Expr::val(value))),
-            None => self.catalogue.default_of(name),
-        };
-        let is_known = |name: &str| match self.column(name) {
-            _ if value(name).is_some() => true,
-            Some(column) => is_lenient && self.unique.iter().all(|named| named.as_str() != column.as_str()),
-            None => self.backend != DbBackend::MySql,
+        let of_model = |formula: &Formula| {
+            let value =
+                |name: &str| self.value(model, formula, name).or_else(|| assigned(self.table_column(name)?));
+            let is_keyword = |name| {
+                self.backend != DbBackend::MySql
+                    && self.column(name).is_none()
+                    && self.table_column(name).is_none()
+            };
+            let is_known =
+                !index.is_garbled && formula.names().all(|name| value(name).is_some() || is_keyword(name));
+            is_known.then(|| formula.with_values(value))
         };
         let mut conditions = Vec::new();
         for part in &index.parts {
-            if index.is_inexact || index.is_garbled || !part.formula.names().all(is_known) {
-                return None;
-            }
-            conditions.push(match part.formula.column().and_then(given) {
+            conditions.push(match part.formula.column().and_then(|name| self.given(model, name)) {
                 Some((_, value)) if is_null(&value) => {
                     index.has_equal_nulls.then(|| part.indexed.of_row().is_null())?
                 }
-                _ => part.equals(part.formula.with_values(value)),
+                _ => part.equals(of_model(&part.formula)?),
             });
         }
         if let Some(condition) = &index.condition {
             conditions.push(condition.of_row());
             // Of several partial indexes, the model means the one that it belongs to.
-            conditions.extend((self.chosen.len() > 1).then(|| condition.with_values(value)));
+            if self.chosen.len() > 1 {
+                conditions.push(of_model(condition)?);
+            }
         }
         conditions.into_iter().reduce(ExprTrait::and)
+    }
+
+    /// Returns a model's value for a column of a formula, unless only an INSERT can determine it.
+    fn value(&self, model: &E::ActiveModel, formula: &Formula, name: &str) -> Option<Expr> {
+        if let Some((column, value)) = self.given(model, name) {
+            return Some(column.save_as(Expr::val(value)));
+        }
+        let column = self.table_column(name)?;
+        let may_be_set = self.catalogue.may_have_trigger;
+        match &column.default {
+            Some(default) if !may_be_set || formula.imitates_condition() => Some(Expr::cust(default.clone())),
+            // Such a model can't be inserted, so it means an existing row with any value.
+            None if column.is_required && !may_be_set && !self.names(name) => {
+                Some(Expr::col(column.name.clone()))
+            }
+            _ => None,
+        }
+    }
+
+    /// The formulas of the chosen indexes that a lookup computes for a model.
+    fn identifying(&self) -> impl Iterator<Item = &Formula> {
+        self.indexes().filter(|_| self.follows_indexes()).flat_map(|index| {
+            let condition = index.condition.as_ref().filter(|_| self.chosen.len() > 1);
+            index.parts.iter().map(|part| &part.formula).chain(condition)
+        })
+    }
+
+    /// Returns the columns of the chosen indexes that a model leaves to a trigger, or to a default that no lookup can
+    /// compute. A named column without a default, such as a generated id, identifies no existing row.
+    pub(super) fn assigned_columns(&self, model: &E::ActiveModel) -> Vec<&TableColumn> {
+        let is_assigned = |column: &&TableColumn| {
+            let is_unknown_in = |formula: &Formula| {
+                formula.names().any(|name| self.is_same_name(name, &column.name))
+                    && self.value(model, formula, &column.name).is_none()
+            };
+            self.identifying().any(is_unknown_in) && (column.default.is_some() || !self.names(&column.name))
+        };
+        self.catalogue.columns.iter().filter(is_assigned).collect()
     }
 
     /// The largest number of parameters in [`condition`](Self::condition).
@@ -181,12 +266,24 @@ impl<E: OnSaveEntity> Target<E> {
 
     /// Returns a clause without an action whose target is the chosen index, if PostgreSQL or SQLite accept one.
     pub(super) fn clause(&self) -> Option<OnConflict> {
-        let is_single = self.chosen.len() == 1 && self.follows_indexes();
-        let index = self.indexes().next().filter(|index| is_single && !index.is_deferrable)?;
-        let mut clause = OnConflict::new();
-        clause.exprs(index.parts.iter().map(|part| part.indexed.of_row()));
-        clause.target_and_where_option(index.condition.as_ref().map(Formula::of_row));
-        Some(clause)
+        self.clauses().pop().filter(|_| self.chosen.len() == 1)
+    }
+
+    /// Returns a [`clause`](Self::clause) for each chosen index that can have one.
+    pub(super) fn clauses(&self) -> Vec<OnConflict> {
+        let clause = |index: &UniqueIndex| {
+            let mut clause = OnConflict::new();
+            clause.exprs(index.parts.iter().map(|part| part.indexed.of_row()));
+            clause.target_and_where_option(index.condition.as_ref().map(Formula::of_row));
+            clause
+        };
+        self.indexes().filter(|index| self.follows_indexes() && !index.is_deferrable).map(clause).collect()
+    }
+
+    /// Returns a column that an UPDATE can assign to itself. A column that a model sets isn't generated.
+    pub(super) fn writable_column(&self, model: &E::ActiveModel) -> E::Column {
+        let mut columns = self.unique.iter().copied().chain(E::Column::iter());
+        columns.find(|column| !model.is_not_set(*column)).unwrap_or(self.unique[0])
     }
 
     /// Adds the updates to a clause.

@@ -34,7 +34,7 @@ pub(super) async fn update<E: OnSaveEntity>(
     pairs: &[(&E::ActiveModel, E::Model)],
 ) -> Result<Vec<Upserted<E::Model>>, DbErr> {
     let before: Vec<_> = pairs.iter().map(|(_, row)| row.clone()).collect();
-    let mut update = E::update_many().filter(by_primary_keys::<E>(&before));
+    let mut update = E::update_many().filter(by_primary_keys::<E>(tx, &before));
     for &column in &target.update {
         let value = |model: &E::ActiveModel| model.get(column).into_value();
         if is_key::<E>(column) {
@@ -62,7 +62,7 @@ pub(super) async fn update<E: OnSaveEntity>(
         before.clone()
     } else if dialect.backend == DbBackend::MySql {
         despite_snapshot(dialect, update.build(dialect.backend), |update| tx.execute_raw(update)).await?;
-        lock_latest::<E>(tx, by_primary_keys::<E>(&before)).await?
+        lock_latest::<E>(tx, by_primary_keys::<E>(tx, &before)).await?
     } else {
         update.exec_with_returning(tx).await?
     };
@@ -72,7 +72,7 @@ pub(super) async fn update<E: OnSaveEntity>(
         results.push(match after.remove(&before.get_primary_key_value()) {
             Some(after) => Upserted::Updated { before, after },
             // A trigger has kept the row as it was.
-            None if !lock_latest::<E>(tx, by_primary_keys::<E>(&[before])).await?.is_empty() => Upserted::Skipped(None),
+            None if !lock_latest::<E>(tx, by_primary_keys::<E>(tx, &[before])).await?.is_empty() => Upserted::Skipped(None),
             None => {
                 return Err(DbErr::Custom(format!(
                     "an upsert of {} has no true events: a trigger has changed a key, or {KEY_DIFFERS}. Nothing was saved",
