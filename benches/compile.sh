@@ -7,6 +7,9 @@
 #   by-hand    the types with serde and schemars, each written to JSON, read from it and described, by hand
 #   events     the same types, derived as events, each raised and read
 #   handlers   the same, with a `#[handler]` function for each event on top
+#
+# It also counts the functions that each further entity adds to an unoptimised object file, with and without `#[on_save]`.
+# `benches/compile.sh entities` does only that.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -93,7 +96,13 @@ generate() {
     manifest "$variant" >"$work/$variant/Cargo.toml"
     source_of "$variant" >"$work/$variant/src/lib.rs"
   done
-  printf '[workspace]\nresolver = "3"\nmembers = ["by-hand", "events", "handlers"]\n' >"$work/Cargo.toml"
+  mkdir -p "$work/entities/src"
+  {
+    manifest entities
+    echo "outbox-seaorm = { path = \"$root/outbox-seaorm\" }"
+    echo 'sea-orm = { version = "2", default-features = false, features = ["macros"] }'
+  } >"$work/entities/Cargo.toml"
+  printf '[workspace]\nresolver = "3"\nmembers = ["by-hand", "events", "handlers", "entities"]\n' >"$work/Cargo.toml"
   sed -n '/^\[profile/,$p' Cargo.toml >>"$work/Cargo.toml"
   cp Cargo.lock "$work/Cargo.lock"
 }
@@ -125,7 +134,61 @@ report() {
   done
 }
 
+entities_source() { # COUNT plain|on_save
+  cat <<RUST
+pub use outbox_seaorm::prelude::*;
+#[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
+#[outbox(name = "bench.added", version = 1)]
+pub struct Added { pub id: i32 }
+RUST
+  local n
+  for ((n = 0; n < $1; n++)); do
+    cat <<RUST
+pub mod e$n {
+    use sea_orm::entity::prelude::*;
+    #[derive(Clone, Debug, PartialEq, DeriveEntityModel)]
+    #[sea_orm(table_name = "e$n")]
+    pub struct Model { #[sea_orm(primary_key)] pub id: i32, pub name: String, pub total: i64 }
+    #[derive(Copy, Clone, Debug, EnumIter, DeriveRelation)]
+    pub enum Relation {}
+    pub fn write(db: &DbConn, row: ActiveModel) -> Box<dyn Future<Output = Result<(), DbErr>> + '_> {
+        Box::new(async { row.clone().insert(db).await?; row.clone().update(db).await?; row.delete(db).await?; Ok(()) })
+    }
+}
+RUST
+    if [ "$2" = plain ]; then
+      echo "impl sea_orm::ActiveModelBehavior for e$n::ActiveModel {}"
+    else
+      cat <<RUST
+#[on_save(entity = e$n, name = "e$n")]
+fn events_$n(change: Change<'_, e$n::Model>, events: &mut EventBuffer<e$n::Model>) {
+    if let Change::Inserted(row) = change { events.raise(Added { id: row.id }) }
+}
+RUST
+    fi
+  done
+}
+
+count_functions() { # COUNT plain|on_save
+  entities_source "$@" >"$work/entities/src/lib.rs"
+  cargo rustc --quiet --manifest-path "$work/Cargo.toml" -p entities -- --emit "obj=$work/entities.o" -C codegen-units=1 || return
+  nm "$work/entities.o" | grep -c ' [tTW] '
+}
+
+report_entities() {
+  local variant one three
+  printf '| an entity with insert, update and delete | functions |\n| --- | ---: |\n'
+  for variant in plain on_save; do
+    one=$(count_functions 1 "$variant")
+    three=$(count_functions 3 "$variant")
+    printf '| %s | %s |\n' "$variant" $(((three - one) / 2))
+  done
+  echo
+}
+
 generate
+report_entities
+[ "$rounds" != entities ] || exit 0
 for mode in check build; do
   for variant in "${variants[@]}"; do
     : >"$work/$mode-$variant"

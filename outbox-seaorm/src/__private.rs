@@ -16,6 +16,7 @@ pub use sea_orm::{
     prelude::async_trait::async_trait,
 };
 pub use std::{
+    boxed::Box,
     convert::{From, Into},
     default::Default,
     future::Future,

@@ -30,36 +30,40 @@ fn save_methods(on_save: &OnSave) -> TokenStream {
     } else {
         quote!(__o::TransactionTrait)
     };
-    let method = |name: TokenStream, output: TokenStream, on_mock: TokenStream| {
-        let on_mock = detects_mocks.then(|| {
-            quote! {
-                if __o::on_save::mock::is_mock(db) {
-                    return #on_mock(self, db).await;
-                }
-            }
-        });
+    let method = |name: TokenStream, output: TokenStream| {
+        let on_mock = quote!(__o::on_save::mock::#name::<#entity>);
+        let on_connection = detects_mocks.then(
+            || quote!(if __o::on_save::mock::is_mock(db) { return __o::Box::pin(#on_mock(self, db)).await; }),
+        );
+        let in_transaction = (!detects_mocks)
+            .then(|| quote!(if __o::on_save::mock::is_mock(tx) { return __m::erased(#on_mock(self, tx)); }));
         quote! {
             /// SeaORM's method of this name, in one transaction with its events.
             pub async fn #name<C: #bound>(self, db: &C) -> __o::Result<#output, __o::DbErr> {
-                #on_mock
-                __o::on_save::methods::#name::<#entity, C>(self, db).await
+                use __o::on_save::methods as __m;
+                #on_connection
+                __m::typed(__m::call(db, <Self as __o::OwnHooks>::HAS_HOOKS, __o::Box::new(move |tx, undo| {
+                    #in_transaction
+                    __m::erased(__m::#name::<#entity>(self, tx, undo))
+                })).await)
             }
         }
     };
     let methods = [
-        method(quote!(insert), quote!(#model), quote!(__o::ActiveModelTrait::insert)),
-        method(quote!(update), quote!(#model), quote!(__o::ActiveModelTrait::update)),
-        method(quote!(save), quote!(Self), quote!(__o::ActiveModelTrait::save)),
-        method(quote!(delete), quote!(__o::DeleteResult), quote!(__o::ActiveModelTrait::delete)),
-        method(
-            quote!(update_without_returning),
-            quote!(__o::UpdateResult),
-            quote!(__o::on_save::mock::update_without_returning::<#entity>),
-        ),
+        method(quote!(insert), quote!(#model)),
+        method(quote!(update), quote!(#model)),
+        method(quote!(delete), quote!(__o::DeleteResult)),
+        method(quote!(update_without_returning), quote!(__o::UpdateResult)),
     ];
     quote! {
         impl #active {
             #(#methods)*
+
+            /// SeaORM's method of this name, in one transaction with its events.
+            pub async fn save<C: #bound>(self, db: &C) -> __o::Result<Self, __o::DbErr> {
+                let has_key = __o::ActiveModelTrait::get_primary_key_value(&self).is_some();
+                if has_key { self.update(db).await } else { self.insert(db).await }.map(__o::From::from)
+            }
         }
 
         impl #model {

@@ -54,7 +54,11 @@ pub(super) fn is_capturing() -> bool {
 
 /// Runs `work` on the current task's captured test data. Returns `None` if no capture is active.
 pub(super) fn with_capture<R>(work: impl FnOnce(&mut Captured) -> R) -> Option<R> {
-    CAPTURE.try_with(|captured| work(&mut captured.lock().unwrap_or_else(PoisonError::into_inner))).ok()
+    Some(work(&mut current_capture()?.lock().unwrap_or_else(PoisonError::into_inner)))
+}
+
+fn current_capture() -> Option<Arc<Mutex<Captured>>> {
+    CAPTURE.try_with(Arc::clone).ok()
 }
 
 /// Returns whether the current task discards or captures its events instead of storing them.

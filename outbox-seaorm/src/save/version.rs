@@ -36,21 +36,26 @@ pub fn version_number(version: impl VersionNumber) -> Option<i64> {
     Some(version.number())
 }
 
+/// Sets the version of a new root to 1, unless it is set.
+pub(super) fn set_first_version<A: Aggregate>(root: &mut A::Root) -> Result<(), DbErr> {
+    match version_column::<A>()? {
+        Some(column) if root.is_not_set(column) => root.try_set(column, typed_version(column, 1)),
+        _ => Ok(()),
+    }
+}
+
 /// Locks the root's row, rejects the save if the stored version differs from the loaded version, and
-/// increments the version. A new root starts at 1 unless its version is set.
+/// increments the version.
 pub(super) async fn advance_version<A: Aggregate>(
     tx: &impl ConnectionTrait,
     root: &mut A::Root,
     operation: Operation,
 ) -> Result<(), SaveError> {
+    if operation == Operation::Insert {
+        return Ok(set_first_version::<A>(root)?);
+    }
     let Some(column) = version_column::<A>()? else { return Ok(()) };
     let loaded = root.get(column).into_value();
-    if operation == Operation::Insert {
-        if loaded.is_none() {
-            root.try_set(column, typed_version(column, 1))?;
-        }
-        return Ok(());
-    }
     let loaded = loaded.ok_or_else(|| DbErr::AttrNotSet(format!("{column:?}")))?;
     let select = one_column::<A::Model, A::Root>(root, Some(column))?.lock(root_lock(tx));
     let aggregate_type = A::AGGREGATE_TYPE;

@@ -6,16 +6,18 @@
 
 use super::{
     change::{Change, OnSaveEntity, OwnHooks, events_of, store, store_events},
-    links, mock, row,
+    links,
+    methods::Undo,
+    mock, row,
 };
 use crate::save::{
-    Operation, Raising, SaveError,
+    Raising, SaveError,
     hooks::require_transaction,
     raising::as_seaorm_error,
     root::{by_key, is_changed},
     running::one_at_a_time,
     savepoint,
-    version::advance_version,
+    version::set_first_version,
 };
 use sea_orm::{ConnectionTrait, DbBackend, DbErr, IntoActiveModel, QueryFilter, TryIntoModel};
 
@@ -34,11 +36,11 @@ pub async fn before_save<E: OnSaveEntity>(
     let mut root = OwnHooks::own_before_save(root, db, is_new).await?;
     let write = async {
         if is_new {
-            advance_version::<Raising<E>>(db, &mut root, Operation::Insert).await?;
+            set_first_version::<Raising<E>>(&mut root)?;
             savepoint::begin(db).await?;
             links::before_insert::<E>(db, &root).await?;
         } else if is_changed(&root) {
-            root = row::in_savepoint(db, row::update::<E>(db, root)).await?.into_active_model();
+            root = Undo::OwnStatements.around(db, row::update::<E>(db, root)).await?.into_active_model();
         }
         Ok::<_, SaveError>(root)
     };

@@ -105,8 +105,8 @@ impl Registered {
     /// Creates the registration of the entity `E`.
     pub const fn of<E: OnSaveEntity>() -> Self {
         let deleted = |models: &dyn Any| {
-            let models = models.downcast_ref::<Vec<E::Model>>().into_iter().flatten();
-            events_of::<E>(&models.map(Change::Deleted).collect::<Vec<_>>())
+            let models = models.downcast_ref::<Vec<E::Model>>().map_or(&[][..], Vec::as_slice);
+            events_of::<E>(&models.iter().map(Change::Deleted).collect::<Vec<_>>())
         };
         Self { entity: TypeId::of::<E>, tables: E::TABLES, deleted }
     }

@@ -1,6 +1,10 @@
 //! Saves on SeaORM's `MockDatabase`. They send exactly the statements that SeaORM would, so tests keep their results.
 //!
 //! The old row therefore isn't read. The test supplies it through its `Capture`, or it is inferred.
+//!
+//! The public functions do what SeaORM's methods of the same names do. Calling those methods would compile the hooks for
+//! real databases for each entity.
+#![allow(missing_docs, clippy::missing_errors_doc)]
 
 use super::change::{Change, OnSaveEntity, OwnHooks, events_of};
 use crate::save::{
@@ -8,8 +12,8 @@ use crate::save::{
     scope::{self, with_capture},
 };
 use sea_orm::{
-    ActiveModelTrait, ActiveValue, ConnectionTrait, DbErr, IntoActiveModel, Iterable, ModelTrait,
-    TryIntoModel, UpdateResult,
+    ActiveModelTrait, ActiveValue, ConnectionTrait, DbErr, DeleteResult, IntoActiveModel, Iterable,
+    ModelTrait, TryIntoModel, UpdateResult,
 };
 
 /// Returns whether `db` is a mock connection, or a test is capturing events. SeaORM doesn't expose whether a
@@ -39,17 +43,40 @@ pub(super) fn saved<E: OnSaveEntity>(after: &E::Model, is_new: bool) -> Result<(
     record::<E>(Change::Updated { before: &before, after })
 }
 
-/// Runs SeaORM's `update_without_returning` on a mock, and captures its events. That method doesn't call
-/// `after_save`.
-///
-/// # Errors
-///
-/// The mock's error.
+pub async fn insert<E: OnSaveEntity>(
+    root: E::ActiveModel,
+    db: &impl ConnectionTrait,
+) -> Result<E::Model, DbErr> {
+    let model = E::insert(before_save::<E>(root, db, true).await?).exec_with_returning(db).await?;
+    saved::<E>(&model, true)?;
+    <E::ActiveModel as OwnHooks>::own_after_save(model, db, true).await
+}
+
+pub async fn update<E: OnSaveEntity>(
+    root: E::ActiveModel,
+    db: &impl ConnectionTrait,
+) -> Result<E::Model, DbErr> {
+    let model = E::update(before_save::<E>(root, db, false).await?).exec(db).await?;
+    saved::<E>(&model, false)?;
+    <E::ActiveModel as OwnHooks>::own_after_save(model, db, false).await
+}
+
+pub async fn delete<E: OnSaveEntity>(
+    root: E::ActiveModel,
+    db: &impl ConnectionTrait,
+) -> Result<DeleteResult, DbErr> {
+    let root = OwnHooks::own_before_delete(root, db).await?;
+    let result = E::delete(root.clone()).exec(db).await?;
+    deleted::<E>(&root)?;
+    OwnHooks::own_after_delete(root, db).await?;
+    Ok(result)
+}
+
 pub async fn update_without_returning<E: OnSaveEntity>(
     root: E::ActiveModel,
     db: &impl ConnectionTrait,
 ) -> Result<UpdateResult, DbErr> {
-    let result = ActiveModelTrait::update_without_returning(root, db).await?;
+    let result = E::update(before_save::<E>(root, db, false).await?).exec_without_returning(db).await?;
     if let Some(root) = take_update::<E>() {
         let before = stored::<E>(&root, complete::<E>(&root))?;
         let mut after = before.clone();

@@ -2,14 +2,11 @@
 
 use super::change::{Change, OnSaveEntity, store};
 use crate::save::{
-    Operation, Raising, SaveError,
-    raising::as_seaorm_error,
+    Raising, SaveError,
     root::{is_changed, locked_model},
-    savepoint,
-    version::{advance_version, next_version, typed_version},
+    version::{next_version, set_first_version, typed_version},
 };
 use sea_orm::{ActiveModelTrait, ConnectionTrait, DbBackend, DbErr, DeleteResult};
-use std::future::Future;
 
 /// Returns whether the error rejected only this row, and left the transaction unchanged. A rollback would
 /// then only undo the writes of concurrent futures. On PostgreSQL, a failed statement always needs a
@@ -35,26 +32,11 @@ fn after_write<E: OnSaveEntity>(error: SaveError) -> SaveError {
     }
 }
 
-/// Runs the write of a row in a savepoint, which is rolled back unless the error [rejected only that
-/// row](is_refusal).
-pub(super) async fn in_savepoint<R>(
-    tx: &impl ConnectionTrait,
-    write: impl Future<Output = Result<R, SaveError>>,
-) -> Result<R, DbErr> {
-    let unless_refused = async {
-        match write.await.map_err(as_seaorm_error) {
-            Err(error) if !is_refusal(tx, &error) => Err(error),
-            result => Ok(result),
-        }
-    };
-    savepoint::around(tx, unless_refused).await?
-}
-
 pub(super) async fn insert<E: OnSaveEntity>(
     tx: &impl ConnectionTrait,
     mut root: E::ActiveModel,
 ) -> Result<E::Model, SaveError> {
-    advance_version::<Raising<E>>(tx, &mut root, Operation::Insert).await?;
+    set_first_version::<Raising<E>>(&mut root)?;
     let model = E::insert(root).exec_with_returning(tx).await?;
     store::<E>(tx, &[Change::Inserted(&model)]).await.map_err(after_write::<E>)?;
     Ok(model)

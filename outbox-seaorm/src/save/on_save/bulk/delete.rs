@@ -7,7 +7,7 @@ use crate::save::{
     SaveError,
     on_save::{
         change::{Change, OnSaveEntity, store},
-        methods::{Undo, atomically},
+        methods::{atomically, erased},
     },
 };
 use sea_orm::{
@@ -42,8 +42,7 @@ impl<E: OnSaveEntity> DeleteWithEvents<E> {
     /// If the database fails or an event can't be stored. Then nothing is deleted.
     pub async fn exec<C: TransactionTrait>(self, db: &C) -> Result<Vec<E::Model>, DbErr> {
         let condition = self.condition;
-        atomically(db, Undo::Call, |tx, _| Box::pin(async move { Ok(delete::<E>(tx, condition).await?) }))
-            .await
+        atomically(db, Box::new(|tx, _| erased(async move { Ok(delete::<E>(tx, condition).await?) }))).await
     }
 }
 

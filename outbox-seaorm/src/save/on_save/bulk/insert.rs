@@ -6,13 +6,13 @@ use super::{
     upsert::{ConflictRule, upsert},
 };
 use crate::save::{
-    Operation, Raising, SaveError,
+    Raising, SaveError,
     on_save::{
         change::{Change, OnSaveEntity, store},
-        methods::{Undo, atomically},
+        methods::{atomically, erased},
     },
     savepoint,
-    version::advance_version,
+    version::set_first_version,
 };
 use sea_orm::{
     ActiveModelTrait, ConnectionTrait, DatabaseConnection, DbErr, EntityTrait, Iterable, QueryTrait,
@@ -68,14 +68,17 @@ impl<E: OnSaveEntity> InsertWithEvents<E> {
     pub async fn exec<C: TransactionTrait>(self, db: &C) -> Result<Vec<E::Model>, DbErr> {
         let Self { models, on_conflict } = self;
         let is_pool = typeid::of::<C>() == TypeId::of::<DatabaseConnection>();
-        atomically(db, Undo::Call, move |tx, _| {
-            Box::pin(async move {
-                Ok(match on_conflict {
-                    Some(on_conflict) => upsert::<E>(tx, models, on_conflict, is_pool).await?,
-                    None => insert::<E>(tx, models).await?,
+        atomically(
+            db,
+            Box::new(move |tx, _| {
+                erased(async move {
+                    Ok(match on_conflict {
+                        Some(on_conflict) => upsert::<E>(tx, models, on_conflict, is_pool).await?,
+                        None => insert::<E>(tx, models).await?,
+                    })
                 })
-            })
-        })
+            }),
+        )
         .await
     }
 }
@@ -85,7 +88,7 @@ async fn insert<E: OnSaveEntity>(
     mut models: Vec<E::ActiveModel>,
 ) -> Result<Vec<E::Model>, SaveError> {
     for model in &mut models {
-        advance_version::<Raising<E>>(tx, model, Operation::Insert).await?;
+        set_first_version::<Raising<E>>(model)?;
     }
     let mut inserted = Vec::with_capacity(models.len());
     for part in insert_parts::<E>(&models) {

@@ -8,7 +8,7 @@ use crate::save::{
     Raising, SaveError,
     on_save::{
         change::{Change, OnSaveEntity, store},
-        methods::{Undo, atomically},
+        methods::{atomically, erased},
     },
     version::version_column,
 };
@@ -72,8 +72,7 @@ impl<E: OnSaveEntity> UpdateWithEvents<E> {
         if let Some(version) = version {
             update = update.col_expr(version, Expr::col(version).add(1));
         }
-        atomically(db, Undo::Call, |tx, _| Box::pin(async move { Ok(write(tx, update, condition).await?) }))
-            .await
+        atomically(db, Box::new(|tx, _| erased(async move { Ok(write(tx, update, condition).await?) }))).await
     }
 }
 

@@ -22,10 +22,10 @@ mod write;
 use super::rows::reserved_column;
 use crate::{
     save::{
-        Operation, Raising, SaveError,
+        Raising, SaveError,
         on_save::change::{OnSaveEntity, store},
         root::begin_writing,
-        version::{advance_version, version_column},
+        version::{set_first_version, version_column},
     },
     sql::upsert::ClauseText,
 };
@@ -51,7 +51,7 @@ pub(super) async fn upsert<E: OnSaveEntity>(
     owns_transaction: bool,
 ) -> Result<Vec<E::Model>, SaveError> {
     for model in &mut models {
-        advance_version::<Raising<E>>(tx, model, Operation::Insert).await?;
+        set_first_version::<Raising<E>>(model)?;
     }
     let results = match rule {
         ConflictRule::Columns { unique, update } => {
