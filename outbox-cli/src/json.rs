@@ -5,8 +5,8 @@ use outbox_core::doctor::Diagnosis;
 use outbox_core::{
     RowId,
     operate::{
-        BlockCause, BlockedKey, CatchUpReport, EventSignals, HandlerHistory, HandlerSignals, ListPage,
-        ListedAttempt, ListedRow, Pause, PauseEntry, RowDetails, Signals,
+        BlockCause, BlockedKey, CatchUp, CatchUpReport, EventSignals, HandlerHistory, HandlerSignals,
+        ListPage, ListedAttempt, ListedRow, Pause, PauseEntry, RowDetails, Signals,
     },
 };
 use serde_json::{Map, Value, json};
@@ -173,11 +173,14 @@ pub(crate) fn handlers(signals: &Signals) -> Vec<Value> {
     signals.handlers.iter().map(handler).collect()
 }
 
-pub(crate) fn catch_up(report: &CatchUpReport, since: DateTime<Utc>, dry_run: bool) -> Value {
+pub(crate) fn catch_up(report: &CatchUpReport, request: &CatchUp<'_>, dry_run: bool) -> Value {
     json!({
         "dry_run": dry_run,
         "count": report.events,
-        "since": time(since),
+        "since": time(request.since),
+        "until": optional_time(request.until),
+        "repeats": report.repeats.count,
+        "until_without_repeats": optional_time(report.repeats.until),
         "oldest_dispatched_at": optional_time(report.oldest),
         "busy_keys": report.busy_keys,
         "left_out": report.left_out.count,

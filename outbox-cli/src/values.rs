@@ -1,13 +1,13 @@
 //! Parses the values of arguments.
 
-use chrono::{DateTime, TimeDelta, Utc};
+use chrono::{DateTime, Utc};
 use clap::{
     Arg, Command,
     builder::{PossibleValue, PossibleValuesParser, StringValueParser, TypedValueParser},
 };
 use outbox_core::{
     ErrorClass, Status,
-    operate::{SPAN_HINT, TIME_HINT, parse_event, parse_span, parse_time, stored_word},
+    operate::{SPAN_HINT, TIME_HINT, parse_event, parse_span, parse_time, parse_until, stored_word},
 };
 use sea_orm::DbBackend;
 use std::{ffi::OsStr, str::FromStr, time::Duration};
@@ -88,12 +88,7 @@ impl FromStr for Moment {
     }
 }
 
-/// Parses an inclusive upper bound, extended to the end of the given day or second. The text output omits fractions of
-/// seconds.
+/// Parses an inclusive upper bound.
 pub(crate) fn until(text: &str) -> Result<Moment, String> {
-    let Moment(start) = text.parse()?;
-    let length = if text.contains(':') { TimeDelta::seconds(1) } else { TimeDelta::days(1) };
-    let is_whole =
-        start.timestamp_subsec_nanos() == 0 && parse_span(text).is_none() && !text.contains(['.', ',']);
-    Ok(Moment(if is_whole { start + length - TimeDelta::microseconds(1) } else { start }))
+    parse_until(text, Utc::now()).map(Moment).ok_or_else(|| format!("it {TIME_HINT}"))
 }

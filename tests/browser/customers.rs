@@ -1,11 +1,13 @@
 use super::{Service, ann, browser::Browser, console, database};
+use chrono::{TimeDelta, Utc};
 use outbox_core::{
-    ErrorClass, OutboxStore,
+    ErrorClass, HandlerError, OutboxStore, Router,
     spi::{AttemptOutcome, FailedAttempt, Progress, Transition},
+    testing::TestRelay,
 };
 use outbox_tests::{
     conformance::{claim, mark},
-    events::placed,
+    events::{OrderPlaced, placed},
     handed_over::announce,
     subject::{Sql, Subject},
 };
@@ -71,6 +73,35 @@ async fn the_events_of_one_endpoint_are_paused_replayed_skipped_and_sent_again()
     assert_eq!(browser.errors().await, Vec::<String>::new());
     browser.goto(&service.url("skip?state=all&header=a%3Db")).await;
     browser.sees("that match a filter can be skipped").await;
+    browser.close().await;
+    database.drop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
+async fn sending_again_names_its_repeats_and_can_leave_them_out() {
+    let database = database("web::repeats").await;
+    let subject = Sql::new(&database);
+    let accept = async |_: OrderPlaced| Ok::<_, HandlerError>(());
+    let router = Router::builder().on("mail.send", accept).build().unwrap();
+    subject.append(&[placed(1).with_header("a", "b")]).await;
+    let (token, rows) = claim(&subject, 1, None).await;
+    mark(&subject, token, &rows, &Transition::Dispatched, Some(Utc::now() - TimeDelta::hours(1))).await;
+    subject.append(&[placed(2).with_header("a", "b")]).await;
+    TestRelay::new(subject.store().clone(), router).drain().await.assert_all_dispatched();
+    let (service, browser) = (Service::start(console(&database), Some(ann())).await, Browser::open().await);
+    let page = service.url("catch-up?handler=mail.send&header=a%3Db");
+    browser.goto(&format!("{page}&until=9d")).await;
+    browser.sees("until is before since").await;
+    browser.goto(&page).await;
+    browser.sees("2 events selected. 1 of them finished after the handler was subscribed").await;
+    let advice = browser.find("form.filter ~ p > code").await.text().await.unwrap();
+    browser.write("#until", advice.strip_prefix("until ").unwrap()).await;
+    browser.click("Count").await;
+    browser.sees("1 event selected. None of them").await;
+    browser.write("#reason", "a new counter").await;
+    browser.click("Send 1 event to mail.send").await;
+    browser.sees("mail.send gets 1 event again").await;
     browser.close().await;
     database.drop().await;
 }

@@ -166,6 +166,9 @@ pub(crate) struct CatchUp {
     /// Events that were dispatched since this time: 2026-12-01, '2026-12-01 08:00' (UTC), or 7d for a week ago
     #[arg(long, value_name = "TIME")]
     pub(crate) since: Moment,
+    /// Events that were dispatched until the end of this second or day. A key can then end on an old event
+    #[arg(long, value_name = "TIME", value_parser = until)]
+    pub(crate) until: Option<Moment>,
     /// Count the events without delivering them
     #[arg(long)]
     pub(crate) dry_run: bool,

@@ -23,24 +23,28 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::CatchUp) -> Resu
     request.event = args.event.as_deref();
     request.dry_run = true;
     request.header = args.header.as_ref();
+    request.until = args.until.map(|until| until.0);
+    if request.until.is_some_and(|until| until < request.since) {
+        return Err(Failure::usage(
+            "--until is before --since, so no event is selected; choose an earlier --since",
+        ));
+    }
     if args.dry_run || !args.yes {
         let counted = context.target.store.catch_up(&request, &by, reason).await?;
         if args.dry_run || counted.events == 0 {
-            context.print(
-                || summary(args, "would get", &counted),
-                || json::catch_up(&counted, args.since.0, true),
-            );
+            context
+                .print(|| summary(args, "would get", &counted), || json::catch_up(&counted, &request, true));
             return if args.dry_run { Ok(Exit::Success) } else { check(&counted) };
         }
         context.console.confirm(&format!(
-            "In {}, {}.\nIt runs again for those that it has already handled, which repeats their effects, also with `Tx`.\nIf you interrupt it, a relay finishes it.",
+            "In {}, {}\nIf you interrupt it, a relay finishes it.",
             context.target.url,
             summary(args, "will get", &counted)
         ))?;
     }
     request.dry_run = false;
     let report = context.target.store.catch_up(&request, &by, reason).await?;
-    context.print(|| summary(args, "gets", &report), || json::catch_up(&report, args.since.0, false));
+    context.print(|| summary(args, "gets", &report), || json::catch_up(&report, &request, false));
     check(&report)
 }
 
@@ -50,7 +54,10 @@ fn summary(args: &args::CatchUp, verb: &str, report: &CatchUpReport) -> String {
             format!("; the oldest was dispatched at {} UTC, and earlier ones may have been purged", time(at))
         }
         None if report.events == 0 && report.is_complete() => {
-            "; none of its events since then is kept".to_owned()
+            format!(
+                "; none of its events {} is kept",
+                if args.until.is_some() { "of that period" } else { "since then" }
+            )
         }
         None => String::new(),
     };
@@ -62,8 +69,16 @@ fn summary(args: &args::CatchUp, verb: &str, report: &CatchUpReport) -> String {
     let since = instant(args.since.0);
     let header =
         args.header.as_ref().map(|header| format!(" with {}", cell(header.as_str()))).unwrap_or_default();
+    let until = args.until.map(|until| format!(" until {}", instant(until.0))).unwrap_or_default();
+    let repeats = match report.events {
+        0 => String::new(),
+        _ => format!(
+            "\n{}\nIt runs again for those that it has already handled, which repeats their effects, also with `Tx`.",
+            report.repeats.describe("--until")
+        ),
+    };
     format!(
-        "{handler} {verb} {}{}{header} since {since}{reach}{left_out}",
+        "{handler} {verb} {}{}{header} since {since}{until}{reach}{left_out}{repeats}",
         count(report.events, "event"),
         event_suffix(args.event.as_deref())
     )

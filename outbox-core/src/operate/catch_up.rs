@@ -6,7 +6,7 @@ use crate::{
     row::RowId,
     store::{
         Control, HeaderFilter, OutboxStore, RegisteredHandler, RegistryUpdate,
-        catch_up::{Job, Reached, Step},
+        catch_up::{Job, Reached, Repeats, Step},
         suggestion,
     },
     tuning::RESTART_GRACE_PERIOD,
@@ -66,16 +66,19 @@ pub struct CatchUpReport {
     pub busy_keys: Vec<String>,
     /// The requested past events that are still stored but aren't delivered to the handler.
     pub left_out: LeftOut,
+    /// The queued events that the handler has probably handled before.
+    pub repeats: Repeats,
 }
 
 impl CatchUpReport {
-    fn of(job: Job) -> Self {
+    fn of(Step { job, repeats, .. }: Step) -> Self {
         let rows = job.named.into_iter().map(|(id, why)| (RowId(id), why)).collect();
         let busy_keys = job.busy_keys.unwrap_or_default().into_keys().collect();
         Self {
             events: job.events,
             oldest: job.oldest,
             busy_keys,
+            repeats,
             left_out: LeftOut { count: job.left_out, rows },
         }
     }
@@ -116,7 +119,7 @@ pub(super) async fn catch_up<S: OutboxStore + ?Sized>(
     match step.reached {
         Reached::TakenOver => Err(OperateError::TakenOver { id }),
         _ if !step.is_owed() => Err(not_owed(&control, &step.job)),
-        _ => Ok(CatchUpReport::of(step.job)),
+        _ => Ok(CatchUpReport::of(step)),
     }
 }
 
@@ -131,7 +134,7 @@ pub(crate) async fn finish<S: OutboxStore + ?Sized>(
     run(store, &mut step, RESUMED_BUSY_KEYS_TIMEOUT).await?;
     if step.reached == Reached::End {
         let handler = step.job.handler.clone();
-        let CatchUpReport { events, left_out, .. } = CatchUpReport::of(step.job);
+        let CatchUpReport { events, left_out, .. } = CatchUpReport::of(step);
         if left_out.count == 0 {
             tracing::info!(handler, events, "an interrupted catch-up has ended");
         } else {

@@ -27,7 +27,8 @@ pub use crate::{
     row::{HandlerState, Lease, OperatorAction, Progress, UnreadableRow},
     store::{
         Effect, EffectState, HandlerSets, HeaderFilter, LiveRelay, Pause, PauseEntry, Purge, PurgeReport,
-        PurgeTarget, catch_up::Omission,
+        PurgeTarget,
+        catch_up::{Omission, Repeats},
     },
 };
 pub use absence::Absence;
@@ -56,7 +57,7 @@ pub use outage::Outage;
 #[doc(hidden)]
 pub use outages::FailingRows;
 pub(crate) use outages::mark_tenant;
-pub use parse::{SPAN_HINT, TIME_HINT, parse_event, parse_span, parse_time, stored_word};
+pub use parse::{SPAN_HINT, TIME_HINT, parse_event, parse_span, parse_time, parse_until, stored_word};
 pub use publish_again::PublishAgain;
 pub use replay_plan::{ReplayPlan, ReplayReport};
 pub use signals::{BlockedSignals, Signals, Throughput};

@@ -74,6 +74,16 @@ pub fn parse_time(text: &str, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
     })
 }
 
+/// Parses an inclusive upper bound like [`parse_time`], and extends it to the end of the given day or second. The tools
+/// print times without fractions of seconds.
+pub fn parse_until(text: &str, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
+    let start = parse_time(text, now)?;
+    let length = if text.contains(':') { TimeDelta::seconds(1) } else { TimeDelta::days(1) };
+    let is_whole =
+        start.timestamp_subsec_nanos() == 0 && parse_span(text).is_none() && !text.contains(['.', ',']);
+    Some(if is_whole { start + length - TimeDelta::microseconds(1) } else { start })
+}
+
 /// Converts a keyword, such as an error class, to its stored form: `Lease expired` becomes `lease-expired`.
 #[doc(hidden)]
 pub fn stored_word(text: &str) -> String {

@@ -15,7 +15,7 @@ use crate::{
     row::{ErrorClass, HandlerState, Progress, RowId},
     tuning::MAX_CHUNK_ROWS,
 };
-use chrono::{DateTime, Utc};
+use chrono::{DateTime, SecondsFormat, TimeDelta, Utc};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of event ids that a catch-up (a backfill of past events) reports for the events that it omitted.
@@ -88,6 +88,39 @@ pub enum Reached {
     TakenOver,
 }
 
+/// The events of a catch-up that were finished after its handler was subscribed, so that it has probably handled them.
+/// Events for which the handler still has an open delivery don't count, because the catch-up replaces that delivery.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Repeats {
+    /// The number of these events.
+    pub count: u64,
+    /// The `until` with which a catch-up leaves them out. A key can then end on an old event.
+    pub until: Option<DateTime<Utc>>,
+    /// When the newest event was finished that the handler wasn't subscribed to.
+    newest_missed: Option<DateTime<Utc>>,
+}
+
+impl Repeats {
+    /// Explains the repeats to an operator. `parameter` is the tool's name for `until`.
+    pub fn describe(&self, parameter: &str) -> String {
+        let Some(until) = self.until else {
+            return "None of them is known to have reached the handler since it was subscribed.".to_owned();
+        };
+        let gap = if self.newest_missed > self.until {
+            " That also leaves out events to which it was subscribed later; catch up with each `--event` separately."
+        } else {
+            ""
+        };
+        format!(
+            "{} of them finished after the handler was subscribed, so expect repeats; `{parameter} {}` leaves those out.{gap} \
+             A key can then end on an old event, which suits a counter, but not a handler that overwrites.",
+            self.count,
+            until.to_rfc3339_opts(SecondsFormat::Micros, true)
+        )
+    }
+}
+
 /// The input and result of one step of a catch-up, which scans a limited number of rows. A catch-up backfills past
 /// events for a handler.
 #[derive(Clone, Debug)]
@@ -110,6 +143,10 @@ pub struct Step {
     proceed: BTreeSet<String>,
     /// Event types that a live relay handles. For other types, it is unknown whether a dead letter blocks its key.
     known: BTreeSet<String>,
+    /// When the handler was subscribed to each version of its events, if that is recorded.
+    subscribed: BTreeMap<EventName, DateTime<Utc>>,
+    /// The repeats among the events that this process has chosen.
+    pub(crate) repeats: Repeats,
 }
 
 impl Step {
@@ -126,6 +163,8 @@ impl Step {
             events: BTreeMap::new(),
             proceed: BTreeSet::new(),
             known: BTreeSet::new(),
+            subscribed: BTreeMap::new(),
+            repeats: Repeats::default(),
         };
         step.refresh(control);
         step
@@ -139,6 +178,11 @@ impl Step {
             subscriptions.filter(|(name, _)| self.job.event.as_ref().is_none_or(|event| *name == event));
         self.events =
             wanted.map(|(name, subscription)| (name.clone(), subscription.declined().collect())).collect();
+        for handler in control.registered(&self.job.handler) {
+            let times =
+                handler.reads().filter_map(|event| handler.subscribed_since(&event).map(|at| (event, at)));
+            self.subscribed.extend(times);
+        }
         self.proceed.extend(control.proceed().into_iter().map(str::to_owned));
         let handled = control.relays.iter().flat_map(|relay| relay.handlers.keys());
         self.known.extend(handled.map(|event| event.name.to_string()));
@@ -237,14 +281,30 @@ impl Step {
                 _ if !self.is_done(row) && row.is_dead_letter => self.record_omission(row, Omission::Dead),
                 _ if !self.is_done(row) => self.record_omission(row, Omission::Skipped),
                 _ if is_overtaken => self.record_omission(row, Omission::Overtaken),
-                _ => {
+                (_, delivery) => {
                     chosen.push(row.id);
+                    if delivery != Some(Past::Open) {
+                        self.record_if_repeated(row);
+                    }
                     self.job.oldest = self.job.oldest.into_iter().chain(row.ended_at).min();
                 }
             }
         }
         self.job.events += chosen.len() as u64;
         chosen
+    }
+
+    fn record_if_repeated(&mut self, row: &PastRow) {
+        let repeats = &mut self.repeats;
+        match self.subscribed.get(&row.event) {
+            // An unfinished row is chosen only if the handler is done with it.
+            Some(&subscribed) if row.ended_at.is_none_or(|ended| ended >= subscribed) => {
+                repeats.count += 1;
+                repeats.until =
+                    repeats.until.into_iter().chain([subscribed - TimeDelta::microseconds(1)]).min();
+            }
+            _ => repeats.newest_missed = repeats.newest_missed.max(row.ended_at),
+        }
     }
 
     fn record_omission(&mut self, row: &PastRow, reason: Omission) {
@@ -273,5 +333,38 @@ impl Step {
             Reached::EndOfRound
         };
         self.is_stored = !self.dry_run && self.reached != Reached::End;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advice_names_its_gap_if_the_handler_was_subscribed_in_two_deploys() {
+        let at = |seconds| DateTime::UNIX_EPOCH + TimeDelta::seconds(seconds);
+        let mut step = Step::new(Job::default(), &Control::default(), None);
+        step.subscribed = [(EventName::new("a.old", 1), at(10)), (EventName::new("a.new", 1), at(20))].into();
+        for (event, ended, count, has_gap) in [
+            ("a.old", Some(9), 0, false),
+            ("a.old", Some(10), 1, false),
+            ("a.new", None, 2, false),
+            ("a.new", Some(15), 2, true),
+        ] {
+            step.record_if_repeated(&PastRow {
+                id: RowId(1),
+                event: EventName::new(event, 1),
+                key: None,
+                ended_at: ended.map(at),
+                died_at: None,
+                state: Past::Dispatched,
+                is_dead_letter: false,
+                has_header: true,
+                progress: Progress::new(),
+            });
+            let text = step.repeats.describe("--until");
+            assert_eq!((step.repeats.count, text.contains("--event")), (count, has_gap), "{text}");
+            assert_eq!(text.contains("`--until 1970-01-01T00:00:09.999999Z`"), count > 0, "{text}");
+        }
     }
 }

@@ -20,7 +20,7 @@ use chrono::{DateTime, SecondsFormat, Utc};
 use maud::{Markup, html};
 use outbox_core::{
     AnyStore, OutboxOperator,
-    operate::{CatchUp, CatchUpReport, HeaderFilter, OperateError, TIME_HINT, parse_time},
+    operate::{CatchUp, CatchUpReport, HeaderFilter, OperateError, TIME_HINT, parse_time, parse_until},
 };
 
 /// The parameters of a catch-up (resending past events to a handler), parsed from a query string or a form.
@@ -29,17 +29,25 @@ struct CatchUpParams {
     handler: Option<String>,
     header: HeaderFilter,
     since: DateTime<Utc>,
+    until: Option<DateTime<Utc>>,
 }
 
 impl CatchUpParams {
     fn parse(cx: &Context, fields: &Params) -> Result<Self, Failure> {
-        fields.only(&["handler", "header", "since", "reason"])?;
+        fields.only(&["handler", "header", "since", "until", "reason"])?;
         let header: HeaderFilter = (fields.get("header").unwrap_or_default().parse())
             .map_err(|problem| Failure::bad_request(format!("header {problem}.")))?;
-        let since = parse_time(fields.get("since").unwrap_or("24h"), cx.snapshot()?.now())
+        let now = cx.snapshot()?.now();
+        let since = parse_time(fields.get("since").unwrap_or("24h"), now)
             .ok_or_else(|| Failure::bad_request(format!("since {TIME_HINT}.")))?;
+        let until =
+            |text| parse_until(text, now).ok_or_else(|| Failure::bad_request(format!("until {TIME_HINT}.")));
+        let until = fields.get("until").map(until).transpose()?;
+        if until.is_some_and(|until| until < since) {
+            return Err(Failure::bad_request("until is before since, so no event is selected."));
+        }
         let usual = (header.name() == WEBHOOKS.header).then_some(WEBHOOKS.handler);
-        Ok(Self { handler: fields.get("handler").or(usual).map(str::to_owned), header, since })
+        Ok(Self { handler: fields.get("handler").or(usual).map(str::to_owned), header, since, until })
     }
 
     /// Resends the selected past events to the handler. Without a `reason`, this is a dry run that only counts them.
@@ -51,6 +59,7 @@ impl CatchUpParams {
     ) -> Result<CatchUpReport, OperateError> {
         let mut request = CatchUp::new(self.handler.as_deref().unwrap_or_default(), self.since);
         request.header = Some(&self.header);
+        request.until = self.until;
         request.dry_run = reason.is_none();
         store.catch_up(&request, by, reason).await
     }
@@ -69,7 +78,8 @@ pub(crate) async fn run(Extension(cx): Cx, Form(fields): Fields) -> Result<Respo
     else {
         return confirmation_page(&cx, params, Some("Say why they are sent again.")).await;
     };
-    let target = format!("{handler} with {} since {}", params.header, params.since);
+    let until = params.until.map(|until| format!(" until {until}")).unwrap_or_default();
+    let target = format!("{handler} with {} since {}{until}", params.header, params.since);
     let report = cx.change(|cx| async move {
         let report = params.run(&cx.shared.store, cx.operator.name(), Some(&reason)).await?;
         cx.report("catch-up", &target, Some(&reason));
@@ -79,7 +89,7 @@ pub(crate) async fn run(Extension(cx): Cx, Form(fields): Fields) -> Result<Respo
     let title = format!("{handler} gets {} again", plural(report.events, "event"));
     let main = html! {
         h1 { (title) }
-        (missing(&report))
+        (warnings(&report))
         p { a href="relays" { "Handlers and their backlog" } }
     };
     Ok(Page::fixed(&title, Tab::Events).show(&cx, &main).into_response())
@@ -99,6 +109,8 @@ async fn confirmation_page(
     }
     let header = params.header.as_str();
     let since = params.since.to_rfc3339_opts(SecondsFormat::Secs, true);
+    let until =
+        params.until.map(|until| until.to_rfc3339_opts(SecondsFormat::Micros, true)).unwrap_or_default();
     let main = html! {
         h1 { "Send past events again?" }
         p.lead {
@@ -114,13 +126,14 @@ async fn confirmation_page(
                 } }
             }
             div.field { label for="since" { "Dispatched since" } input #since name="since" value=(since) required; }
+            div.field { label for="until" { "Until" } input #until name="until" value=(until); }
             button { "Count" }
         }
         @if let Some((handler, report)) = &counted {
-            (missing(report))
-            @if report.events == 0 { p { "No such event since then is kept." } } @else {
+            (warnings(report))
+            @if report.events == 0 { p { "No such event of that period is kept." } } @else {
                 form.act.narrow method="post" action="catch-up" {
-                    (hidden([("handler", *handler), ("header", header), ("since", &since)]))
+                    (hidden([("handler", *handler), ("header", header), ("since", &since), ("until", &until)]))
                     (reason_field("", true, problem))
                     div.buttons {
                         button.primary { "Send " (plural(report.events, "event")) " to " (handler) }
@@ -134,9 +147,17 @@ async fn confirmation_page(
     Ok((status, Page::fixed("Send past events again?", Tab::Events).show(cx, &main)).into_response())
 }
 
-/// Renders warnings about past events that weren't resent to the handler, because they were omitted or not reached yet.
-fn missing(report: &CatchUpReport) -> Markup {
+/// Renders warnings about past events that the handler gets twice, or doesn't get.
+fn warnings(report: &CatchUpReport) -> Markup {
     html! {
+        @if report.events > 0 {
+            p {
+                (plural(report.events, "event")) " selected. "
+                @for (index, text) in report.repeats.describe("until").split('`').enumerate() {
+                    @if index % 2 == 0 { (text) } @else { code { (text) } }
+                }
+            }
+        }
         @if report.left_out.count > 0 {
             p.problem { "Left out: " (report.left_out) ". A dead letter is sent only by its replay." }
         }

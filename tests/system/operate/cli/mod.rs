@@ -1,4 +1,5 @@
 mod actions;
+mod backfill;
 mod causes;
 mod connection;
 mod deliveries;

@@ -1,0 +1,93 @@
+//! Two events are dispatched, a counting handler is deployed, and a third event is stored.
+
+use outbox_seaorm::{HandlerError, RelayHandle, StartOptions, Tx};
+use outbox_tests::{
+    command::outbox,
+    database::TestDatabase,
+    events::{OrderPlaced, placed},
+    for_each_database,
+    running::fast,
+    subject::{Sql, Subject},
+    wait::until,
+};
+use sea_orm::ConnectionTrait;
+use serde_json::json;
+
+for_each_database! {
+    a_catch_up_names_the_until_that_leaves_out_its_repeats,
+    a_handler_that_is_paused_before_its_deploy_counts_each_event_once,
+    a_paused_independent_handler_counts_each_event_once,
+}
+
+const CATCH_UP: [&str; 5] = ["catch-up", "--handler", "sales.count", "--since", "7d"];
+
+fn old_build() -> StartOptions {
+    let accept = async |_: OrderPlaced| Ok::<_, HandlerError>(());
+    let options = StartOptions::new().config(fast());
+    options.router(move |_| outbox_core::Router::builder().on("mail.send", accept))
+}
+
+fn new_build() -> StartOptions {
+    let count = async |event: OrderPlaced, tx: Tx| {
+        let sql = format!("INSERT INTO tickets (state, lock_version) VALUES ('counted', {})", event.order_id);
+        tx.begin().await?.execute_unprepared(&sql).await?;
+        Ok::<_, HandlerError>(())
+    };
+    old_build().router(move |router| router.on("sales.count", count))
+}
+
+/// Starts a build, stores events, and waits until its relay has tried them.
+async fn deploy(database: &TestDatabase, build: StartOptions, orders: &[i32]) -> RelayHandle {
+    let relay = build.start(&database.db).await.unwrap();
+    let events: Vec<_> = orders.iter().map(|order| placed(*order).with_ordering_key("shop")).collect();
+    Sql::new(database).append(&events).await;
+    let untried = "outbox WHERE finished_at IS NULL AND handler_progress IS NULL";
+    until("the events were tried", async || database.count(untried).await == 0).await;
+    relay
+}
+
+async fn assert_counts_three(database: &TestDatabase, relay: RelayHandle) {
+    for table in ["outbox", "outbox_deliveries"] {
+        until(table, async || database.count(&format!("{table} WHERE finished_at IS NULL")).await == 0).await;
+    }
+    relay.shutdown().await.unwrap();
+    assert_eq!(database.count("tickets").await, 3);
+}
+
+async fn a_catch_up_names_the_until_that_leaves_out_its_repeats(database: &TestDatabase) {
+    deploy(database, old_build(), &[1, 2]).await.shutdown().await.unwrap();
+    let relay = deploy(database, new_build(), &[3]).await;
+    let catch_up = async |more: &[&str]| outbox(database, &[&CATCH_UP, more].concat()).await;
+    let counted = catch_up(&["--dry-run", "--json"]).await.success().json();
+    assert_eq!(json!([counted["count"], counted["repeats"], counted["until"]]), json!([3, 1, null]));
+    let limit = counted["until_without_repeats"].as_str().unwrap();
+    let advice =
+        format!("1 of them finished after the handler was subscribed, so expect repeats; `--until {limit}`");
+    let text = catch_up(&["--dry-run"]).await.success().out;
+    assert!(text.contains(&advice) && text.contains("suits a counter"), "{text}");
+    catch_up(&[]).await.failed(1, &advice);
+    catch_up(&["--until", "8d"]).await.failed(2, "--until is before --since");
+    let text = catch_up(&["--yes", "--until", limit]).await.success().out;
+    assert!(text.contains("gets 2 events") && text.contains("None of them"), "{text}");
+    assert_counts_three(database, relay).await;
+    assert!(catch_up(&["--yes"]).await.success().out.contains(&advice));
+}
+
+async fn assert_exact_backfill(database: &TestDatabase, build: StartOptions) {
+    deploy(database, old_build(), &[1, 2]).await.shutdown().await.unwrap();
+    outbox(database, &["pause", "--handler", "sales.count"]).await.success();
+    let relay = deploy(database, build, &[3]).await;
+    let report = outbox(database, &[&CATCH_UP[..], &["--yes", "--json"]].concat()).await.success().json();
+    assert_eq!(json!([report["repeats"], report["until_without_repeats"]]), json!([0, null]));
+    outbox(database, &["resume", "--handler", "sales.count"]).await.success();
+    assert_counts_three(database, relay).await;
+    assert_eq!(database.count("tickets WHERE id = lock_version").await, 3, "in order");
+}
+
+async fn a_handler_that_is_paused_before_its_deploy_counts_each_event_once(database: &TestDatabase) {
+    assert_exact_backfill(database, new_build()).await;
+}
+
+async fn a_paused_independent_handler_counts_each_event_once(database: &TestDatabase) {
+    assert_exact_backfill(database, new_build().router(|router| router.independent("sales.*"))).await;
+}
