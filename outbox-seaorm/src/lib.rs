@@ -83,6 +83,7 @@
 //! | [`OutboxEvent`](macro@OutboxEvent), [`Scheduled`] | an event that can be stored, and one that is due later |
 //! | [`on_save`], [`WithEvents`], [`without_events`] | raise events on each save of an entity |
 //! | [`Aggregate`](macro@Aggregate), [`EventBuffer`], [`Raise`] | raise events with a model, and save both together |
+//! | [`OutboxConnection`] | replaces the bound `ConnectionTrait` in functions that save |
 //! | [`append`], [`OutboxTransaction`] | store events in a transaction with other queries |
 //! | [`handler`], [`State`], [`MessageContext`], [`HandlerError`] | handle an event |
 //! | [`EventSet`](macro@EventSet), [`Batch`] | handle several types of events, or many events in one call |
@@ -175,8 +176,8 @@ pub use outbox_core::{
 #[doc(hidden)]
 pub use save::IsActiveModel;
 pub use save::{
-    Aggregate, Change, OutboxEntity, OutboxTransaction, Raise, SaveError, WithEvents, append, hooks,
-    without_events,
+    Aggregate, Change, OutboxConnection, OutboxEntity, OutboxTransaction, Raise, SaveError, WithEvents,
+    append, hooks, without_events,
 };
 pub use sql::names::TableNames;
 pub use start::{StartOptions, start, start_with};

@@ -4,8 +4,8 @@
 //! [`start`](crate::start()) instead of a `Router`.
 
 pub use crate::{
-    Aggregate, Change, EventBuffer, EventSet, HandlerError, MessageContext, OutboxEvent, Raise,
-    ResultExt as _, SaveError, Tx, WithEvents, on_save,
+    Aggregate, Change, EventBuffer, EventSet, HandlerError, MessageContext, OutboxConnection, OutboxEvent,
+    Raise, ResultExt as _, SaveError, Tx, WithEvents, on_save,
 };
 // The derive of `JsonSchema` names its crate, which an application then needn't depend on.
 pub use outbox_derive::seaorm_handler as handler;

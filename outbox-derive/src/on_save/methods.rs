@@ -25,11 +25,7 @@ fn save_methods(on_save: &OnSave) -> TokenStream {
     let entity = quote!(<#model as __o::ModelTrait>::Entity);
     // Detecting a mock needs `ConnectionTrait`. Without settings, existing callers may have only `TransactionTrait`.
     let detects_mocks = on_save.settings.is_some();
-    let bound = if detects_mocks {
-        quote!(__o::ConnectionTrait + __o::TransactionTrait)
-    } else {
-        quote!(__o::TransactionTrait)
-    };
+    let bound = if detects_mocks { quote!(__o::OutboxConnection) } else { quote!(__o::TransactionTrait) };
     let method = |name: TokenStream, output: TokenStream| {
         let on_mock = quote!(__o::on_save::mock::#name::<#entity>);
         let on_connection = detects_mocks.then(
@@ -113,6 +109,10 @@ fn link_methods(on_save: &OnSave) -> TokenStream {
     }
 }
 
+const UPSERT: &str = "for an upsert, add `.on_conflict(unique_columns, updated_columns)` or \
+    `.on_conflict_do_nothing_on(unique_columns)`, or pass your `OnConflict` to `.on_conflict_with(…)`";
+const COUNT: &str = "and `.len()` for `.rows_affected`";
+
 /// Generates deprecated wrappers of the SeaORM functions that bypass hooks, so that calling them causes a warning.
 fn deprecated_wrappers(on_save: &OnSave, settings: &Settings) -> TokenStream {
     let entity = on_save.path("Entity");
@@ -125,16 +125,15 @@ fn deprecated_wrappers(on_save: &OnSave, settings: &Settings) -> TokenStream {
             #[deprecated(note = #note)]
         }
     };
-    let upsert = "for an upsert, add `.on_conflict(unique_columns, updated_columns)`, or pass your `OnConflict` to `.on_conflict_with(…)`";
     let insert =
-        warning(&format!("`model.insert(db)`, or `Entity::insert_with_events([model]).exec(db)`; {upsert}"));
-    let insert_many = warning(&format!("`Entity::insert_with_events(models).exec(db)`; {upsert}"));
+        warning(&format!("`model.insert(db)`, or `Entity::insert_with_events([model]).exec(db)`; {UPSERT}"));
+    let insert_many =
+        warning(&format!("`Entity::insert_with_events(models).exec(db)`, which returns the rows; {UPSERT}"));
     let update = warning("`model.update(db)`");
-    let update_many = warning("`Entity::update_with_events()`");
+    let update_many = warning(&format!("`Entity::update_with_events()`, {COUNT}"));
     let delete = warning("`model.delete(db)`");
-    let delete_many = warning("`Entity::delete_with_events()`");
-    let delete_by_id =
-        warning("`Entity::delete_with_events().filter(…).exec(db)`, with a condition for the key");
+    let delete_many = warning(&format!("`Entity::delete_with_events()`, {COUNT}"));
+    let delete_by_id = warning(&format!("`Entity::delete_by_id_with_events(key)`, {COUNT}"));
     let delete_by_id = (!settings.has_unique_id).then(|| {
         quote! {
             #delete_by_id

@@ -135,6 +135,13 @@ async fn on_save_of_one_row(saves: &mut Saves<'_>) {
             product(-round, 1).into_ex().insert(db).await.unwrap()
         })
         .await;
+    for (label, price) in [("`on_conflict`, one new row", 1), ("`on_conflict`, one existing row", 2)] {
+        let upsert = async |db: &DatabaseConnection, round| {
+            let insert = product::Entity::insert_with_events([product(round + 10, price)]);
+            insert.on_conflict([product::Column::Code], [product::Column::Price]).exec(db).await.unwrap()
+        };
+        saves.measure(label, upsert).await;
+    }
 }
 
 async fn on_save_of_many_rows(saves: &mut Saves<'_>) {

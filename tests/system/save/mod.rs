@@ -1,5 +1,8 @@
 //! `#[on_save]` on the tables of an application that already exists.
 
+/// The calls that replace those of SeaORM.
+mod conversion;
+
 /// Many rows with a key of two columns, and the order of their locks.
 mod many_rows;
 

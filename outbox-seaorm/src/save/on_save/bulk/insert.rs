@@ -15,8 +15,8 @@ use crate::save::{
     version::set_first_version,
 };
 use sea_orm::{
-    ActiveModelTrait, ConnectionTrait, DatabaseConnection, DbErr, EntityTrait, Iterable, QueryTrait,
-    TransactionTrait, sea_query::OnConflict,
+    ActiveModelTrait, ConnectionTrait, DatabaseConnection, DbErr, EntityTrait, Iterable, PrimaryKeyToColumn,
+    QueryTrait, TransactionTrait, sea_query::OnConflict,
 };
 use std::any::TypeId;
 
@@ -34,7 +34,7 @@ impl<E: OnSaveEntity> InsertWithEvents<E> {
     }
 
     /// Makes it an upsert. If a row has a model's values in the columns `unique` of a unique index, the model updates the
-    /// columns `update` of that row. With no columns to update, the row is returned as it is.
+    /// columns `update` of that row. With no columns to update, the row is locked and returned as it is.
     ///
     /// A conflict in another index is an error on every database, and a row outside a partial index is never updated. If
     /// the columns match several rows, the call fails.
@@ -57,6 +57,19 @@ impl<E: OnSaveEntity> InsertWithEvents<E> {
     pub fn on_conflict_with(mut self, clause: OnConflict) -> Self {
         self.on_conflict = Some(ConflictRule::Clause(Box::new(clause)));
         self
+    }
+
+    /// Skips each model whose values in the columns `unique` of a unique index exist already, so that only the inserted
+    /// rows are returned.
+    ///
+    /// As in SeaORM, MySQL and MariaDB skip a model that conflicts in any unique index, and only they lock its row.
+    pub fn on_conflict_do_nothing_on(self, unique: impl IntoIterator<Item = E::Column>) -> Self {
+        self.on_conflict_with(OnConflict::columns(unique).do_nothing().to_owned())
+    }
+
+    /// Skips each model whose primary key exists; see [`on_conflict_do_nothing_on`](Self::on_conflict_do_nothing_on).
+    pub fn on_conflict_do_nothing(self) -> Self {
+        self.on_conflict_do_nothing_on(E::PrimaryKey::iter().map(PrimaryKeyToColumn::into_column))
     }
 
     /// Writes the rows, and returns them as they are stored. An upsert returns them in the order of its models, an insert

@@ -12,7 +12,7 @@ pub use insert::InsertWithEvents;
 pub use update::UpdateWithEvents;
 
 use super::change::OnSaveEntity;
-use sea_orm::EntityTrait;
+use sea_orm::{EntityTrait, PrimaryKeyTrait, sea_query::IntoValueTuple};
 
 /// Bulk writes with events for an entity with [`on_save`](crate::on_save). SeaORM's bulk writes store no events.
 ///
@@ -38,13 +38,23 @@ pub trait WithEvents: EntityTrait {
         UpdateWithEvents::new()
     }
 
-    /// Builds a DELETE that stores events, to replace `delete_many` and `delete_by_id`:
+    /// Builds a DELETE that stores events, to replace `delete_many`:
     /// `Entity::delete_with_events().filter(…).exec(db)`.
     fn delete_with_events() -> DeleteWithEvents<Self>
     where
         Self: OnSaveEntity,
     {
         DeleteWithEvents::new()
+    }
+
+    /// Builds a DELETE of one row that stores events, to replace `delete_by_id`:
+    /// `Entity::delete_by_id_with_events(7).exec(db)`. A composite key is a tuple. Without such a row, the result is empty.
+    fn delete_by_id_with_events<T>(key: T) -> DeleteWithEvents<Self>
+    where
+        Self: OnSaveEntity,
+        T: Into<<Self::PrimaryKey as PrimaryKeyTrait>::ValueType>,
+    {
+        DeleteWithEvents::new().filter(rows::has_key::<Self>(key.into().into_value_tuple()))
     }
 }
 
