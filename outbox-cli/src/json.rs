@@ -180,6 +180,7 @@ pub(crate) fn catch_up(report: &CatchUpReport, request: &CatchUp<'_>, dry_run: b
         "since": time(request.since),
         "until": optional_time(request.until),
         "repeats": report.repeats.count,
+        "repeats_unknown": report.repeats.unknown,
         "until_without_repeats": optional_time(report.repeats.until),
         "oldest_dispatched_at": optional_time(report.oldest),
         "busy_keys": report.busy_keys,

@@ -3,12 +3,11 @@ use chrono::{TimeDelta, Utc};
 use outbox_core::{
     ErrorClass, HandlerError, OutboxStore, Router,
     spi::{AttemptOutcome, FailedAttempt, Progress, Transition},
-    testing::TestRelay,
 };
 use outbox_tests::{
     conformance::{claim, mark},
     events::{OrderPlaced, placed},
-    handed_over::announce,
+    handed_over::{announce, relay},
     subject::{Sql, Subject},
 };
 
@@ -83,12 +82,12 @@ async fn sending_again_names_its_repeats_and_can_leave_them_out() {
     let database = database("web::repeats").await;
     let subject = Sql::new(&database);
     let accept = async |_: OrderPlaced| Ok::<_, HandlerError>(());
-    let router = Router::builder().on("mail.send", accept).build().unwrap();
+    let router = Router::builder().on("mail.send", accept);
     subject.append(&[placed(1).with_header("a", "b")]).await;
     let (token, rows) = claim(&subject, 1, None).await;
     mark(&subject, token, &rows, &Transition::Dispatched, Some(Utc::now() - TimeDelta::hours(1))).await;
     subject.append(&[placed(2).with_header("a", "b")]).await;
-    TestRelay::new(subject.store().clone(), router).drain().await.assert_all_dispatched();
+    relay(&database, "shop", router).pass().await.unwrap();
     let (service, browser) = (Service::start(console(&database), Some(ann())).await, Browser::open().await);
     let page = service.url("catch-up?handler=mail.send&header=a%3Db");
     browser.goto(&format!("{page}&until=9d")).await;

@@ -97,6 +97,8 @@ pub struct Repeats {
     pub count: u64,
     /// The `until` with which a catch-up leaves them out. A key can then end on an old event.
     pub until: Option<DateTime<Utc>>,
+    /// The number of further events for which it isn't recorded when the handler was subscribed.
+    pub unknown: u64,
     /// When the newest event was finished that the handler wasn't subscribed to.
     newest_missed: Option<DateTime<Utc>>,
 }
@@ -104,8 +106,14 @@ pub struct Repeats {
 impl Repeats {
     /// Explains the repeats to an operator. `parameter` is the tool's name for `until`.
     pub fn describe(&self, parameter: &str) -> String {
+        let unknown = match self.unknown {
+            0 => String::new(),
+            count => format!(" For {count} of them, it isn't recorded when the handler was subscribed."),
+        };
         let Some(until) = self.until else {
-            return "None of them is known to have reached the handler since it was subscribed.".to_owned();
+            return format!(
+                "None of them is known to have reached the handler since it was subscribed.{unknown}"
+            );
         };
         let gap = if self.newest_missed > self.until {
             " That also leaves out events to which it was subscribed later; catch up with each `--event` separately."
@@ -114,7 +122,7 @@ impl Repeats {
         };
         format!(
             "{} of them finished after the handler was subscribed, so expect repeats; `{parameter} {}` leaves those out.{gap} \
-             A key can then end on an old event, which suits a counter, but not a handler that overwrites.",
+             A key can then end on an old event, which suits a counter, but not a handler that overwrites.{unknown}",
             self.count,
             until.to_rfc3339_opts(SecondsFormat::Micros, true)
         )
@@ -181,7 +189,8 @@ impl Step {
         for handler in control.registered(&self.job.handler) {
             let times =
                 handler.reads().filter_map(|event| handler.subscribed_since(&event).map(|at| (event, at)));
-            self.subscribed.extend(times);
+            // A subscription without a stored time, such as that of an unnamed program, has the current time.
+            self.subscribed.extend(times.filter(|(_, at)| *at != control.at));
         }
         self.proceed.extend(control.proceed().into_iter().map(str::to_owned));
         let handled = control.relays.iter().flat_map(|relay| relay.handlers.keys());
@@ -303,7 +312,8 @@ impl Step {
                 repeats.until =
                     repeats.until.into_iter().chain([subscribed - TimeDelta::microseconds(1)]).min();
             }
-            _ => repeats.newest_missed = repeats.newest_missed.max(row.ended_at),
+            None => repeats.unknown += 1,
+            Some(_) => repeats.newest_missed = repeats.newest_missed.max(row.ended_at),
         }
     }
 

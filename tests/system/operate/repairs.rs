@@ -177,7 +177,7 @@ async fn a_catch_up_that_leaves_out_an_event_names_it_and_fails(database: &TestD
     outbox(database, &["skip", &deliveries(database, "fax.send").await[1], "--yes"]).await.success();
     let catch_up = ["catch-up", "--handler", "fax.send", "--since", "7d"];
     let counted = outbox(database, &[&catch_up[..], &["--dry-run"]].concat()).await.success();
-    assert!(counted.out.ends_with("; left out: row 2 (skipped)\n"), "{counted:?}");
+    assert!(counted.out.contains("; left out: row 2 (skipped)\n"), "{counted:?}");
     let ended = outbox(database, &[&catch_up[..], &["--yes", "--json"]].concat()).await;
     assert_eq!(ended.json()["left_out_rows"], json!([{ "id": 2, "reason": "skipped" }]));
     ended.failed(1, "1 event left out");

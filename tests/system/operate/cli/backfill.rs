@@ -1,6 +1,6 @@
 //! Two events are dispatched, a counting handler is deployed, and a third event is stored.
 
-use outbox_seaorm::{HandlerError, RelayHandle, StartOptions, Tx};
+use outbox_seaorm::{HandlerError, RelayConfig, RelayHandle, StartOptions, Tx};
 use outbox_tests::{
     command::outbox,
     database::TestDatabase,
@@ -15,6 +15,7 @@ use serde_json::json;
 
 for_each_database! {
     a_catch_up_names_the_until_that_leaves_out_its_repeats,
+    the_repeats_of_an_unnamed_program_are_unknown on [sqlite], // The database makes no difference.
     a_handler_that_is_paused_before_its_deploy_counts_each_event_once,
     a_paused_independent_handler_counts_each_event_once,
 }
@@ -23,7 +24,7 @@ const CATCH_UP: [&str; 5] = ["catch-up", "--handler", "sales.count", "--since", 
 
 fn old_build() -> StartOptions {
     let accept = async |_: OrderPlaced| Ok::<_, HandlerError>(());
-    let options = StartOptions::new().config(fast());
+    let options = StartOptions::new().config(RelayConfig { program: "shop".to_owned(), ..fast() });
     options.router(move |_| outbox_core::Router::builder().on("mail.send", accept))
 }
 
@@ -71,6 +72,13 @@ async fn a_catch_up_names_the_until_that_leaves_out_its_repeats(database: &TestD
     assert!(text.contains("gets 2 events") && text.contains("None of them"), "{text}");
     assert_counts_three(database, relay).await;
     assert!(catch_up(&["--yes"]).await.success().out.contains(&advice));
+}
+
+async fn the_repeats_of_an_unnamed_program_are_unknown(database: &TestDatabase) {
+    let relay = deploy(database, new_build().config(fast()), &[1]).await;
+    let text = outbox(database, &[&CATCH_UP[..], &["--dry-run"]].concat()).await.success().out;
+    assert!(text.contains("For 1 of them, it isn't recorded when"), "{text}");
+    relay.shutdown().await.unwrap();
 }
 
 async fn assert_exact_backfill(database: &TestDatabase, build: StartOptions) {
