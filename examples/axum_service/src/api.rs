@@ -61,21 +61,21 @@ async fn verify(State(db): State<DbConn>, Path(token): Path<String>) -> Result<&
 
 #[derive(Deserialize)]
 struct NewOrder {
-    item: String,
+    items: Vec<String>,
 }
 
 async fn place_order(
     State(db): State<DbConn>,
     body: Result<Json<NewOrder>, JsonRejection>,
 ) -> Result<impl IntoResponse, ApiError> {
-    let Json(NewOrder { item }) = body.map_err(|e| ApiError(e.status(), "send JSON with a string `item`"))?;
-    if !is_short_line(&item) {
+    let Json(NewOrder { items }) = body.map_err(|e| ApiError(e.status(), "send JSON with a list `items`"))?;
+    if !(1..=50).contains(&items.len()) || !items.iter().all(|item| is_short_line(item)) {
         return Err(ApiError(
             StatusCode::UNPROCESSABLE_ENTITY,
-            "`item` must be a line of 1 to 200 characters",
+            "`items` must be 1 to 50 lines of 1 to 200 characters",
         ));
     }
-    let id = orders::place(&db, item).await?.id;
+    let id = orders::place(&db, items).await?.id;
     Ok((StatusCode::CREATED, [("location", format!("/orders/{id}"))], Json(json!({ "id": id }))))
 }
 

@@ -23,6 +23,7 @@ async fn create_tables(db: &DatabaseConnection) -> Result<(), DbErr> {
     let mut tables = [
         schema.create_table_from_entity(users::user::Entity),
         schema.create_table_from_entity(orders::order::Entity),
+        schema.create_table_from_entity(orders::order_item::Entity),
         schema.create_table_from_entity(orders::invoice::Entity),
         schema.create_table_from_entity(sales::item_sales::Entity),
     ];

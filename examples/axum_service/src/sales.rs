@@ -2,7 +2,7 @@
 
 use crate::{
     mail::{Mail, Mailer},
-    orders::OrderConfirmed,
+    orders::{OrderConfirmed, order_item},
 };
 use outbox_seaorm::{Batch, State, prelude::*};
 use sea_orm::{
@@ -40,16 +40,17 @@ pub async fn best_sellers(db: &DbConn) -> Result<Vec<item_sales::Model>, DbErr> 
 #[handler(id = "sales.count-orders", batch = 100)]
 async fn count_orders(orders: Batch<OrderConfirmed>, tx: &Tx) -> Result<(), HandlerError> {
     use item_sales::{ActiveModel, Column, Entity};
-    // Sorted, so that concurrent batches lock the rows in the same order.
-    let mut counts = BTreeMap::<&str, i64>::new();
-    for order in orders.events() {
-        *counts.entry(&order.item).or_default() += 1;
-    }
     let tx = tx.begin().await?;
+    let of_orders = order_item::Column::OrderId.is_in(orders.events().map(|order| order.order_id));
+    // Sorted, so that concurrent batches lock the rows in the same order.
+    let mut counts = BTreeMap::<String, i64>::new();
+    for ordered in order_item::Entity::find().filter(of_orders).all(tx).await? {
+        *counts.entry(ordered.item).or_default() += 1;
+    }
     for (item, count) in counts {
         let mut add = OnConflict::column(Column::Item);
         add.value(Column::Orders, Expr::col((Entity, Column::Orders)).add(count));
-        let row = ActiveModel { item: Set(item.to_owned()), orders: Set(count) };
+        let row = ActiveModel { item: Set(item), orders: Set(count) };
         Entity::insert(row).on_conflict(add).exec_without_returning(tx).await?;
     }
     Ok(())

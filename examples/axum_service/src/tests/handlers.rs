@@ -39,7 +39,7 @@ async fn a_new_user_gets_a_link_that_works_once() {
 async fn each_order_is_invoiced_and_counted_once_despite_a_crash() {
     let (db, mut relay, _mails) = shop().await;
     for item in ["book", "pen", "book"] {
-        orders::place(&db, item.to_owned()).await.unwrap();
+        orders::place(&db, vec![item.to_owned()]).await.unwrap();
     }
 
     relay.crash_at(FaultPoint::AfterHandler);
@@ -59,7 +59,7 @@ async fn each_order_is_invoiced_and_counted_once_despite_a_crash() {
 #[tokio::test]
 async fn the_sales_are_reported_each_day() {
     let (db, mut relay, mails) = shop().await;
-    orders::place(&db, "book".to_owned()).await.unwrap();
+    orders::place(&db, vec!["book".to_owned()]).await.unwrap();
     relay.drain().await.assert_all_dispatched();
 
     relay.advance(Duration::from_hours(24));

@@ -1,6 +1,9 @@
-use crate::{BoxError, api, database, mail::Mailer, processes, settings::Settings};
+use crate::{BoxError, api, database, mail::Mailer, orders, processes, settings::Settings};
 use axum::{extract::Request, handler::Handler as _, middleware::from_fn};
-use outbox_seaorm::StartOptions;
+use outbox_seaorm::{
+    StartOptions,
+    operate::{OutboxOperator, Pause},
+};
 use outbox_tests::{
     database::TestDatabase,
     for_each_empty_database,
@@ -20,10 +23,11 @@ for_each_empty_database! {
     the_worker_handles_what_the_web_process_has_saved,
     prometheus_can_scrape_the_metrics_of_the_alerts on [sqlite], // The database makes no difference.
     a_failed_request_stores_neither_order_nor_event,
+    items_do_not_overtake_their_order,
     a_stopping_service_answers_open_requests,
 }
 
-const BOOK: &str = r#"{"item":"book"}"#;
+const BOOK: &str = r#"{"items":["book"]}"#;
 const RELAYS: &str = "outbox_control WHERE kind = 'relay'";
 
 fn options() -> StartOptions {
@@ -102,7 +106,7 @@ async fn the_worker_handles_what_the_web_process_has_saved(database: &TestDataba
     assert_eq!((web.send("POST /users", ann).await.0, web.send("POST /users", ann).await.0), (201, 409));
     assert_eq!(
         (database.count("outbox WHERE status = 'pending'").await, database.count(RELAYS).await),
-        (2, 0)
+        (3, 0)
     );
 
     let counted = until("the order is counted", async || {
@@ -111,7 +115,7 @@ async fn the_worker_handles_what_the_web_process_has_saved(database: &TestDataba
     let db = database::open(Some(&database.url)).await.unwrap();
     processes::worker(options(), db, counted).await.unwrap();
 
-    let confirmed = r#"{"id":1,"item":"book","is_confirmed":true}"#;
+    let confirmed = r#"{"id":1,"is_confirmed":true}"#;
     assert_eq!(web.send("GET /orders/1", "").await, (200, confirmed.to_owned()));
     let (status, page) = web.send("GET /ops/outbox/", "").await;
     assert!(status == 403 && page.contains("not named an operator"), "the console is closed: {page}");
@@ -139,9 +143,25 @@ async fn prometheus_can_scrape_the_metrics_of_the_alerts(database: &TestDatabase
     scraper.task.await.unwrap().unwrap();
 }
 
+async fn items_do_not_overtake_their_order(database: &TestDatabase) {
+    let db = database::open(Some(&database.url)).await.unwrap();
+    let mut relay = options().test_relay(&db).await.unwrap();
+    // The pause holds the order's event back, as a retry or a slow call would.
+    let placed = Pause::Event("shop.order-placed".to_owned());
+    relay.store().pause(&placed, "test", None).await.unwrap();
+    orders::place(&db, ["book", "pen", "ink"].map(str::to_owned).into()).await.unwrap();
+    relay.drain().await;
+
+    relay.store().resume(&placed).await.unwrap();
+    relay.drain().await.assert_all_dispatched();
+
+    assert_eq!(database.count("invoices WHERE items = 3").await, 1);
+    db.close().await.unwrap();
+}
+
 async fn a_failed_request_stores_neither_order_nor_event(database: &TestDatabase) {
     let web = Web::start(database, options().without_relay()).await;
-    for (body, status) in [("{", 400), ("{}", 422), (r#"{"item":""}"#, 422)] {
+    for (body, status) in [("{", 400), ("{}", 422), (r#"{"items":[""]}"#, 422), (r#"{"items":[]}"#, 422)] {
         assert_eq!(web.send("POST /orders", body).await.0, status, "{body}");
     }
     assert_eq!(web.send("GET /orders/one", "").await.0, 404);
