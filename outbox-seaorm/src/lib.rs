@@ -386,7 +386,10 @@ pub use outbox_derive::SeaOrmEventSet as EventSet;
 /// | `version = column` | [`OutboxEntity::VERSION_COLUMN`] |
 /// | `tables = TABLES` | [`OutboxEntity::TABLES`] |
 /// | `numbered` | [`OutboxEntity::NUMBERED`] |
+/// | `accept_cascades` | [`start()`] doesn't warn of foreign keys that change this entity's rows without an event |
 /// | `unique_id` | the column `id` has `#[sea_orm(unique)]`, so SeaORM defines `delete_by_id` itself |
+///
+/// Each row's events have their own order. To keep a child's events behind its parent's, give both `ordering = key(parent_id)`.
 ///
 /// If the entity has hooks, put `#[on_save(user_events, name = "user")]` on their `impl ActiveModelBehavior` instead. Without
 /// `name`, implement [`OutboxEntity`] yourself.

@@ -3,6 +3,9 @@
 /// Events that are dropped without a save.
 mod buffer;
 
+/// Foreign keys that change rows without events.
+mod cascades;
+
 /// What consumers log.
 mod consumer;
 

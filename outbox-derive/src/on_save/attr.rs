@@ -8,10 +8,14 @@ use crate::internals::attribute::AttributeSpec;
 use crate::internals::ctxt::Ctxt;
 use crate::internals::names::AGGREGATE_NAME;
 use crate::internals::setting::Single;
-use crate::internals::symbol::{ENTITY, NAME, NUMBERED, ON_SAVE, TABLES, UNIQUE_ID, VERSION};
+use crate::internals::symbol::{
+    ACCEPT_CASCADES, ENTITY, NAME, NUMBERED, ON_SAVE, TABLES, UNIQUE_ID, VERSION,
+};
 
-const ATTRIBUTE: AttributeSpec =
-    AttributeSpec { name: ON_SAVE, keys: &[NAME, ENTITY, VERSION, TABLES, NUMBERED, UNIQUE_ID] };
+const ATTRIBUTE: AttributeSpec = AttributeSpec {
+    name: ON_SAVE,
+    keys: &[NAME, ENTITY, VERSION, TABLES, NUMBERED, UNIQUE_ID, ACCEPT_CASCADES],
+};
 
 /// The parsed settings of an `#[on_save(…)]` attribute. An invalid or missing setting has no value.
 pub(super) struct Attrs {
@@ -23,13 +27,14 @@ pub(super) struct Attrs {
     pub(super) version: Single<Ident>,
     pub(super) numbered: Single<()>,
     pub(super) unique_id: Single<()>,
+    pub(super) accept_cascades: Single<()>,
 }
 
 impl Attrs {
     pub(super) fn parse(cx: &Ctxt, arguments: TokenStream) -> Self {
         let (function, settings) = match split_function.parse2(arguments.clone()) {
-            Ok((function, settings)) => (Some(function), settings),
-            Err(_) => (None, arguments),
+            Ok((function, settings)) if function.path != ACCEPT_CASCADES => (Some(function), settings),
+            _ => (None, arguments),
         };
         let mut attrs = Self {
             function,
@@ -39,6 +44,7 @@ impl Attrs {
             version: Single::new(),
             numbered: Single::new(),
             unique_id: Single::new(),
+            accept_cascades: Single::new(),
         };
         ATTRIBUTE.read_list(cx, settings, |setting| match setting.key {
             NAME => attrs.name.set(cx, setting, setting.name(&AGGREGATE_NAME)),
@@ -46,6 +52,7 @@ impl Attrs {
             TABLES => attrs.tables.set(cx, setting, setting.value(&["path::to::TABLE_NAMES"])),
             VERSION => attrs.version.set(cx, setting, setting.value(&["column"])),
             UNIQUE_ID => attrs.unique_id.set(cx, setting, setting.flag()),
+            ACCEPT_CASCADES => attrs.accept_cascades.set(cx, setting, setting.flag()),
             _ => attrs.numbered.set(cx, setting, setting.flag()),
         });
         attrs

@@ -26,6 +26,8 @@ pub(super) struct OnSave {
     pub(super) alias: Option<Path>,
     /// The settings for the generated `OutboxEntity` impl. `None` if the application implements that trait itself.
     pub(super) settings: Option<Settings>,
+    /// Whether foreign keys may change the entity's rows without a warning.
+    pub(super) accepts_cascades: bool,
 }
 
 /// The settings of an entity whose `OutboxEntity` the macro implements.
@@ -116,6 +118,7 @@ fn on_function(cx: &Ctxt, mut attrs: Attrs, signature: &Signature, item: &TokenS
         function: parse_quote!(#name),
         block: parse_quote!(impl __o::ActiveModelBehavior for #active {}),
         active,
+        accepts_cascades: attrs.accept_cascades.is_given(),
         settings: Some(settings(cx, attrs)),
     })
 }
@@ -167,6 +170,7 @@ fn on_block(cx: &Ctxt, mut attrs: Attrs, block: ItemImpl) -> Option<OnSave> {
         function,
         block,
         active,
+        accepts_cascades: attrs.accept_cascades.is_given(),
         settings: has_settings.then(|| settings(cx, attrs)),
     })
 }

@@ -13,7 +13,7 @@ use crate::internals::span::generated_at;
 const HOOKS: [&str; 4] = ["before_save", "after_save", "before_delete", "after_delete"];
 
 pub(super) fn expand(on_save: &OnSave) -> TokenStream {
-    let OnSave { item, function, block, settings, .. } = on_save;
+    let OnSave { item, function, block, settings, accepts_cascades, .. } = on_save;
     let is_hook = |item: &&ImplItem| matches!(item, ImplItem::Fn(hook) if HOOKS.iter().any(|name| hook.sig.ident == name));
     let (own, others): (Vec<_>, Vec<_>) = block.items.iter().partition(is_hook);
     let is_async_trait = |attribute: &&Attribute| {
@@ -65,7 +65,7 @@ pub(super) fn expand(on_save: &OnSave) -> TokenStream {
                 #hooks
             }
 
-            __o::inventory::submit!(__o::on_save::links::Registered::of::<<#model as __o::ModelTrait>::Entity>());
+            __o::inventory::submit!(__o::on_save::Registered::of::<<#model as __o::ModelTrait>::Entity>(#accepts_cascades));
 
             #methods
         };

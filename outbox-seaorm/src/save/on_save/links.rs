@@ -10,29 +10,23 @@
 //!   `#[on_save]` on that parent hides with one of its own. `upstream/seaorm-request.md` asks for hooks there.
 
 use super::{
-    change::{Change, OnSaveEntity, events_of, store_events},
+    change::{OnSaveEntity, store_events},
     mock::is_mock,
     notes::NoteKey,
+    registered::Registered,
 };
-use crate::{
-    save::{
-        SaveError,
-        insert::lock_keys,
-        root::{by_key, locked_rows},
-    },
-    sql::names::TableNames,
+use crate::save::{
+    SaveError,
+    insert::lock_keys,
+    root::{by_key, locked_rows},
 };
-use outbox_core::{__private::inventory, Envelope};
+use outbox_core::__private::inventory;
 use sea_orm::{
     ActiveModelTrait, ColumnTrait, Condition, ConnectionTrait, DbErr, DeleteResult, EntityTrait, IdenStatic,
     IntoActiveModel, Iterable, ModelTrait, QueryFilter, Related, RelatedSelfVia, RelationDef,
     sea_query::{DynIden, ValueTuple},
 };
-use std::{
-    any::{Any, TypeId},
-    collections::HashSet,
-    future::Future,
-};
+use std::{any::TypeId, collections::HashSet, future::Future};
 
 /// Returns the map key under which `before_save` records for `after_save` whether a many-to-many junction row already
 /// exists, or `None` if no check is needed. SeaORM tolerates inserting an existing junction row only if its primary key
@@ -87,29 +81,6 @@ pub(super) fn before_delete<E: OnSaveEntity>(tx: &impl ConnectionTrait, stored: 
 /// `after_delete`.
 pub(super) fn deleted<E: OnSaveEntity>(tx: &impl ConnectionTrait, given: E::Model) -> E::Model {
     NoteKey::of::<E>(tx, given.get_primary_key_value()).and_then(|row| row.replace(None)).unwrap_or(given)
-}
-
-/// The type-erased registration of an `#[on_save]` entity, for lookup by code that has only an `EntityTrait`
-/// bound.
-#[derive(Debug)]
-pub struct Registered {
-    entity: fn() -> TypeId,
-    tables: TableNames,
-    /// Builds the events for deleted rows. The argument is a `Vec` of the entity's models.
-    deleted: fn(&dyn Any) -> Result<Vec<Envelope>, SaveError>,
-}
-
-inventory::collect!(Registered);
-
-impl Registered {
-    /// Creates the registration of the entity `E`.
-    pub const fn of<E: OnSaveEntity>() -> Self {
-        let deleted = |models: &dyn Any| {
-            let models = models.downcast_ref::<Vec<E::Model>>().map_or(&[][..], Vec::as_slice);
-            events_of::<E>(&models.iter().map(Change::Deleted).collect::<Vec<_>>())
-        };
-        Self { entity: TypeId::of::<E>, tables: E::TABLES, deleted }
-    }
 }
 
 /// Calls SeaORM's `delete_links`, and stores the events of the deleted junction rows.

@@ -9,6 +9,7 @@
 //! | `bulk` | the application, for many rows |
 //!
 //! `row` writes a row for them, and `change` stores its events. `notes` carries a row from one hook to the next.
+//! `registered` lists the entities of the process.
 
 mod bulk;
 mod change;
@@ -17,7 +18,10 @@ pub mod links;
 pub mod methods;
 pub mod mock;
 mod notes;
+mod registered;
 mod row;
 
 pub use bulk::{DeleteWithEvents, InsertWithEvents, UpdateWithEvents, WithEvents};
 pub use change::{Change, OnSaveEntity, OwnHooks};
+pub use registered::Registered;
+pub(crate) use registered::cascade_warning;
