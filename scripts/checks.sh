@@ -21,7 +21,7 @@
 #   scripts/checks.sh newest                  the published crates compile with the newest allowed dependencies
 #   scripts/checks.sh outside                 the README's program runs from packages, a path and a git URL, on each database
 #   scripts/checks.sh providers               TLS works in an application that links both ring and aws-lc
-#   scripts/checks.sh drivers                 the manual's code for Diesel and tokio-postgres stores events; needs libpq
+#   scripts/checks.sh drivers                 the manual's code for Diesel, tokio-postgres and SeaORM 1.1 stores events; needs libpq
 #   scripts/checks.sh parallel                16 tests as the manual teaches them pass on 16 threads with `#[sqlx::test]`
 #   scripts/checks.sh packages [ARGUMENT…]    each published crate builds from its package; arguments go to `cargo package`
 #   scripts/checks.sh docsrs                  the API documentation as docs.rs builds it, with the nightly toolchain

@@ -45,4 +45,5 @@ pages! {
     sqlx "docs/sqlx.md"
     testing "docs/testing.md"
     transactions "docs/transactions.md"
+    upserts "docs/upserts.md"
 }

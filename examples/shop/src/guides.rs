@@ -188,3 +188,25 @@ pub fn from_your_vault(_key: &str) -> [u8; 32] {
 pub fn received_events() -> Router {
     Router::builder().build().expect("no handler, no mistake")
 }
+
+pub mod products {
+    use outbox_seaorm::{Change, EventBuffer, on_save};
+    use sea_orm::entity::prelude::*;
+
+    #[derive(Clone, Debug, PartialEq, DeriveEntityModel)]
+    #[sea_orm(table_name = "products")]
+    pub struct Model {
+        #[sea_orm(primary_key)]
+        pub id: i32,
+        #[sea_orm(unique)]
+        pub sku: String,
+        pub price: i32,
+        pub indexed_at: Option<DateTimeUtc>,
+    }
+
+    #[derive(Copy, Clone, Debug, EnumIter, DeriveRelation)]
+    pub enum Relation {}
+
+    #[on_save(entity = Entity, name = "product")]
+    fn product_events(_: Change<'_, Model>, _: &mut EventBuffer<Model>) {}
+}
