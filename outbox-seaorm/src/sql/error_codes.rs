@@ -120,6 +120,15 @@ pub(crate) fn lacks_default(error: &DbErr) -> bool {
     matches!(driver::code(error), Some(Code::MySql(1364)))
 }
 
+/// Whether PostgreSQL has rejected a NULL in this column.
+pub(crate) fn is_null_in(error: &DbErr, column: &str) -> bool {
+    #[cfg(feature = "postgres")]
+    let named = driver::postgres_error(error).and_then(|error| error.column());
+    #[cfg(not(feature = "postgres"))]
+    let named = None;
+    named == Some(column) && matches!(driver::code(error), Some(Code::Postgres(state)) if state == "23502")
+}
+
 /// Whether SQLite has returned its generic error, as it does for a statement that it can't prepare.
 pub(crate) fn is_invalid_on_sqlite(error: &DbErr) -> bool {
     matches!(driver::code(error), Some(Code::Sqlite(1)))
@@ -271,7 +280,7 @@ mod driver {
     }
 
     #[cfg(feature = "postgres")]
-    fn postgres_error(error: &DbErr) -> Option<&sqlx::postgres::PgDatabaseError> {
+    pub(super) fn postgres_error(error: &DbErr) -> Option<&sqlx::postgres::PgDatabaseError> {
         sqlx_error(error)?.as_database_error()?.try_downcast_ref()
     }
 

@@ -16,6 +16,7 @@ for_each_database! {
     a_trigger_selects_the_tenant on [postgres, mysql], // SQLite's triggers can't change a new row.
     a_trigger_that_finds_no_single_tenant_selects_no_row on [postgres, mysql],
     a_required_tenant_that_nothing_sets_can_be_any,
+    an_unrelated_trigger_does_not_hide_the_only_tenant on [postgres, mysql],
     a_default_keeps_an_upsert_in_sets on [sqlite, postgres], // MySQL can hide a table's triggers.
     row_level_security_keeps_working on [postgres],
 }
@@ -136,6 +137,14 @@ async fn a_required_tenant_that_nothing_sets_can_be_any(database: &TestDatabase)
     execute(db, "INSERT INTO wares (tenant, sku, name, price) VALUES (2, 'a', 'x', 0)").await;
     assert!(upsert(db, &[ware("a", 4)]).await.unwrap_err().to_string().contains("several rows"));
     assert_eq!(take_events(database).await, ["0>1", "1>2", "0>3"]);
+}
+
+async fn an_unrelated_trigger_does_not_hide_the_only_tenant(database: &TestDatabase) {
+    create_wares(database, "tenant INT NOT NULL, UNIQUE (tenant, sku)").await;
+    add_rows_of_tenant_one(database, "tenant").await;
+    add_trigger(database, "name = lower(NEW.name)").await;
+    upsert(&database.db, &[ware("a", 1), partial("b", 2)]).await.unwrap();
+    assert_eq!(take_events(database).await, ["0>1", "0>2"]);
 }
 
 async fn a_default_keeps_an_upsert_in_sets(database: &TestDatabase) {

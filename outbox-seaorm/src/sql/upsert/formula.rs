@@ -69,10 +69,11 @@ impl Formula {
         }
     }
 
-    /// Whether the expression tests for NULL or returns it, as MySQL's imitations of a partial index do.
+    /// Whether the expression is conditional, as MySQL's imitations of a partial index are.
     pub(crate) fn imitates_condition(&self) -> bool {
         let mut words = self.pieces.iter().flat_map(|(text, _)| tokens(self.backend, text));
-        self.is_for(DbBackend::MySql) && words.any(|word| word.eq_ignore_ascii_case("NULL"))
+        self.is_for(DbBackend::MySql)
+            && words.any(|word| ["if", "case", "nullif"].contains(&&*word.to_lowercase()))
     }
 
     /// The expression as it applies to a stored row.

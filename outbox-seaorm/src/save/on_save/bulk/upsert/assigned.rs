@@ -12,7 +12,7 @@ use crate::{
         savepoint,
     },
     sql::{
-        is_out_of_range, lacks_default, rejects_values,
+        is_null_in, is_out_of_range, lacks_default, rejects_values,
         upsert::{TableColumn, note_new_values, noted_value},
     },
 };
@@ -112,6 +112,11 @@ impl<E: OnSaveEntity> Search<'_, E> {
         let mut trial = Trial::New;
         for clause in self.target.clauses() {
             let conflict = conflicting_row::<E>(tx, model, clause, self.target.writable_column(model));
+            let mut is_unset = false;
+            let note = |error: &DbErr| {
+                is_unset = matches!(self.assigned[..], [only] if is_null_in(error, &only.name));
+            };
+            let conflict = async { conflict.await.inspect_err(note) };
             match savepoint::unless_rejected(tx, conflict).await? {
                 Some(Some(row)) => {
                     // The trial's rollback has released the lock, so the row may have changed.
@@ -120,10 +125,26 @@ impl<E: OnSaveEntity> Search<'_, E> {
                     return Ok(lock_latest::<E>(tx, unchanged).await?.pop().map_or(Trial::New, Trial::Met));
                 }
                 Some(None) => {}
+                None if is_unset => return self.of_only_tenant(tx).await,
                 None => trial = Trial::Rejected,
             }
         }
         Ok(trial)
+    }
+
+    /// Finds the row of a model whose assigned column no trigger has set. The trigger may be unrelated, or the session may
+    /// lack its tenant. So a row counts only if all visible rows have one value, as under row-level security.
+    async fn of_only_tenant(&self, tx: &impl ConnectionTrait) -> Result<Trial<E::Model>, DbErr> {
+        let tenants = E::find().select_only().expr(Expr::col(self.assigned[0].name.clone()).count_distinct());
+        if tenants.into_tuple::<i64>().one(tx).await? != Some(1) {
+            return Ok(Trial::New);
+        }
+        let mut rows = lock_latest::<E>(tx, Condition::all().add(self.candidates.clone())).await?;
+        if rows.len() > 1 {
+            Err(several_rows_error::<E>())
+        } else {
+            Ok(rows.pop().map_or(Trial::New, Trial::Met))
+        }
     }
 
     /// Notes the assigned values instead of the conflicting row, because MySQL's conflict can be in any index.

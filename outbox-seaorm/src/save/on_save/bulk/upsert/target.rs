@@ -172,7 +172,12 @@ impl<E: OnSaveEntity> Target<E> {
 
     /// Returns the condition for the row with which a model conflicts in one index.
     pub(super) fn conflict_in(&self, index: &UniqueIndex, model: &E::ActiveModel) -> Option<Expr> {
-        self.equal_in(index, model, &|_| None).filter(|_| !index.is_inexact)
+        let is_missing = |name| {
+            self.given(model, name).is_none()
+                && self.table_column(name).is_some_and(|column| column.is_required)
+        };
+        let is_certain = !index.is_inexact && !formulas(index).flat_map(Formula::names).any(is_missing);
+        self.equal_in(index, model, &|_| None).filter(|_| is_certain)
     }
 
     fn equal_in(
@@ -218,9 +223,10 @@ impl<E: OnSaveEntity> Target<E> {
             return Some(column.save_as(Expr::val(value)));
         }
         let column = self.table_column(name)?;
-        let may_be_set = self.catalogue.may_have_trigger;
+        // Otherwise MySQL would write each model of a table with soft deletes alone.
+        let may_be_set = self.catalogue.may_have_trigger && !formula.imitates_condition();
         match &column.default {
-            Some(default) if !may_be_set || formula.imitates_condition() => Some(Expr::cust(default.clone())),
+            Some(default) if !may_be_set => Some(Expr::cust(default.clone())),
             // Such a model can't be inserted, so it means an existing row with any value.
             None if column.is_required && !may_be_set && !self.names(name) => {
                 Some(Expr::col(column.name.clone()))
