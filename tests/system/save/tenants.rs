@@ -16,6 +16,8 @@ for_each_database! {
     a_trigger_selects_the_tenant on [postgres, mysql], // SQLite's triggers can't change a new row.
     a_trigger_that_finds_no_single_tenant_selects_no_row on [postgres, mysql],
     a_required_tenant_that_nothing_sets_can_be_any,
+    an_equal_prefix_selects_no_row on [mysql],
+    a_clause_does_not_update_the_row_of_any_tenant on [mysql],
     an_unrelated_trigger_does_not_hide_the_only_tenant on [postgres, mysql],
     a_default_keeps_an_upsert_in_sets on [sqlite, postgres], // MySQL can hide a table's triggers.
     row_level_security_keeps_working on [postgres],
@@ -145,6 +147,31 @@ async fn an_unrelated_trigger_does_not_hide_the_only_tenant(database: &TestDatab
     add_trigger(database, "name = lower(NEW.name)").await;
     upsert(&database.db, &[ware("a", 1), partial("b", 2)]).await.unwrap();
     assert_eq!(take_events(database).await, ["0>1", "0>2"]);
+}
+
+async fn an_equal_prefix_selects_no_row(database: &TestDatabase) {
+    create_wares(database, "tenant INT DEFAULT 1, UNIQUE (tenant, sku(1))").await;
+    add_rows_of_tenant_one(database, "tenant").await;
+    assert!(upsert(&database.db, &[ware("ab", 1)]).await.unwrap_err().sql_err().is_some());
+}
+
+async fn a_clause_does_not_update_the_row_of_any_tenant(database: &TestDatabase) {
+    create_wares(
+        database,
+        "tenant INT NOT NULL, live INT AS (IF(price < 0, NULL, tenant)) STORED, UNIQUE (live, sku)",
+    )
+    .await;
+    add_rows_of_tenant_one(database, "tenant").await;
+    add_trigger(database, "tenant = 2").await;
+    for price in [1, 2] {
+        let clause = OnConflict::new().update_column(Column::Price).to_owned();
+        Entity::insert_with_events([ware("a", price)])
+            .on_conflict_with(clause)
+            .exec(&database.db)
+            .await
+            .unwrap();
+    }
+    assert_eq!(take_events(database).await, ["+1", "1>2"]);
 }
 
 async fn a_default_keeps_an_upsert_in_sets(database: &TestDatabase) {
