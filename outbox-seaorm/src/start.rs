@@ -1,7 +1,7 @@
 //! Starts everything that delivers events, in one call.
 
 #[cfg(feature = "testing")]
-use crate::{connection::MemoryDatabaseGuard, testing::TestRelay};
+use crate::{connection::MemoryDatabaseGuard, save::on_save::cascade_warning, testing::TestRelay};
 use crate::{
     connection::is_same_pool, handler_pool::HandlerPool, sql::names::TableNames, store::SeaOrmStore,
 };
@@ -265,6 +265,7 @@ impl StartOptions {
             let result = received_tables.migrate(db).await;
             assembled.check_received_migration(result).map_err(StartError::Migration)?;
         }
+        assembled.warnings.extend(cascade_warning(db).await.map(|text| SetupWarning::new("cascades", text)));
         Ok(assembled)
     }
 
