@@ -8,9 +8,10 @@
 //! consumer.
 
 use outbox_contracts::{AsyncApi, Broker};
-use outbox_seaorm::{OutboxEvent, Publication, Router, publish::Publisher, testing::MemoryBroker};
+use outbox_seaorm::{OutboxEvent, Publication, StartOptions, publish::Publisher, testing::MemoryBroker};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::error::Error;
 
 /// A customer has placed an order.
 #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
@@ -21,21 +22,25 @@ struct OrderPlaced {
     item: String,
 }
 
-/// The router of the service. With another broker it publishes for real, see `publish_to_nats.rs`.
-fn router(broker: impl Publisher) -> Router {
+/// The options of the service. With another broker it publishes for real, see `publish_to_nats.rs`.
+fn options(broker: impl Publisher) -> StartOptions {
     let orders = Publication::new("broker.orders", broker).event::<OrderPlaced>();
-    Router::builder().publish(orders).build().expect("a valid router")
+    StartOptions::new().router(|router| router.publish(orders))
 }
 
-fn document() -> AsyncApi {
-    AsyncApi::new("Shop", Broker::Nats, "127.0.0.1:4222").publishes(&router(MemoryBroker::default()))
+async fn document() -> Result<AsyncApi, Box<dyn Error>> {
+    let db = sea_orm::Database::connect("sqlite::memory:").await?;
+    let relay = options(MemoryBroker::default()).test_relay(&db).await?;
+    Ok(AsyncApi::new("Shop", Broker::Nats, "127.0.0.1:4222").publishes(relay.router()))
 }
 
-fn main() {
-    println!("{:#}", document().to_json());
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn Error>> {
+    println!("{:#}", document().await?.to_json());
+    Ok(())
 }
 
-#[test]
-fn consumers_can_read_what_is_published() -> Result<(), outbox_contracts::ContractErrors> {
-    document().check("asyncapi.json")
+#[tokio::test]
+async fn consumers_can_read_what_is_published() -> Result<(), Box<dyn Error>> {
+    Ok(document().await?.check("asyncapi.json")?)
 }

@@ -1,4 +1,4 @@
-//! How to test aggregates and handlers: without a database, without waiting, and with a crash at a chosen place.
+//! How to test aggregates and handlers: without a server, without waiting, and with a crash at a chosen place.
 //!
 //! ```text
 //! cargo test --example testing -p outbox-examples
@@ -85,8 +85,8 @@ fn main() {
 mod tests {
     use super::*;
     use outbox_seaorm::{
-        Router, Status,
-        testing::{FaultPoint, MemoryStore, Stored, TestRelay, raised},
+        Status,
+        testing::{FaultPoint, Stored, raised},
     };
     use sea_orm::Database;
 
@@ -102,11 +102,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_mail_is_sent_when_the_server_is_back() {
-        let (store, mails) = (MemoryStore::default(), Mails::default());
-        store.append(TicketSold { ticket_id: 1, seat: "F7".into() });
-        // Without a database, the test builds the router itself.
-        let router = Router::builder().state(mails.clone()).discover().build().unwrap();
-        let mut relay = TestRelay::new(store, router);
+        let (db, mails) = (Database::connect("sqlite::memory:").await.unwrap(), Mails::default());
+        db.get_schema_builder().register(tickets::Entity).apply(&db).await.unwrap();
+        let mut relay = options(&mails).test_relay(&db).await.unwrap();
+        Ticket::sell("F7").save(&db).await.unwrap();
         let start = relay.now();
 
         relay.drain().await.assert_all_dispatched();

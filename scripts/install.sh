@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Tests the installation as a user meets it. It packages the crates like `cargo publish`, follows "Install" in README.md in a
 # new project, and runs README's program there on each database, over TLS where there is a server. It also runs the examples for
-# sqlx and for recurring events.
+# sqlx and for recurring events, and follows the tutorial.
 #
-# Needs openssl, PostgreSQL and MariaDB, which scripts/test.sh installs. Arguments go to `cargo package`, for example --allow-dirty.
+# Needs Python, openssl, PostgreSQL and MariaDB, which scripts/test.sh installs. Arguments go to `cargo package`, for example --allow-dirty.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 command -v cargo >/dev/null || export PATH="${HOME:-}/.cargo/bin:$PATH"
@@ -78,11 +78,12 @@ done
 
 ln -s "$PWD" "$temporary/outbox"
 try sqlite sqlite::memory: path
+start postgres
+(cd "$temporary/shop" && DATABASE_URL=$url TMPDIR=$temporary python3 ../outbox/scripts/tutorial.py)
 try_example recurring README.md 's/"sqlite"/"cron", "sqlite"/' '^report 3: '
 try_example plain_sqlx docs/sqlx.md 's/"postgres"/"sqlite"/' '^mail: thank you for order 1$'
 try sqlite sqlite::memory: git
 try sqlite sqlite::memory:
-start postgres
 try postgres "$url?sslmode=require"
 start mysql
 try mysql "$url?ssl-mode=REQUIRED"

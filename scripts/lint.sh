@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Lints the shell scripts and the Python code. Installs ruff and, as root on Debian, shellcheck and jq, which later checks need.
+# Lints the shell scripts and the Python code. Installs ruff, mypy and, as root on Debian, shellcheck and jq, which later checks need.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -19,5 +19,6 @@ git ls-files -z '*.sh' .ci/run ':!scripts/install.sh' ':!scripts/servers/'{chrom
 
 python=${CARGO_TARGET_DIR:-target}/tools/python
 python3 -m venv "$python"
-"$python/bin/pip" install --quiet --disable-pip-version-check 'ruff==0.17.8'
+"$python/bin/pip" install --quiet --disable-pip-version-check 'ruff==0.17.8' 'mypy==1.18.2'
 "$python/bin/ruff" check --no-cache .
+"$python/bin/mypy" --strict --cache-dir=/dev/null scripts/tutorial.py

@@ -22,12 +22,13 @@ use std::{fmt, future::Future};
 /// `start_with(&db, |router| router.expect(["mail.send"]))`, a missing handler is an error.
 ///
 /// A backlog takes no connections from `db`. The relay and the handlers that take a [`Tx`](crate::Tx) or a
-/// `State<DatabaseConnection>` get [pools of their own](SeaOrmStore::with_default_pools), which add at most nine connections to a pool
-/// of ten. They use `db` while the server's limits leave no capacity for that.
+/// `State<DatabaseConnection>` get [pools of their own](SeaOrmStore::with_default_pools).
+/// They use `db` while the server's limits leave no capacity for that.
 ///
 /// # Errors
 ///
 /// If the handlers are invalid, the tables can't be migrated, or the relay's checks fail. Then no relay runs.
+// It isn't generic over pools, because `start(&pool.clone().into())` would then not compile.
 #[rustfmt::skip] // The compiler shows the next line to a caller who passes another type.
 pub async fn start(db: &DatabaseConnection) -> Result<RelayHandle, StartError> { // for sqlx: `&pool.clone().into()`
     start_with(db, |router| router).await
@@ -217,6 +218,7 @@ impl StartOptions {
         Box::pin(async move { Ok(self.prepare_test(&db).await?.into_test_consumer()) })
     }
 
+    /// Opens no pools: a copy of a pool from `#[sqlx::test]` draws on the connections that all tests share.
     #[cfg(feature = "testing")]
     async fn prepare_test(mut self, db: &DatabaseConnection) -> Result<Assembled<SeaOrmStore>, StartError> {
         self.startup.runs_handlers = true;

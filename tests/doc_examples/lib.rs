@@ -27,6 +27,7 @@ pages! {
     consuming "docs/consuming.md"
     contracts "docs/contracts.md"
     create_tables "docs/create-tables.md"
+    cron "docs/cron.md"
     databases "docs/databases.md"
     deploys "docs/deploys.md"
     exactly_once "docs/exactly-once.md"

@@ -2,6 +2,9 @@
 //! file descriptors.
 //!
 //! Each request holds a [`PoolPermit`] while it has a connection. Idle connections use the remaining capacity.
+//!
+//! The pools of reqwest and hyper-util limit only the idle connections of each host. And reqwest's TLS features would
+//! apply to the whole application.
 
 use crate::{connection::Connection, locks::EndpointLocks};
 use std::{

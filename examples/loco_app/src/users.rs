@@ -5,6 +5,7 @@ use loco_rs::{
     mailer::{Email, Mailer},
 };
 use outbox_loco::prelude::*;
+use outbox_seaorm::{Change, EventBuffer, on_save};
 use sea_orm::{Set, entity::prelude::*};
 use serde::{Deserialize, Serialize};
 
@@ -19,10 +20,13 @@ pub struct Model {
 #[derive(Clone, Copy, Debug, EnumIter, DeriveRelation)]
 pub enum Relation {}
 
+#[on_save(user_events, name = "user")]
 impl ActiveModelBehavior for ActiveModel {}
 
-impl OutboxEntity for Entity {
-    const NAME: &str = "user";
+fn user_events(change: Change<'_, Model>, events: &mut EventBuffer<Model>) {
+    if let Change::Inserted(user) = change {
+        events.raise(UserRegistered { id: user.id });
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize, schemars::JsonSchema, OutboxEvent)]
@@ -34,7 +38,7 @@ struct UserRegistered {
 /// Stores the user and the event, or neither.
 pub(crate) async fn register(ctx: &AppContext, email: String) -> Result<Model, DbErr> {
     let user = ActiveModel { email: Set(email), ..Default::default() };
-    user.raising_with(|user| UserRegistered { id: user.id }).insert(&ctx.db).await
+    user.insert(&ctx.db).await
 }
 
 struct UserMailer;

@@ -1,7 +1,7 @@
 //! What the guides need besides an order.
 
 use crate::Order;
-use outbox_seaorm::{Aggregate, EventBuffer, MessageId, OutboxEvent, Router};
+use outbox_seaorm::{Aggregate, EventBuffer, MessageId, OutboxEvent};
 use schemars::JsonSchema;
 use sea_orm::Set;
 use sea_orm_migration::{MigrationTrait, MigratorTrait};
@@ -178,15 +178,6 @@ pub async fn is_paid(_order_id: i32) -> io::Result<bool> {
 /// Stands for a client of your key store.
 pub fn from_your_vault(_key: &str) -> [u8; 32] {
     [7; 32]
-}
-
-/// Stands for the handlers of events from other services.
-///
-/// # Panics
-///
-/// Never, because it has no handler that could be wrong.
-pub fn received_events() -> Router {
-    Router::builder().build().expect("no handler, no mistake")
 }
 
 pub mod products {

@@ -4,8 +4,7 @@ mod guides;
 
 pub use guides::{
     CreateOrders, CustomerOutdated, Mailer, Migrator, OrderCancelled, OrderShipped, Parcel, PaymentOverdue,
-    PaymentPending, checkouts, find_payment, from_your_vault, is_paid, parcels, pay, post, products,
-    received_events, upload,
+    PaymentPending, checkouts, find_payment, from_your_vault, is_paid, parcels, pay, post, products, upload,
 };
 
 use outbox_seaorm::prelude::*;

@@ -25,7 +25,8 @@ fn the_page_shows_the_program() {
     }
     let readme = include_str!("../../hello.rs");
     for line in rest.lines().skip(1) {
-        assert!(readme.contains(line), "neither in the tutorial nor in the README: {line}");
+        let is_added = PAGE.contains(&format!("\n+{line}\n"));
+        assert!(is_added || readme.contains(line), "neither in the tutorial nor in the README: {line}");
     }
 }
 

@@ -124,4 +124,12 @@ mod tests {
         assert!(!format!("{shape} {shape:?}").contains("alice"));
         assert!(matches!(decode_json::<Vec<u32>>("[1"), Err(DecodeError::Syntax { .. })));
     }
+
+    #[test]
+    fn only_the_type_is_taken_from_the_text_of_serde_json() {
+        let problem_of = |json| problem(&serde_json::from_str::<std::ops::Range<u8>>(json).unwrap_err());
+        assert_eq!(problem_of(r#"{"start":1}"#).as_deref(), Some("missing field `end`"));
+        assert_eq!(problem_of(r#"{"start":"secret"}"#).as_deref(), Some("expected u8"));
+        assert_eq!(problem_of(r#"{"start":300}"#).as_deref(), Some("expected u8"));
+    }
 }

@@ -3,20 +3,17 @@
 //! An observer is a function. The relay calls it on its own task, so it must return quickly. If it panics, the panic is
 //! logged and the relay continues. The `Debug` output of what it receives never shows payloads.
 //!
+//! Pass it to `StartOptions::observe`. `StartOptions::on_dead_letter` gets only dead letters.
+//!
 //! ```
 //! # use outbox_core as outbox_seaorm;
-//! use outbox_seaorm::{Relay, Router, observe::Observed};
-//! # fn build(store: impl outbox_core::OutboxStore) -> Result<(), Box<dyn std::error::Error>> {
-//! let relay = Relay::new(store, Router::builder().discover().build()?)
-//!     .on_dead_letter(|letter| eprintln!("alert: {letter}"))
-//!     .observe(|observed| {
-//!         if let Observed::Handled { handler, took, .. } = observed {
-//!             println!("{handler} took {took:?}");
-//!         }
-//!     });
-//! # let _ = relay;
-//! # Ok(())
-//! # }
+//! use outbox_seaorm::observe::Observed;
+//!
+//! fn print_duration(observed: &Observed<'_>) {
+//!     if let Observed::Handled { handler, took, .. } = observed {
+//!         println!("{handler} took {took:?}");
+//!     }
+//! }
 //! ```
 
 mod monitor;

@@ -33,16 +33,12 @@ use xxhash_rust::xxh3::xxh3_64;
 /// # #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
 /// # #[outbox(name = "orders.order-placed", version = 1, ordering = none)]
 /// # struct OrderPlaced { order_id: i32 }
-/// # fn build(kafka: impl outbox_core::publish::Publisher) -> Result<(), outbox_core::RouterErrors> {
-/// use outbox_seaorm::{Router, publish::Publication};
+/// use outbox_seaorm::{RouterBuilder, publish::{Publication, Publisher}};
 ///
-/// let router = Router::builder()
-///     .discover()
-///     .publish(Publication::new("broker.orders", kafka).events("orders.*").to("orders"))
-///     .build()?;
-/// # let _ = router;
-/// # Ok(())
-/// # }
+/// // Call it in `start_with` or `StartOptions::router`.
+/// fn configure(router: RouterBuilder, kafka: impl Publisher) -> RouterBuilder {
+///     router.publish(Publication::new("broker.orders", kafka).events("orders.*").to("orders"))
+/// }
 /// ```
 #[must_use]
 pub struct Publication<P> {

@@ -1,4 +1,7 @@
 //! Decides which rows share a handler call, and packs runs into batches.
+//!
+//! Each row keeps its own lease and mark. A key is split over batches only if it fills them alone, so no batch waits
+//! for another key.
 
 use super::{
     row::{Batching, RowTask, Run},

@@ -83,6 +83,8 @@ use upkeep::{CHECK_SETUP, Schedules, Upkeep};
 
 /// Delivers rows of the outbox to their handlers.
 ///
+/// Most services call `start` or `StartOptions::start`, which also migrate and open pools. To assemble a relay yourself:
+///
 /// ```no_run
 /// # use outbox_core as outbox_seaorm;
 /// # async fn run(store: impl outbox_core::OutboxStore) -> Result<(), Box<dyn std::error::Error>> {

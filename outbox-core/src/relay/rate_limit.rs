@@ -1,4 +1,6 @@
 //! Takes the permits of rate-limited handlers from the store, through which all relays share a rate.
+//!
+//! A permit is taken just before its call. If the claim took it, rows that wait for a slot would later start together.
 
 use super::shared::RelayShared;
 use crate::store::{OutboxStore, PermitRequest, Permits, STORE_TIMEOUT, StoreError, with_time_limit};

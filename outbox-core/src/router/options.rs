@@ -33,11 +33,12 @@ impl RouterBuilder {
     /// # #[outbox(name = "orders.order-placed", version = 1, ordering = none)]
     /// # struct OrderPlaced { order_id: i32 }
     /// # async fn send_mail(_: OrderPlaced) -> Result<(), outbox_core::HandlerError> { Ok(()) }
-    /// use outbox_seaorm::Router;
+    /// use outbox_seaorm::RouterBuilder;
     ///
-    /// let router = Router::builder().on("mail.send", send_mail).independent("mail.send").build()?;
-    /// # let _ = router;
-    /// # Ok::<(), outbox_core::RouterErrors>(())
+    /// // Pass it to `start_with` or `StartOptions::router`.
+    /// fn configure(router: RouterBuilder) -> RouterBuilder {
+    ///     router.on("mail.send", send_mail).independent("mail.send")
+    /// }
     /// ```
     #[track_caller]
     pub fn independent(self, id: &str) -> Self {
@@ -132,14 +133,14 @@ impl RouterBuilder {
     /// # #[outbox(name = "orders.order-placed", version = 1, ordering = none)]
     /// # struct OrderPlaced { order_id: i32 }
     /// # async fn call(_: OrderPlaced) -> Result<(), outbox_core::HandlerError> { Ok(()) }
-    /// use outbox_seaorm::Router;
+    /// use outbox_seaorm::RouterBuilder;
     ///
-    /// let router = Router::builder()
-    ///     .on("webhooks.call", call)
-    ///     .circuit_by("webhooks.call", |message| message.header("tenant").map(str::to_owned))
-    ///     .build()?;
-    /// # let _ = router;
-    /// # Ok::<(), outbox_core::RouterErrors>(())
+    /// // Pass it to `start_with` or `StartOptions::router`.
+    /// fn configure(router: RouterBuilder) -> RouterBuilder {
+    ///     router
+    ///         .on("webhooks.call", call)
+    ///         .circuit_by("webhooks.call", |message| message.header("tenant").map(str::to_owned))
+    /// }
     /// ```
     #[track_caller]
     pub fn circuit_by(
@@ -215,13 +216,14 @@ impl RouterBuilder {
     ///
     /// ```
     /// # use outbox_core as outbox_seaorm;
-    /// use outbox_seaorm::Router;
+    /// use outbox_seaorm::RouterBuilder;
     /// use std::time::Duration;
     /// use tower::timeout::TimeoutLayer;
     ///
-    /// let router = Router::builder().layer(TimeoutLayer::new(Duration::from_secs(5))).discover().build()?;
-    /// # let _ = router;
-    /// # Ok::<(), outbox_core::RouterErrors>(())
+    /// // Pass it to `start_with` or `StartOptions::router`.
+    /// fn configure(router: RouterBuilder) -> RouterBuilder {
+    ///     router.layer(TimeoutLayer::new(Duration::from_secs(5)))
+    /// }
     /// ```
     ///
     /// The result of the layered service counts as the handler's result. The handler's timeout, the lease and the

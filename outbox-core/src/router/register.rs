@@ -47,7 +47,7 @@ impl RouterBuilder {
     /// # #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
     /// # #[outbox(name = "orders.order-placed", version = 1, ordering = none)]
     /// # struct OrderPlaced { order_id: i32 }
-    /// use outbox_seaorm::{Batch, HandlerError, Router};
+    /// use outbox_seaorm::{Batch, HandlerError, RouterBuilder};
     ///
     /// async fn export(orders: Batch<OrderPlaced>) -> Result<(), HandlerError> {
     ///     let ids: Vec<_> = orders.events().map(|order| order.order_id).collect();
@@ -56,9 +56,10 @@ impl RouterBuilder {
     ///     Ok(())
     /// }
     ///
-    /// let router = Router::builder().on_batch("statistics.export", 100, export).build()?;
-    /// # let _ = router;
-    /// # Ok::<(), outbox_core::RouterErrors>(())
+    /// // Pass it to `start_with` or `StartOptions::router`.
+    /// fn configure(router: RouterBuilder) -> RouterBuilder {
+    ///     router.on_batch("statistics.export", 100, export)
+    /// }
     /// ```
     #[track_caller]
     pub fn on_batch<S: EventSet, Args: BatchArguments, H: HandlerFn<Batch<S>, Args>>(
@@ -102,7 +103,7 @@ impl RouterBuilder {
     /// # #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
     /// # #[outbox(name = "orders.order-placed", version = 1, ordering = none)]
     /// # struct OrderPlaced { order_id: i32 }
-    /// use outbox_seaorm::{HandlerError, MessageContext, Router};
+    /// use outbox_seaorm::{HandlerError, MessageContext, RouterBuilder};
     ///
     /// async fn call_webhook(message: MessageContext) -> Result<(), HandlerError> {
     ///     let (id, name, body) = (message.message_id(), message.event_name(), message.payload());
@@ -111,9 +112,10 @@ impl RouterBuilder {
     ///     Ok(())
     /// }
     ///
-    /// let router = Router::builder().on_any("webhooks.orders", "orders.*", call_webhook).build()?;
-    /// # let _ = router;
-    /// # Ok::<(), outbox_core::RouterErrors>(())
+    /// // Pass it to `start_with` or `StartOptions::router`.
+    /// fn configure(router: RouterBuilder) -> RouterBuilder {
+    ///     router.on_any("webhooks.orders", "orders.*", call_webhook)
+    /// }
     /// ```
     #[track_caller]
     pub fn on_any<Args, H: HandlerFn<MessageContext, Args>>(

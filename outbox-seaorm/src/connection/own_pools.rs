@@ -6,6 +6,9 @@
 //! On SQLite, handlers use the application's pool, because there is one writer anyway. If that pool has a single connection, the
 //! application relies on no other connection writing during its transactions. The relay then reserves that connection while it
 //! uses its own.
+//!
+//! A renewal of leases can borrow a connection of the application. A reserved one would be lost to handlers, and a
+//! further one could exceed the server's limit.
 
 #![cfg_attr(not(any(feature = "mysql", feature = "postgres")), allow(unused))]
 

@@ -7,6 +7,9 @@
 //! Recovery uses up to three connections outside the pool. One queries the server and terminates sessions. Two replace a pool that
 //! has had no free connection for 8 seconds or its `acquire_timeout`. Each transaction holds an advisory lock with a random key (a
 //! named lock on MySQL), which identifies the session of an abandoned statement.
+//!
+//! A statement timeout on the server wouldn't replace that: a handler could change it, and it knows nothing of a lost
+//! lease.
 
 use super::{
     close::{Closing, breaks_when_dropped},

@@ -3,6 +3,8 @@
 //!
 //! An error would abort the handler's transaction, so they are used only if they are known to work. The handler can change its
 //! role and its search path. So every role must be able to call them, and their names include the schema.
+//!
+//! Returning to the login's role first would be wrong after `RESET ALL`, which removes the note of the pool's own role.
 
 use crate::{
     connection::{GuardedTransaction, TransactionTimeouts, WatchedPool},

@@ -1,4 +1,7 @@
 //! The transaction of one handler call: begins at its first use, and stores the handler's progress before the commit.
+//!
+//! Taking the connection before the call would hold it while the handler calls other systems. Keeping it between calls
+//! would save two pings, but SeaORM can hold a connection only as a transaction.
 
 use super::{plain::PlainSavepoint, progress::ProgressWrite, unstoppable::unstoppable};
 use crate::{

@@ -1,6 +1,8 @@
 //! The list of migrations. Their names are recorded in databases, so they must never change.
 //!
 //! "Change the tables" in `CONTRIBUTING.md` has the rules for a new one.
+//!
+//! PostgreSQL and MySQL convert format 1 in place, which keeps privileges, publications and its order of columns.
 
 use super::script::{Block, Target};
 use crate::sql::names::TableNames;

@@ -1,4 +1,6 @@
 //! The INSERT of new messages.
+//!
+//! It doesn't share a request with the COMMIT, because the payload would then be SQL text, which servers log.
 
 use crate::{
     save::{SaveError, numbers, snapshot::despite_snapshot},

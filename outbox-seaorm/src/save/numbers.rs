@@ -2,6 +2,8 @@
 //!
 //! The counter changes in the transaction of the events. So a rollback frees the numbers again, and the
 //! counter's row lock makes numbers follow the order of the commits.
+//!
+//! A column of the aggregate would begin again after a deletion, and each kind of save would have to write it.
 
 use super::snapshot::despite_snapshot;
 use crate::sql::{

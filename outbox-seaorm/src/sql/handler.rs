@@ -1,4 +1,7 @@
 //! The statements that run before and after a handler's own statements in its transaction.
+//!
+//! On PostgreSQL they note and restore settings, which a function or trigger can change unseen. They share their
+//! requests with other statements, so they can't be prepared; stored functions keep their plans instead.
 
 use super::names::QuotedNames;
 use sea_orm::DbBackend;

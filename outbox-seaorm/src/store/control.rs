@@ -1,4 +1,7 @@
 //! Reads and writes `outbox_control`: pauses, and the announcements (heartbeats) of running relays.
+//!
+//! A poll leaves out large values while the version is unchanged. It always reads pauses, because released commands
+//! don't change the version.
 
 use super::{
     SeaOrmStore, connections,

@@ -1,4 +1,7 @@
 //! Reads and writes `outbox_effects`, which records the calls of at-most-once handlers.
+//!
+//! A replay allows another call by deleting the record. Operators have that privilege, and relays of all releases
+//! understand it.
 
 use super::SeaOrmStore;
 use crate::sql::{lists::one_of, template::Params};

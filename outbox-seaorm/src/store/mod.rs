@@ -99,7 +99,7 @@ pub struct SeaOrmStore {
 /// State that one claim from a table leaves for the next claims.
 #[derive(Debug, Default)]
 struct ClaimState {
-    /// Whether the last claim without ordering keys found many rows, so that more are probably waiting.
+    /// Whether the next claim without ordering keys forces index scans: the last one found many rows, or rows were deleted.
     has_backlog: AtomicBool,
     /// Whether the stored function that claims ordered rows is missing, or the login may not call it.
     lacks_function: AtomicBool,
@@ -155,7 +155,7 @@ impl SeaOrmStore {
     /// [handlers](Self::handler_pool). A backlog then takes no connections from your requests, and the statements of the relay
     /// aren't logged.
     ///
-    /// The pools add at most nine connections to a pool of ten, however many stores use them. They have the options and hooks of the
+    /// All stores on one pool share them, and their sizes follow that pool's. They have the options and hooks of the
     /// store's connection. While the server's limits leave no capacity for them, the store uses its connection, and logs a warning.
     /// On SQLite, handlers always use the store's connection.
     #[must_use]

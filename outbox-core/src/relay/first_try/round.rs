@@ -1,4 +1,7 @@
 //! One round of first tries: forms the batches, and calls the handlers through their gates.
+//!
+//! Only these calls mark rows in the handler's transaction. If its login may not do that, the handler gets deliveries;
+//! a single call would have no such fallback.
 
 use crate::{
     handler::Dispatch,

@@ -1,4 +1,7 @@
 //! Chooses the handlers of claimed rows that get deliveries instead of calls.
+//!
+//! Nothing waits for a handler that is behind. That would need an order across both tables, and let its dead letter
+//! block the others.
 
 use super::plan::Plan;
 use crate::{

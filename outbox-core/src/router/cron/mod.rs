@@ -28,17 +28,19 @@ impl RouterBuilder {
     /// # use outbox_core::OutboxEvent;
     /// # use schemars::JsonSchema;
     /// # use serde::{Deserialize, Serialize};
+    /// use outbox_seaorm::RouterBuilder;
+    ///
     /// #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
     /// #[outbox(name = "reports.report-due", version = 1, ordering = none)]
     /// struct ReportDue {
     ///     day: chrono::NaiveDate,
     /// }
     ///
-    /// let router = outbox_seaorm::Router::builder()
-    ///     .recurring("reports.nightly", "0 2 * * *", "Europe/Berlin", |at| ReportDue { day: at.date_naive() })
-    ///     .build()?;
-    /// # let _ = router;
-    /// # Ok::<(), outbox_core::RouterErrors>(())
+    /// // Pass it to `start_with` or `StartOptions::router`.
+    /// fn configure(router: RouterBuilder) -> RouterBuilder {
+    ///     router
+    ///         .recurring("reports.nightly", "0 2 * * *", "Europe/Berlin", |at| ReportDue { day: at.date_naive() })
+    /// }
     /// ```
     #[track_caller]
     pub fn recurring<E: OutboxEvent + Unordered>(

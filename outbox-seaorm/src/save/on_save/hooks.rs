@@ -1,7 +1,8 @@
 //! The implementations of SeaORM's four `ActiveModelBehavior` hooks for `#[on_save]`.
 //!
 //! A hook can't begin a transaction. So these hooks reject a pool, and undo the write with a savepoint if its
-//! events can't be stored. The application's own hooks run outside of that savepoint.
+//! events can't be stored. The application's own hooks run outside of that savepoint: while one waits, another future
+//! can write in the transaction, and a rollback would undo that write.
 #![allow(missing_docs, clippy::missing_errors_doc)]
 
 use super::{

@@ -7,6 +7,10 @@
 //!
 //! `on_conflict_with` runs the application's clause, so indexes and triggers work as in SeaORM's upsert: on sets
 //! (`clause_sets`), or for each model (`clause`, `mysql`).
+//!
+//! Ordering keys stand in for the locks of new rows, because sorting the inserts would change generated ids. Two
+//! deprecated features are needed: `:=` on MySQL, for a row that no lookup finds, and several statements in one query
+//! of sqlx, for a dry run on SQLite.
 
 mod assigned;
 mod clause;
