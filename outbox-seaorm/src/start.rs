@@ -1,9 +1,10 @@
 //! Starts everything that delivers events, in one call.
 
 #[cfg(feature = "testing")]
-use crate::{connection::MemoryDatabaseGuard, save::on_save::cascade_warning, testing::TestRelay};
+use crate::{connection::MemoryDatabaseGuard, testing::TestRelay};
 use crate::{
-    connection::is_same_pool, handler_pool::HandlerPool, sql::names::TableNames, store::SeaOrmStore,
+    connection::is_same_pool, handler_pool::HandlerPool, save::on_save::cascade_warning,
+    sql::names::TableNames, store::SeaOrmStore,
 };
 use outbox_core::{
     Relay, RelayError, RelayHandle, RouterBuilder, RouterErrors, SetupWarning, StoreError, StoreErrorKind,

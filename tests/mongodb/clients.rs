@@ -169,7 +169,7 @@ async fn start_runs_consumers_whose_handlers_get_no_own_events() {
     let web = options().without_relay().start(&store).await.unwrap();
     store.save(async |tx| tx.append_envelope(placed(1))).await.unwrap();
     web.shutdown().await.unwrap();
-    assert!(!store.received().is_migrated().await.unwrap());
+    assert!(store.received().is_migrated().await.unwrap(), "workers may lack the right to migrate");
 
     options().test_relay(&store).await.unwrap().drain().await.assert_all_dispatched();
     assert_eq!((broker.messages().len(), mongo.count("invoices", doc! {}).await), (1, 0));

@@ -118,8 +118,12 @@ async fn the_session_of_a_vanished_handler_holds_up_only_its_key(database: &Test
     let found = RefCell::new(None);
     // The claims of the other relay lock the next row for a moment, and MySQL's list of transactions can be old.
     until("the doctor names the session and the row", async || {
-        let finding =
-            findings(db, "rows-locked").await.pop().filter(|finding| finding.subject.rows.len() == 1);
+        // An old list can also name sessions of the other relay, which haven't been idle for as long.
+        let finding = findings(db, "rows-locked")
+            .await
+            .into_iter()
+            .next()
+            .filter(|finding| finding.subject.rows.len() == 1);
         found.replace(finding);
         found.borrow().is_some()
     })
