@@ -77,6 +77,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }}{{ with $labels.shard }}/{{ . }}{{ end }}: {{ $value }} messages wait in the broker for {{ $labels.subscription }}"
           runbook_url: https://example.com/outbox/runbook#consumer-behind
+      - alert: OutboxEventsSkipped
+        # The second half finds the messages that a process has skipped before its first scrape.
+        expr: sum by (namespace, job, subscription, shard) (rate(outbox_consumer_messages_total{result="skipped"}[1h])) > 0 or max by (namespace, job, subscription, shard) (outbox_consumer_messages_total{result="skipped"} unless last_over_time(outbox_consumer_messages_total{result="skipped"}[1h] offset 1h)) > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.job }}{{ with $labels.shard }}/{{ . }}{{ end }}: {{ $labels.subscription }} discards events that it has no handler for"
+          runbook_url: https://example.com/outbox/runbook#skipped-events
       - alert: OutboxUnwatched
         expr: time() - max by (namespace, job, tables, shard) (max_over_time(outbox_monitor_timestamp_seconds[1d])) > 120 or absent_over_time(outbox_monitor_timestamp_seconds[1d])
         for: 2m

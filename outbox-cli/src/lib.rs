@@ -9,6 +9,17 @@
 //! outbox_cli::run(std::env::args_os(), &mut console).await
 //! # }
 //! ```
+//!
+//! # Limits
+//!
+//! * A batch that contains an event with a paused header is handled event by event.
+//! * Control characters in stored text are escaped, as in `\u202e`. Printed commands with unusual names need bash or
+//!   zsh.
+//! * Searches by message, relay, unfinished state or dead letters are fast with up to 100,000 rows in that state.
+//!   Others scan the table: `list` stops after 200,000 rows and prints how to continue, while `replay` reads on.
+//! * `outbox show` lacks some history: a catch-up replaces the handler's earlier delivery, and `retire` deletes its
+//!   open ones. A failed batch whose events then succeed one by one appears only in logs and metrics, and so does a
+//!   failed first try.
 
 mod archive;
 mod args;
@@ -25,7 +36,7 @@ mod values;
 pub use console::Console;
 pub use failure::Exit;
 
-use clap::{Parser, error::ErrorKind};
+use clap::{CommandFactory, Parser, error::ErrorKind};
 use std::{ffi::OsString, process::ExitCode};
 
 /// Runs the command line of this process.
@@ -51,7 +62,7 @@ where
     I: IntoIterator<Item: Into<OsString> + Clone>,
 {
     let arguments: Vec<OsString> = arguments.into_iter().map(Into::into).collect();
-    let cli = match args::Cli::try_parse_from(&arguments) {
+    let cli = match args::Cli::try_parse_from(args::with_joined_values(&args::Cli::command(), &arguments)) {
         Ok(cli) => cli,
         Err(error) => return help_or_usage_error(&error, &arguments, console),
     };

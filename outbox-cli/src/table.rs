@@ -1,7 +1,7 @@
 //! Plain-text output: tables, times and counts.
 
 use chrono::{DateTime, Utc};
-use outbox_core::spi::visible;
+pub(crate) use outbox_core::spi::one_line as cell;
 use std::time::Duration;
 
 /// A text table with aligned columns.
@@ -45,12 +45,6 @@ impl Table {
         };
         self.rows.iter().map(line).collect::<Vec<_>>().join("\n")
     }
-}
-
-/// Sanitizes text for a table cell. Replaces control characters, which could break a line or manipulate the terminal,
-/// and makes bidirectional control characters visible.
-pub(crate) fn cell(text: &str) -> String {
-    visible(&text.replace(char::is_control, " ")).into_owned()
 }
 
 /// Sanitizes text with [`cell`], and truncates it to `max` characters.

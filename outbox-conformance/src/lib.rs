@@ -35,6 +35,7 @@ pub mod claim;
 pub mod control;
 pub mod deliveries;
 pub mod erase;
+pub mod errors;
 pub mod headers;
 pub mod history;
 pub mod inbound;

@@ -5,6 +5,10 @@ use serde::Serialize;
 use serde_json::Value;
 use std::{fs, io, path::Path};
 
+/// The most open brackets with which a text is parsed as YAML. The parser accepts only 128 levels, but first scans all of
+/// them in quadratic time. The margin is for unmatched brackets in strings.
+const MAX_OPEN_BRACKETS: usize = 1_000;
+
 /// Reads a file in JSON or YAML; `None` if it doesn't exist.
 pub(crate) fn read(path: &Path) -> Result<Option<Value>, ContractError> {
     match fs::read(path) {
@@ -51,6 +55,9 @@ fn parse(text: &str, is_yaml: bool) -> Result<Value, String> {
         serde_json::to_value(yaml).map_err(|error| error.to_string())
     };
     serde_json::from_str(text).or_else(|error| {
+        if has_too_many_open_brackets(text) {
+            return Err(format!("it is nested more than {MAX_OPEN_BRACKETS} levels deep"));
+        }
         if is_yaml {
             return yaml();
         }
@@ -58,6 +65,18 @@ fn parse(text: &str, is_yaml: bool) -> Result<Value, String> {
             .ok()
             .filter(|value| value.is_object() && !text.trim_start().starts_with('{'))
             .ok_or_else(|| error.to_string())
+    })
+}
+
+fn has_too_many_open_brackets(text: &str) -> bool {
+    let mut open = 0_usize;
+    text.bytes().any(|byte| {
+        match byte {
+            b'[' | b'{' => open += 1,
+            b']' | b'}' => open = open.saturating_sub(1),
+            _ => {}
+        }
+        open > MAX_OPEN_BRACKETS
     })
 }
 

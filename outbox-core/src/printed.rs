@@ -28,6 +28,11 @@ pub fn visible(text: &str) -> Cow<'_, str> {
     Cow::Owned(shown)
 }
 
+/// Formats a text for one line of a terminal: control characters become spaces, and other hidden ones are [escaped](visible).
+pub fn one_line(text: &str) -> String {
+    visible(&text.replace(char::is_control, " ")).into_owned()
+}
+
 /// Quotes an argument for the shell if necessary. The result has only visible characters, and no backtick.
 pub fn shell(text: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./:@%+=,".contains(c);

@@ -15,7 +15,7 @@ pub use crate::{
     },
     observe::{count_written, dead_letter_observer, written_events},
     origin::{Origin, command_line, log},
-    printed::{code, code_parts, prose, shell, visible},
+    printed::{code, code_parts, one_line, prose, shell, visible},
     publish::dial::connect_to_any,
     raise::{buffer::LastSave, transaction_outcome::*},
     router::HandlerDescriptor,

@@ -83,11 +83,12 @@ pub(crate) fn breadcrumb(row: &ListedRow, now: DateTime<Utc>, base: &str) -> Mar
 }
 
 /// The names of the filter parameters other than `state`. Text values must match exactly, except `error`.
-const FIELDS: [&str; 18] = [
+const FIELDS: [&str; 19] = [
     "event",
     "handler",
     "class",
     "error",
+    "cause",
     "failed",
     "key",
     "aggregate",
@@ -173,6 +174,10 @@ impl Filter {
                     filter.list.without_deliveries = true;
                     (value == "no").then_some(()).ok_or("must be no")
                 }
+                "cause" => {
+                    filter.list.errors.cause = Some(value.clone());
+                    Ok(())
+                }
                 "failed" => {
                     filter.list.failed = true;
                     (value == "yes").then_some(()).ok_or("must be yes")
@@ -205,6 +210,7 @@ impl Filter {
                 _ => {}
             }
         }
+        filter.list.use_shown_errors();
         Ok(filter)
     }
 

@@ -23,6 +23,13 @@
 //! ```
 //!
 //! `docs/console.md` describes the pages, the permissions and the security.
+//!
+//! # Limits
+//!
+//! * Tenants are found among 50,000 failing rows. A tenant's backlog omits events that no relay has claimed yet.
+//! * Searches through finished events by correlation id, aggregate or key read 20,000 events at a time; "Older events"
+//!   continues.
+//! * A dead letter that was processed again on the command line appears as skipped.
 
 mod access;
 mod actions;
@@ -35,6 +42,7 @@ mod filter;
 mod guard;
 mod history;
 mod layout;
+mod main_causes;
 mod metrics;
 mod pages;
 mod params;

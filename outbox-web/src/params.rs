@@ -1,9 +1,12 @@
 //! The fields of a query string or a form.
 
 use crate::failure::Failure;
-use outbox_core::RowId;
+use outbox_core::{RowId, operate::ListRequest};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::collections::BTreeSet;
+
+/// The most events that one request selects. No page offers more.
+const MAX_IDS: usize = ListRequest::MAX_LIMIT as usize;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Params(pub(crate) Vec<(String, String)>);
@@ -45,6 +48,11 @@ impl Params {
             return Ok(BTreeSet::new());
         }
         self.only(&["id", "reason"])?;
+        if self.all("id").count() > MAX_IDS {
+            return Err(Failure::bad_request(format!(
+                "It selects more than {MAX_IDS} events. Select fewer, or use a filter."
+            )));
+        }
         let id = |text: &str| text.parse().map(RowId);
         let ids = self.0.iter().filter(|(name, _)| name == "id").map(|(_, text)| {
             id(text).map_err(|_| Failure::bad_request(format!("{text:?} is not the id of an event.")))

@@ -1,12 +1,17 @@
 //! The state that all requests share: the store, the limits for queries, and the cached snapshot.
 
-use crate::{access::Action, failure::Failure, history::History};
+use crate::{
+    access::Action,
+    failure::Failure,
+    history::History,
+    main_causes::{self, CausesByEvent},
+};
 use chrono::{DateTime, TimeDelta, Utc};
 use outbox_core::{
     AnyStore, MessageId, OutboxOperator, OutboxTools,
     operate::{
         BlockedKey, EventSignals, HandlerSignals, ListFilter, ListPage, ListRequest, ListedRow, Pause,
-        Signals,
+        Signals, search,
     },
 };
 use std::{
@@ -90,6 +95,7 @@ pub(crate) struct Snapshot {
     pub(crate) signals: Signals,
     /// Blocked keys, the most waiting events first.
     pub(crate) keys: Vec<BlockedKey>,
+    pub(crate) causes: CausesByEvent,
     read: Instant,
 }
 
@@ -179,7 +185,7 @@ impl Shared {
         let filter = filter.clone();
         self.query(|store| async move {
             let filter = &filter;
-            store.list(&ListRequest { filter, newest_first, after, limit, max_read, contents, now }).await
+            search(&store, &ListRequest { filter, newest_first, after, limit, max_read, contents, now }).await
         })
         .await
     }
@@ -255,7 +261,10 @@ impl Shared {
             _ => self.store.blocked_keys_at(MAX_BLOCKED_KEYS, Some(signals.at)).await?,
         };
         keys.sort_by_key(|key| (std::cmp::Reverse(key.followers), key.head));
-        Ok((Snapshot { signals, keys, read: Instant::now() }, started.elapsed()))
+        let read = Instant::now();
+        let earlier = self.cache().cached.snapshot.as_ref().map(|snapshot| snapshot.causes.clone());
+        let causes = main_causes::read(&self.store, &signals, earlier.unwrap_or_default()).await;
+        Ok((Snapshot { signals, keys, causes, read }, started.elapsed()))
     }
 
     /// Starts a background count of the whole backlog for the charts, if the snapshot's counts are incomplete and a

@@ -91,7 +91,8 @@ def send_kafka(url, topic, messages, settings):
             producer.flush(TIMEOUT)
             produce_by_hand(url, topic, key, headers, body)
             continue
-        producer.produce(topic, body, key, partition=0, headers=headers, on_delivery=lambda e, _: errors.append(e))
+        value = None if message.get("tombstone") else body
+        producer.produce(topic, value, key, partition=0, headers=headers, on_delivery=lambda e, _: errors.append(e))
     assert producer.flush(TIMEOUT) == 0
     assert not any(errors), errors
 

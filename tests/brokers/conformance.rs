@@ -7,7 +7,7 @@ use super::brokers::{
 };
 use outbox_tests::{
     broker::Broker,
-    conformance::{consume, foreign, publish},
+    conformance::{consume, foreign, publish, unreadable},
     database::unique_name,
 };
 
@@ -43,6 +43,7 @@ for_each_broker! {
     consume::a_destination_that_is_created_again_is_received_from_its_beginning,
     consume::a_message_that_is_not_an_event_holds_up_no_other,
     consume::a_missing_subscription_is_an_error_at_the_start,
+    unreadable::unreadable_messages_of_a_key_are_replayed_in_order,
     foreign::the_cloud_events_sdk_reads_each_message_of_each_publication [sns SnsBroker, eventbridge BusBroker],
     foreign::ordinary_messages_of_other_programs_are_handled,
     foreign::any_bytes_end_as_an_event_or_a_dead_letter,

@@ -15,6 +15,7 @@ mod logins;
 mod nats;
 mod nats_streams;
 mod passwords;
+mod producers;
 mod rabbitmq;
 mod reconnects;
 mod restart;

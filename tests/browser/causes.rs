@@ -5,12 +5,12 @@ use super::{
     looks::{assert_usable, size},
     shop,
 };
-use outbox_core::{Envelope, MessageId, OutboxOperator, spi::Pause};
+use outbox_core::{Envelope, HandlerError, MessageId, OutboxOperator, Router, spi::Pause};
 use outbox_tests::{
     database::TestDatabase,
-    events::placed,
+    events::{OrderPlaced, placed, placed_many},
     for_each_database,
-    handed_over::handed_over,
+    handed_over::{handed_over, pass_until, relay},
     subject::{Sql, Subject},
     troubles::{many_names, outages},
 };
@@ -183,6 +183,66 @@ async fn no_stored_character_reverses_a_page_or_cuts_a_command() {
     browser.click("Resume event").await;
     browser.sees("relay running").await;
     assert_eq!(subject.store().signals().await.unwrap().pauses, []);
+    browser.close().await;
+    database.drop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
+async fn each_cause_of_each_handler_has_one_row() {
+    let database = database("web::each_cause").await;
+    let reject = |error: fn(i32) -> String| {
+        move |order: OrderPlaced| async move { Err::<(), _>(HandlerError::terminal(error(order.order_id))) }
+    };
+    let router = Router::builder()
+        .on(
+            "audit.write",
+            reject(
+                |n| if n > 10 { format!("no such order {n}") } else { format!("u{n}@a.example is locked") },
+            ),
+        )
+        .on("billing.charge", async |order: OrderPlaced| {
+            Err::<(), _>(if order.order_id == 1 {
+                HandlerError::uncertain("no answer")
+            } else {
+                HandlerError::terminal("card declined")
+            })
+        })
+        .on(
+            "crm.update",
+            reject(|n| format!("unknown name {}", "x".repeat(1 + n.unsigned_abs() as usize % 21))),
+        );
+    Sql::new(&database).append(&placed_many(63)).await;
+    pass_until(&database, &relay(&database, "shop", router), "outbox WHERE status = 'dead'", 63).await;
+    let (service, browser) = (Service::start(console(&database), Some(ann())).await, Browser::open().await);
+    browser.goto(&service.address).await;
+    browser.sees("62 failed in billing.charge with “card declined”. 53 failed in audit.write with “no such order *”.").await;
+    browser.click("Show 63 dead letters").await;
+    browser.sees("All 21 causes").await;
+    let script = "return [...document.querySelectorAll('#groups tbody tr')].slice(0, 4).map(row => [...row.cells].map(cell => cell.textContent).join('|'))";
+    let expected = [
+        "billing.charge|terminal card declined|62",
+        "billing.charge|uncertain no answer|1",
+        "audit.write|terminal no such order *|53",
+        "audit.write|terminal * is locked|10",
+    ];
+    assert_eq!(browser.run(script).await, json!(expected));
+    assert!(
+        assert_counts(&browser, &["events?newer-than=1h", "events?error=order+1"]).await.contains("cause=")
+    );
+
+    let locked = "handler=audit.write&class=terminal&cause=*+is+locked";
+    browser.goto(&service.url(&format!("skip?{locked}"))).await;
+    browser.sees("Skip 10 events?").await;
+    browser.goto(&service.url(&format!("replay?{locked}"))).await;
+    browser.sees("Also replay 1 uncertain event").await;
+    browser.write("[name=reason]", "unlocked").await;
+    browser.click("Replay 9 events").await;
+    browser.sees("Replayed 9 dead letters").await;
+
+    let post = "const body = new URLSearchParams([['reason', 'x'], ...Array.from({ length: 1001 }, (_, n) => ['id', n + 1])]);
+        return Promise.all(['skip', 'replay', 'retry', 'release'].map(async (path) => (await fetch(path, { method: 'POST', body })).status))";
+    assert_eq!(browser.run(post).await, json!([400, 400, 400, 400]));
     browser.close().await;
     database.drop().await;
 }

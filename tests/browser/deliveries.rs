@@ -140,7 +140,7 @@ async fn each_group_of_dead_letters_links_to_as_many_rows_as_it_counts() {
     let script = "return [...document.querySelectorAll('#groups tbody tr')].map(row => [row.cells[0].innerText, row.querySelector('a').innerText, row.querySelector('a').href])";
     let groups: Vec<[String; 3]> = serde_json::from_value(browser.run(script).await).unwrap();
     let counts: Vec<_> = groups.iter().map(|[handler, count, _]| format!("{handler} {count}")).collect();
-    assert_eq!(counts, ["mail.send 2", "ledger.book 2", "ledger.book 1"]);
+    assert_eq!(counts, ["mail.send 2", "ledger.book 1", "ledger.book 1"]);
     browser.sees("<b>closed</b> & 100% done").await;
     for [_, count, link] in &groups {
         browser.goto(link).await;

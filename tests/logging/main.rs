@@ -18,6 +18,9 @@ mod relay;
 /// What relays log about recurring events.
 mod schedules;
 
+/// Warnings about settings.
+mod settings;
+
 /// What `start` adds to the application's log.
 mod start;
 

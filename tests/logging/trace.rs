@@ -15,14 +15,24 @@ use opentelemetry_sdk::{
     trace::{InMemorySpanExporter, Sampler, SdkTracerProvider, SpanData},
 };
 use outbox_core::{
-    Batch, Envelope, EventMetadata, HandlerError, MessageContext, Router, RouterBuilder,
+    Batch, Envelope, EventMetadata, HandlerError, MessageContext, OutboxOperator, Router, RouterBuilder,
+    operate::CatchUp,
     otel::{Propagation, propagate},
     publish::Publication,
     testing::{MemoryBroker, MemoryStore, TestRelay},
 };
-use outbox_tests::events::{NoteTaken, OrderPlaced, placed};
+use outbox_tests::{
+    database::TestDatabase,
+    events::{NoteTaken, OrderPlaced, placed},
+    for_each_database,
+    subject::{Sql, Subject},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 use tracing::subscriber::DefaultGuard;
@@ -176,6 +186,81 @@ async fn each_sampled_request_leads_to_its_first_attempt() {
     assert!(
         retries.iter().all(|span| links(span).len() == 1 && !traces.contains(&span.span_context.trace_id()))
     );
+}
+
+#[outbox_tests::test(start_paused = true)]
+async fn a_call_after_an_outage_begins_a_new_trace() {
+    let traces = Traces::record(Sampler::AlwaysOn);
+    Propagation::new().with_request_as_parent().install().unwrap();
+    let (_, request) = traces.request(|| placed(1));
+    let down_once = || {
+        let is_down = AtomicBool::new(true);
+        let result = move || {
+            if is_down.swap(false, Relaxed) { Err(HandlerError::unavailable("down")) } else { Ok(()) }
+        };
+        let result = Arc::new(result);
+        move |_: OrderPlaced| std::future::ready(result())
+    };
+    let router = Router::builder().on("tests.shared", down_once()).on("other.own", down_once());
+    traces.relay(router.independent("other.own")).drain().await.assert_all_dispatched();
+    for name in ["process tests.shared", "process other.own"] {
+        assert_eq!(joined(&traces.named(name), &request), [true, false], "{name}");
+    }
+}
+
+/// Returns whether each span is in the request's trace, after checking that it links to the request.
+fn joined(spans: &[SpanData], request: &SpanContext) -> Vec<bool> {
+    assert!(spans.iter().all(|span| links(span) == [request.span_id()]));
+    spans.iter().map(|span| span.span_context.trace_id() == request.trace_id()).collect()
+}
+
+#[outbox_tests::test]
+async fn a_catch_up_begins_a_new_trace_and_a_header_is_read_in_any_case() {
+    let traces = Traces::record(Sampler::AlwaysOn);
+    Propagation::new().with_request_as_parent().install().unwrap();
+    let (_, request) = traces.request(|| {
+        let mut event = placed(1);
+        let context = event.headers.remove("traceparent").unwrap();
+        event.with_header("Traceparent", context)
+    });
+    let relay =
+        traces.relay(Router::builder().on("tests.handle", async |_: OrderPlaced| Ok::<(), HandlerError>(())));
+    relay.drain().await.assert_all_dispatched();
+    traces
+        .store
+        .catch_up(&CatchUp::new("tests.handle", chrono::DateTime::UNIX_EPOCH), "ann", None)
+        .await
+        .unwrap();
+    relay.drain().await.assert_all_dispatched();
+    assert_eq!(joined(&traces.named("process tests.handle"), &request), [true, false]);
+}
+
+for_each_database! { a_catch_up_marks_only_traced_events }
+
+async fn a_catch_up_marks_only_traced_events(database: &TestDatabase) {
+    let subject = Sql::new(database);
+    let events = [placed(1), placed(2).with_header("Traceparent", "a\0\"}")];
+    subject.append(&events).await;
+    let (sender, received) = std::sync::mpsc::channel();
+    let record = move |order: OrderPlaced, message: MessageContext| {
+        sender.send((order.order_id, message.headers().clone())).unwrap();
+        std::future::ready(Ok::<(), HandlerError>(()))
+    };
+    let router = Router::builder().on("tests.handle", record).independent("tests.handle");
+    let relay = TestRelay::new(subject.store().clone(), router.build().unwrap());
+    let handled = async || {
+        relay.drain().await.assert_all_dispatched();
+        received.try_iter().collect::<BTreeMap<_, _>>().into_values().collect::<Vec<_>>()
+    };
+    let mut expected = events.map(|event| event.headers);
+    assert_eq!(handled().await, expected);
+    subject
+        .store()
+        .catch_up(&CatchUp::new("tests.handle", chrono::DateTime::UNIX_EPOCH), "ann", None)
+        .await
+        .unwrap();
+    expected[1].insert("outbox-catch-up".into(), "true".into());
+    assert_eq!(handled().await, expected);
 }
 
 /// A format other than W3C's.

@@ -7,8 +7,12 @@ use outbox_conformance::{
     mark, request,
 };
 use outbox_core::{
-    DueTime,
-    spi::{ClaimRequest, Purge, PurgeTarget, RetryFailing, Transition},
+    DueTime, ErrorClass, OutboxOperator,
+    operate::{ListFilter, ListRequest, StateFilter, search},
+    spi::{
+        AttemptOutcome, ClaimRequest, FailedAttempt, HandlerState, Purge, PurgeTarget, RetryFailing,
+        Transition,
+    },
 };
 use outbox_mongodb::{OutboxStore, mongodb::bson::doc};
 use std::time::Duration;
@@ -75,6 +79,61 @@ async fn a_poll_reads_no_scheduled_event() {
         assert_eq!(mongo.store.recover(&request, BESIDE).await.unwrap().rows, []);
     }
     assert_few_reads(&mongo, 3).await;
+    mongo.drop().await;
+}
+
+#[tokio::test]
+async fn a_search_scans_the_dead_letters_once() {
+    let mongo = Mongo::new().await;
+    save(&mongo.store, &placed_many(ROWS)).await.unwrap();
+    let (token, rows) = claim(&mongo, 1_000, None).await;
+    for (rows, error) in [(&rows[..3], "no order"), (&rows[3..], "no order yet")] {
+        let failed = FailedAttempt {
+            handler: Some("mail.send".into()),
+            class: ErrorClass::Terminal,
+            error: error.into(),
+        };
+        let outcome = AttemptOutcome::new([("ledger.book".into(), HandlerState::Done)].into(), vec![failed]);
+        mark(&mongo, token, rows, &Transition::Dead(outcome), None).await;
+    }
+    let tenant = mongo.store.signals().await.unwrap().backlog_filter("mail.send", Some("acme"));
+    // Returns the rows that match, and how many rows each scan has returned.
+    let scans = async |set: &dyn Fn(&mut ListFilter)| {
+        let mut filter = ListFilter::default();
+        (filter.state, filter.handler_events) = (StateFilter::Replayable, vec![route::<OrderPlaced>()]);
+        set(&mut filter);
+        mongo.db.run_command(doc! { "profile": 2 }).await.unwrap();
+        let page = search(&mongo.store, &ListRequest { newest_first: true, ..ListRequest::new(&filter) })
+            .await
+            .unwrap();
+        mongo.db.run_command(doc! { "profile": 0 }).await.unwrap();
+        let requests = mongo.all("system.profile", doc! { "ts": 1 }).await;
+        mongo.db.run_command(doc! { "drop": "system.profile" }).await.unwrap();
+        let scans = requests.iter().filter(|request| {
+            let command = request.get_document("command").unwrap();
+            command.get_str("aggregate").ok() == Some("outbox")
+                && command.get_str("hint").ok() == Some("dead")
+        });
+        let returned: Vec<_> = scans.map(|scan| scan.get_i32("nreturned").unwrap()).collect();
+        (page.rows.iter().map(|row| row.id).collect::<Vec<_>>(), returned)
+    };
+    let without_matches: [&dyn Fn(&mut ListFilter); 6] = [
+        &|filter| filter.error = Some("no.*".into()),
+        &|filter| filter.errors.text = Some("(\0".repeat(20_000)),
+        &|filter| filter.not_class = Some(ErrorClass::Terminal),
+        &|filter| filter.handler = Some("ledger.book".into()),
+        &|filter| filter.waits_for.clone_from(&tenant.waits_for),
+        &|filter| {
+            (filter.handler, filter.error) = (Some("mail.send".into()), Some("declined".into()));
+            filter.use_shown_errors();
+        },
+    ];
+    for (n, set) in without_matches.into_iter().enumerate() {
+        assert_eq!(scans(set).await, (vec![], vec![0]), "filter {n}");
+    }
+    // Only the client can tell these causes apart.
+    let found = scans(&|filter| filter.errors.cause = Some("no order".into())).await;
+    assert_eq!(found, (vec![rows[2].id, rows[1].id, rows[0].id], vec![200, 400]));
     mongo.drop().await;
 }
 

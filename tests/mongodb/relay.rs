@@ -185,3 +185,10 @@ async fn a_row_with_an_unknown_value_fails_alone_and_keeps_it() {
     assert_eq!(mongo.count("outbox", doc! { "status": "dispatched" }).await, 1);
     mongo.drop().await;
 }
+
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_consumers_keep_the_order_of_unreadable_messages() {
+    let mongo = Mongo::new().await;
+    Box::pin(outbox_tests::conformance::unreadable::two_consumers_keep_the_order(mongo.store.clone())).await;
+    mongo.drop().await;
+}

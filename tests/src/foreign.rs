@@ -43,6 +43,7 @@ pub async fn answer(command: &mut tokio::process::Command, request: Value) -> Ve
 
 /// Sends messages to one partition. Each is an `event` with `data` for the SDK, or has a `body` and pairs of `headers`.
 /// Both can have a `key`, and for RabbitMQ `properties` and typed `values` of headers. A list of numbers stands for bytes.
+/// On Kafka, a `tombstone` has a null value.
 pub async fn send<B: Broker>(destination: &str, messages: &[Value]) {
     send_with::<B>(&B::url(), destination, messages, json!({})).await;
 }

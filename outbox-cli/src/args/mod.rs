@@ -3,8 +3,10 @@
 // A flag is a bool.
 #![allow(clippy::struct_excessive_bools)]
 
+mod hyphens;
 mod rows;
 
+pub(crate) use hyphens::with_joined_values;
 pub(crate) use rows::{Filter, List, ProcessAgain, Release, Replay, RetryNow, Show, Skip};
 
 use crate::values::{Moment, TimeSpan, all_versions, backend, until};
@@ -95,6 +97,7 @@ Example:
     /// Forget a program that was removed for good, so that no event waits for its handlers
     Forget {
         /// Name of the program, as `outbox doctor` prints it
+        #[arg(allow_hyphen_values = true)]
         program: String,
         /// Skip the confirmation prompt, which appears if deliveries would be deleted
         #[arg(long)]

@@ -20,12 +20,15 @@ pub(crate) struct Filter {
     /// Only rows whose last attempt failed
     #[arg(long)]
     pub(crate) failed: bool,
-    /// Class of the last error
+    /// Class of the last error; with --handler, of that handler's
     #[arg(long, value_name = "CLASS", value_parser = error_class())]
     pub(crate) class: Option<String>,
-    /// A part of the last error, as plain text; it is case-sensitive
+    /// A part of the last error, as plain and case-sensitive text; with --handler, of that handler's
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     pub(crate) error: Option<String>,
+    /// A whole error whose numbers, ids and addresses may differ, or a cause from the console: 'no such order *'
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) cause: Option<String>,
     /// Ordering key, as printed by `outbox show`
     #[arg(long, value_name = "KEY")]
     pub(crate) key: Option<String>,
@@ -141,7 +144,7 @@ pub(crate) struct Replay {
 pub(crate) struct Skip {
     /// Row IDs; filters select up to 1000 dead letters instead
     #[arg(value_name = "ID", allow_negative_numbers = true)]
-    #[arg(required = true, conflicts_with_all = ["Filter", "live", "shared"])]
+    #[arg(required = true, conflicts_with_all = ["Filter", "live", "shared", "as_listed"])]
     pub(crate) ids: Vec<i64>,
     /// With filters: the unfinished rows instead of the dead ones
     #[arg(long)]
@@ -149,6 +152,9 @@ pub(crate) struct Skip {
     /// With --handler or --waits-for: also the rows that the handler shares, which no other handler then gets either
     #[arg(long)]
     pub(crate) shared: bool,
+    /// With --error or --class: also the rows that `list` shows although their stored error differs
+    #[arg(long)]
+    pub(crate) as_listed: bool,
     /// List the rows without skipping them
     #[arg(long)]
     pub(crate) dry_run: bool,

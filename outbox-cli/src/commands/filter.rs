@@ -9,7 +9,7 @@ use crate::{
 };
 use outbox_core::{
     OutboxOperator, OutboxStore, Status,
-    operate::{ListFilter, ListedRow, TIME_HINT},
+    operate::{ListFilter, ListedRow, TIME_HINT, cause_of},
 };
 
 pub(super) fn parse(args: &Filter) -> Result<ListFilter, Failure> {
@@ -33,6 +33,12 @@ pub(super) fn parse(args: &Filter) -> Result<ListFilter, Failure> {
         if let Some(value) = value {
             filter.set(name, value).map_err(|problem| Failure::usage(format!("--{name} {problem}")))?;
         }
+    }
+    if let Some(text) = args.cause.as_deref().map(str::trim) {
+        if text.is_empty() {
+            return Err(Failure::usage("--cause must not be empty"));
+        }
+        filter.errors.cause = Some(if text.contains('*') { text.to_owned() } else { cause_of(text) });
     }
     if let Some(time) = &args.dead_since {
         let Moment(since) = time.parse().map_err(|_| Failure::usage(format!("--dead-since {TIME_HINT}")))?;
@@ -65,14 +71,21 @@ pub(super) async fn resolve(context: &Context<'_>, args: &Filter) -> Result<List
         filter.state = backlog.state;
         filter.waits_for = backlog.waits_for;
     }
+    filter.use_shown_errors();
     Ok(filter)
 }
 
 /// Prints hints on why a filter matched no rows.
 pub(super) fn explain_empty_result(context: &mut Context<'_>, filter: &ListFilter) {
-    if filter.error.is_some() {
+    if filter.errors.cause.is_some() {
+        context
+            .console
+            .print_error("--cause must be a whole error; * stands only for a number, an id or an address");
+    }
+    if filter.errors.text.is_some() {
         context.console.print_error(
-            "--error must be a part of a row's last error, in the same case and without the class",
+            "--error must be a part of a row's last error, in the same case and without the class; if several handlers have failed, \
+             choose one with --handler",
         );
     }
     if filter.aggregate_type.is_some() {

@@ -8,8 +8,8 @@ use crate::{
     table::{Table, cell, optional, optional_time},
 };
 use outbox_core::{
-    OutboxOperator, RowId,
-    operate::{ListPage, ListRequest, ListedRow, StateFilter},
+    RowId,
+    operate::{ListPage, ListRequest, ListedRow, StateFilter, search},
 };
 
 /// Maximum number of rows that one call searches without an index.
@@ -33,7 +33,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &List) -> Result<Exit, 
         contents: args.payload,
         ..ListRequest::new(&filter)
     };
-    let page = context.target.store.list(&request).await?;
+    let page = search(&context.target.store, &request).await?;
     if page.rows.is_empty() {
         filter::explain_empty_result(context, &filter);
     }

@@ -12,7 +12,7 @@ use crate::{
     table::count,
 };
 use outbox_core::{
-    ErrorClass, OutboxOperator,
+    OutboxOperator,
     operate::{ListFilter, OperateError, ReplayPlan, RowState},
 };
 use serde_json::json;
@@ -60,11 +60,11 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::Replay) -> Resul
 #[expect(deprecated, reason = "`--all-handlers` needs `carry_out`")]
 async fn replay_matching(context: &mut Context<'_>, args: &args::Replay, by: &str) -> Result<Exit, Failure> {
     let mut filter = filter::resolve(context, &args.filter).await?;
-    if filter.class.is_none() {
-        report_uncertain(context, &filter, args.limit).await?;
-        filter.not_class = Some(ErrorClass::Uncertain);
-    }
+    let uncertain = filter.exclude_uncertain();
     let plan = ReplayPlan::find(&context.target.store, &filter, args.limit).await?;
+    if let Some(uncertain) = uncertain {
+        report_uncertain(context, &uncertain, args.limit, plan.uncertain_in_history().len()).await?;
+    }
     let found = plan.rows().len() as u64;
     let more = if plan.is_complete() { "" } else { "; more match than --limit" };
     if found == 0 {
@@ -99,16 +99,22 @@ async fn replay_matching(context: &mut Context<'_>, args: &args::Replay, by: &st
     report(context, "replayed", results.collect()).await
 }
 
-/// Prints how many dead letters of class `uncertain` the replay excludes. Their effect may already have happened.
-async fn report_uncertain(context: &mut Context<'_>, filter: &ListFilter, limit: u32) -> Result<(), Failure> {
-    let mut uncertain = filter.clone();
-    uncertain.class = Some(ErrorClass::Uncertain);
-    let plan = ReplayPlan::find(&context.target.store, &uncertain, limit).await?;
-    if !plan.rows().is_empty() {
+/// Prints how many uncertain dead letters the replay excludes: those of `filter`, and `others` that have another class.
+async fn report_uncertain(
+    context: &mut Context<'_>,
+    filter: &ListFilter,
+    limit: u32,
+    others: usize,
+) -> Result<(), Failure> {
+    let plan = ReplayPlan::find(&context.target.store, filter, limit).await?;
+    let left_out = plan.rows().len() + others;
+    if left_out > 0 {
         let more = if plan.is_complete() { "" } else { "more than " };
+        let whose =
+            if filter.handler.is_some() || others > 0 { " with the --handler that is uncertain" } else { "" };
         context.console.print_error(&format!(
-            "{more}{} left out, because the effect may have happened; check the other system, then use --class uncertain",
-            count(plan.rows().len() as u64, "uncertain dead letter")
+            "{more}{} left out, because the effect may have happened; check the other system, then use --class uncertain{whose}",
+            count(left_out as u64, "uncertain dead letter")
         ));
     }
     Ok(())

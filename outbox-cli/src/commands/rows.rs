@@ -11,7 +11,7 @@ use crate::{
 };
 use outbox_core::{
     EventName, OutboxOperator, OutboxStore, RowId, Status,
-    operate::{ListedRow, OperateError, RowDetails, RowState, StateFilter},
+    operate::{ListFilter, ListedRow, OperateError, RowDetails, RowState, StateFilter},
     spi::delivery::queue_name,
 };
 use serde_json::json;
@@ -90,7 +90,7 @@ pub(super) async fn process_again(context: &mut Context<'_>, args: &ProcessAgain
     let reason = args.operator.reason.as_deref();
     OperateError::check_texts(&by, reason)?;
     if !args.yes {
-        confirm(context, &args.ids, "processed again by all handlers, which can repeat their effects")
+        confirm(context, &args.ids, &[], "processed again by all handlers, which can repeat their effects")
             .await?;
     }
     let store = &context.target.store;
@@ -118,13 +118,13 @@ pub(super) async fn skip(context: &mut Context<'_>, args: &Skip) -> Result<Exit,
         (ids, true) => Some(selection::of_ids(context, ids, RowState::skip).await?),
         (_, false) => None,
     };
-    let ids = match selected {
+    let (ids, listed) = match selected {
         Some(selected) if args.dry_run => return selected.print(context, "be skipped"),
-        Some(selected) => selected.ids(context),
-        None => args.ids.clone(),
+        Some(selected) => (selected.ids(context), selected.rows),
+        None => (args.ids.clone(), Vec::new()),
     };
     if !args.yes && !ids.is_empty() {
-        confirm(context, &ids, "resolved without being delivered").await?;
+        confirm(context, &ids, &listed, "resolved without being delivered").await?;
     }
     let store = &context.target.store;
     let by = &*by;
@@ -157,6 +157,29 @@ async fn to_skip(context: &mut Context<'_>, args: &Skip) -> Result<Selection, Fa
     let selected = selection::of_filter(context, &filter).await?;
     if selected.rows.is_empty() {
         filter::explain_empty_result(context, &filter);
+    } else if !args.as_listed && args.filter.cause.is_none() && filter.errors.has_conditions() {
+        return by_stored_error(context, filter, &selected).await;
+    }
+    Ok(selected)
+}
+
+/// Narrows a selection to the rows whose stored error matches too, and reports the others. A skip is final, so a command
+/// line that was written for the stored error must not select more.
+async fn by_stored_error(
+    context: &mut Context<'_>,
+    mut filter: ListFilter,
+    listed: &Selection,
+) -> Result<Selection, Failure> {
+    filter.class = filter.errors.class;
+    filter.error.clone_from(&filter.errors.text);
+    let selected = selection::of_filter(context, &filter).await?;
+    let left_out = listed.rows.iter().filter(|row| selected.rows.iter().all(|own| own.id != row.id)).count();
+    if left_out > 0 {
+        context.console.print_error(&format!(
+            "{}{} left out, whose stored error is another handler's or has line breaks; add --as-listed to skip them",
+            if listed.has_more { "at least " } else { "" },
+            count(left_out as u64, "row")
+        ));
     }
     Ok(selected)
 }
@@ -178,7 +201,7 @@ pub(super) async fn retry_now(context: &mut Context<'_>, args: &RetryNow) -> Res
         }
         ids = selected.ids(context);
         if !args.yes && !ids.is_empty() {
-            confirm(context, &ids, "retried now").await?;
+            confirm(context, &ids, &selected.rows, "retried now").await?;
         }
     } else if args.dry_run {
         return selection::of_ids(context, &ids, RowState::retry_now).await?.print(context, ACTION);
@@ -190,18 +213,23 @@ pub(super) async fn retry_now(context: &mut Context<'_>, args: &RetryNow) -> Res
 
 pub(super) async fn release(context: &mut Context<'_>, args: &Release) -> Result<Exit, Failure> {
     if !args.yes {
-        confirm(context, &args.ids, "released if their lease has expired").await?;
+        confirm(context, &args.ids, &[], "released if their lease has expired").await?;
     }
     let store = &context.target.store;
     let results = for_each_row(&args.ids, |id| async move { store.release(id).await.map(|()| None) }).await;
     report(context, "released", results).await
 }
 
-/// Shows the rows and asks for confirmation. Fails if none of them exists.
-async fn confirm(context: &mut Context<'_>, ids: &[i64], action: &str) -> Result<(), Failure> {
-    let mut rows = Vec::new();
+/// Shows the rows and asks for confirmation. Fails if none of them exists. `listed` has the rows if a filter chose them.
+async fn confirm(
+    context: &mut Context<'_>,
+    ids: &[i64],
+    listed: &[ListedRow],
+    action: &str,
+) -> Result<(), Failure> {
+    let mut rows = listed.to_vec();
     let mut missing = Vec::new();
-    for id in ids.iter().copied().map(RowId) {
+    for id in ids.iter().skip(listed.len()).copied().map(RowId) {
         match context.target.store.show(id, false).await {
             Ok(details) => rows.push(details.row),
             Err(OperateError::Store(error)) => return Err(error.into()),

@@ -8,7 +8,7 @@ use crate::{
 };
 use outbox_core::{
     OutboxOperator, OutboxTools, RowId,
-    operate::{ListFilter, ListRequest, ListedRow, OperateError, Refusal, RowState},
+    operate::{ListFilter, ListRequest, ListedRow, OperateError, Refusal, RowState, search},
 };
 use serde_json::json;
 
@@ -24,7 +24,7 @@ pub(super) struct Selection {
 /// Selects the oldest rows that match a filter.
 pub(super) async fn of_filter(context: &Context<'_>, filter: &ListFilter) -> Result<Selection, Failure> {
     let request = ListRequest { limit: ListRequest::MAX_LIMIT, ..ListRequest::new(filter) };
-    let page = context.target.store.list(&request).await?;
+    let page = search(&context.target.store, &request).await?;
     Ok(Selection { rows: page.rows, has_more: page.next.is_some(), refusals: Vec::new() })
 }
 
@@ -57,7 +57,7 @@ pub(super) async fn of_ids(
 
 impl Selection {
     /// Returns the ids of the rows, and warns if more rows may match.
-    pub(super) fn ids(self, context: &mut Context<'_>) -> Vec<i64> {
+    pub(super) fn ids(&self, context: &mut Context<'_>) -> Vec<i64> {
         if self.has_more {
             context.console.print_error("more rows may match; repeat the command for them");
         }

@@ -48,10 +48,18 @@ const FIRST_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 ///   [`Retention::dispatched`](crate::Retention::dispatched).
 /// * **Order:** messages with the same key are handled in the order in which the broker delivers them.
 /// * **A message that can't be read** becomes a dead letter with its bytes. Replay it after you have deployed a version
-///   that reads it.
+///   that reads it. Later unreadable messages of its key wait behind it, and readable ones pass it.
 /// * **Messages that the broker has deleted too early** are reported by a dead letter; see [`Jump`](super::Jump).
 /// * **Events without a handler are skipped,** unless you call [`keep_unhandled`](Self::keep_unhandled). An event in a
 ///   version that no relay reads yet waits for one, and holds up its key.
+/// * **With zero retention,** duplicates are still recognised for [`Retention::history`](crate::Retention::history), unless
+///   you purge the inbox earlier.
+/// * **Keys and headers** that aren't UTF-8, and keys with NUL, become hexadecimal: `0x00000007`. A key of more than 400
+///   bytes, or a correlation id of more than 200, becomes its beginning and a hash.
+/// * **Consumers can share tables** if their subscriptions have different names. They pass unreadable messages on as the
+///   event `outbox.unreadable-message-of-…`.
+/// * **Clients prefetch** about 64 MiB on Kafka, 32 MiB on RabbitMQ and AMQP 1.0, and 18 MiB on NATS. A larger message is
+///   still read whole.
 ///
 /// Give the router its handlers with [`on`](crate::RouterBuilder::on) or
 /// [`discover_only`](crate::RouterBuilder::discover_only), not with `discover`, if the service also handles its own events.
@@ -153,7 +161,7 @@ impl<C: Source, S: InboundStore> Consumer<C, S> {
     }
 
     /// Stops receiving while this many stored messages are unfinished; default 1,000,000. Further messages wait in the
-    /// broker. Messages that wait only for a handler which has never run don't count.
+    /// broker. Unreadable messages don't count, nor do those that wait only for a handler which has never run.
     pub fn max_unfinished(mut self, messages: u32) -> Self {
         self.max_unfinished = messages.max(1);
         self
@@ -271,7 +279,13 @@ impl<C: Source, S: InboundStore> Consumer<C, S> {
                 "the consumer has no handlers, so it skips all events that no other relay handles; call .on(...)"
             );
         }
-        let rereader = Rereader::new(&subscription, store.clone(), reader.clone(), keeps_unhandled);
+        let rereader = Rereader::new(
+            &subscription,
+            store.clone(),
+            reader.clone(),
+            keeps_unhandled,
+            relay.observers().clone(),
+        );
         let relay = relay.map_router(|router| rereader.add_to(jump::with_handlers(router)));
         let mut handled = Versions::new();
         for event in relay.router().routes().iter().chain(&handled_elsewhere) {

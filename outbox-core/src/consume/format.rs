@@ -13,12 +13,12 @@ use crate::{
     publish::{HEADERS_ATTRIBUTE, PACKED_HEADERS, attribute_name},
     raise::{
         Envelope,
-        trace::{TRACEPARENT, TRACESTATE},
+        trace::{TRACEPARENT, TRACESTATE, TraceContext},
     },
+    router::payload::{TOMBSTONE_HEADER, connect_payload, is_structured},
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use chrono::{DateTime, SubsecRound, Utc};
-use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -126,7 +126,7 @@ impl Parts {
         }
         self.attributes.remove("specversion");
         self.attributes.remove("datacontenttype");
-        if !self.headers.contains_key(TRACEPARENT) && self.attributes.contains_key(TRACEPARENT) {
+        if TraceContext::of(&self.headers).is_none() && self.attributes.contains_key(TRACEPARENT) {
             for name in [TRACEPARENT, TRACESTATE] {
                 self.headers.extend(self.attributes.get(name).map(|value| (name.to_owned(), value.clone())));
             }
@@ -160,7 +160,7 @@ impl Received {
         let mut parts = Parts::of(self);
         let body = without_bom(&self.payload);
         let content_type = self.header("content-type").unwrap_or_default().trim().to_ascii_lowercase();
-        let payload = if content_type.starts_with(STRUCTURED) {
+        let payload = if content_type.starts_with(STRUCTURED) && !body.is_empty() {
             structured(body, &mut parts)?
         } else if content_type.starts_with(BATCH) {
             return Err(FormatError::new(
@@ -178,6 +178,11 @@ impl Received {
             unquoted(json(connect_payload(body).unwrap_or(body))?)
         } else if is_structured(body) {
             structured(body, &mut parts)?
+        } else if body.is_empty() {
+            return Err(FormatError::new(
+                "it has no payload, and no attributes of a CloudEvent; to ignore tombstones, check \
+                 `Received::is_tombstone` in `Consumer::read_with`",
+            ));
         } else {
             return Err(FormatError::new(
                 "it has no attributes of a CloudEvent; read it with `Consumer::read_with`",
@@ -191,6 +196,9 @@ impl Received {
     ///
     /// RabbitMQ has no positions, so it can deliver a message without an id twice as two events.
     ///
+    /// The whole body becomes the payload. To rename a CloudEvent, call [`event`](Self::event) instead, and set the
+    /// `event_type` of its result.
+    ///
     /// # Errors
     ///
     /// If the payload isn't JSON.
@@ -200,6 +208,27 @@ impl Received {
         parts.attributes.extend(id.map(|id| ("id".to_owned(), id.to_owned())));
         parts.attributes.insert("type".to_owned(), event.to_string());
         envelope(self, parts, json(&self.payload)?)
+    }
+
+    /// Whether the message has no payload, and isn't a CloudEvent without `data`. On Kafka, such a message deletes its
+    /// key from a compacted topic. Debezium sends one after the event of each deleted row.
+    pub fn is_tombstone(&self) -> bool {
+        if !self.payload.is_empty() {
+            return false;
+        }
+        let mut parts = Parts::of(self);
+        // Debezium adds the attributes of `docs/debezium.md` to its tombstones too.
+        !parts.attributes.contains_key("type")
+            || (parts.join_columns() && parts.headers.contains_key(RELAYED_BY))
+    }
+
+    /// Returns the broker's key, or else the `partitionkey` of a CloudEvent, even if its data can't be read.
+    pub(super) fn partition_key(&self) -> Option<String> {
+        self.key.clone().or_else(|| Parts::of(self).take("partitionkey")).or_else(|| {
+            let members: BTreeMap<String, &RawValue> =
+                serde_json::from_slice(without_bom(&self.payload)).ok()?;
+            serde_json::from_str(members.get("partitionkey")?.get()).ok()
+        })
     }
 
     /// Returns a copy without the `{"schema": …, "payload": …}` that Kafka Connect puts around a payload by default. Call it
@@ -216,28 +245,6 @@ impl Received {
 /// Strips a leading UTF-8 byte order mark, which some .NET and Windows libraries write.
 fn without_bom(body: &[u8]) -> &[u8] {
     body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body)
-}
-
-/// Whether the body is a whole CloudEvent. Many producers don't send its content type.
-fn is_structured(body: &[u8]) -> bool {
-    let members = serde_json::from_slice::<BTreeMap<String, &RawValue>>(body);
-    members.is_ok_and(|members| members.contains_key("specversion"))
-}
-
-/// Returns the value inside `{"schema": …, "payload": …}`, which Kafka Connect writes by default.
-fn connect_payload(body: &[u8]) -> Option<&[u8]> {
-    #[derive(Deserialize)]
-    #[serde(deny_unknown_fields)]
-    struct Wrapped<'a> {
-        #[serde(borrow)]
-        schema: BTreeMap<String, &'a RawValue>,
-        #[serde(borrow)]
-        payload: &'a RawValue,
-    }
-    let wrapped: Wrapped<'_> = serde_json::from_slice(body).ok()?;
-    // Serde also reads a struct from a list.
-    let is_object = body.trim_ascii_start().starts_with(b"{");
-    (is_object && wrapped.schema.contains_key("type")).then(|| wrapped.payload.get().as_bytes())
 }
 
 /// Parses a CloudEvent in structured mode: adds its attributes to `parts`, and returns its data as JSON.
@@ -334,6 +341,9 @@ fn envelope(message: &Received, mut parts: Parts, payload: String) -> Result<Env
     let correlation_id = parts.take("correlationid").or_else(|| message.correlation_id.clone());
     envelope.correlation_id = correlation_id.map(|id| fitted(&id, MAX_CORRELATION_ID_BYTES));
     envelope.causation_id = parts.take_as("causationid", |id| id.parse().ok());
+    if parts.attributes.contains_key("source") && message.is_tombstone() {
+        parts.headers.insert(TOMBSTONE_HEADER.to_owned(), true.to_string());
+    }
     parts.move_into(&mut envelope);
     envelope.check().map_err(|error| FormatError(error.to_string()))?;
     Ok(envelope)

@@ -337,10 +337,14 @@ impl<C: Source, S: InboundStore> Receiver<C, S> {
         let subscription = self.source.name().to_owned();
         let mut events = Vec::with_capacity(received.len());
         let mut relays = None;
+        let mut ignored = 0;
         for message in received {
             // Unreadable messages get a row too.
             let unreadable = || unreadable::envelope(message, &subscription, limit);
-            let Some(event) = (self.reader)(message).unwrap_or_else(|_| Some(unreadable())) else { continue };
+            let Some(event) = (self.reader)(message).unwrap_or_else(|_| Some(unreadable())) else {
+                ignored += 1;
+                continue;
+            };
             match self.handled.get(&*event.event_type) {
                 Some(versions) if versions.contains(&event.event_version) => {}
                 Some(_) => self.reported.report(
@@ -372,7 +376,8 @@ impl<C: Source, S: InboundStore> Receiver<C, S> {
             }
             events.push((if event.payload.len() > limit { unreadable() } else { event }, message));
         }
-        let skipped = (received.len() - events.len()) as u64;
+        let kept = events.len() as u64;
+        let skipped = received.len() as u64 - kept - ignored;
         let stored = self.store_events(stop, events).await?;
         if stored > 0 {
             wake_relays_of(self.store.outbox_name().as_ref());
@@ -380,6 +385,8 @@ impl<C: Source, S: InboundStore> Receiver<C, S> {
         self.capacity = self.capacity.saturating_sub(u32::try_from(stored).unwrap_or(u32::MAX));
         let subscription = &*subscription;
         self.observers.notify(&Observed::Received { subscription, stored, skipped, took: started.elapsed() });
+        let duplicates = kept.saturating_sub(stored);
+        self.observers.notify(&Observed::Discarded { subscription, duplicates, ignored });
         Ok(stored)
     }
 

@@ -2,9 +2,9 @@
 
 use super::Positions;
 use crate::{
-    event::EventName,
+    event::{EventName, UNREADABLE_MESSAGE},
     raise::Envelope,
-    store::{OutboxStore, RegisteredHandler, StoreError},
+    store::{OutboxStore, StoreError},
 };
 use std::future::Future;
 
@@ -79,18 +79,23 @@ pub trait InboundStore: OutboxStore + Clone {
 }
 
 /// Counts the rows that `max_unfinished` limits. A handler that has never run may never start, so its rows don't count.
+/// Nor do unreadable messages, which wait behind a dead letter and must not hold up readable ones.
 pub(super) async fn backlog(store: &impl InboundStore, limit: u32) -> Result<u32, StoreError> {
     let all = store.unfinished(limit).await?;
     if all < limit {
         return Ok(all);
     }
     let control = store.control(None).await?;
-    if !control.registry.handlers.values().any(RegisteredHandler::has_never_run) {
+    let is_exempt = |event: &EventName| {
+        control.awaits_first_run(event) || event.name.starts_with(UNREADABLE_MESSAGE.event_type)
+    };
+    let events = store.unfinished_events().await?;
+    if !events.iter().any(is_exempt) {
         return Ok(all);
     }
     let mut rows = 0;
-    for event in store.unfinished_events().await? {
-        if rows < limit && !control.awaits_first_run(&event) {
+    for event in events {
+        if rows < limit && !is_exempt(&event) {
             rows += store.unfinished_of(&event, limit - rows).await?;
         }
     }

@@ -5,14 +5,19 @@
 //!
 //! Consumers that share tables all claim that event, but each has its own way to read messages. So a consumer passes the
 //! message of another one on, as an event that only the other one claims.
+//!
+//! The unreadable messages of one key share an ordering key, which differs from that of the readable ones. The first is
+//! a dead letter and the others wait behind it, because replays have no order. Even their own consumer passes them on:
+//! if it stored the event directly, that would overtake the messages that another consumer has passed on.
 
 use super::{
     FormatError, Position, PositionChange, Received, format::Reader, handled::handled_names, received::id_of,
     store::InboundStore, text::fitted,
 };
 use crate::{
-    event::{EventInfo, EventName, UNREADABLE_MESSAGE},
+    event::{EventInfo, EventName, MAX_ORDERING_KEY_BYTES, UNREADABLE_MESSAGE},
     handler::{Call, ErasedHandler, HandlerError, MessageContext},
+    observe::{Observed, Observers},
     origin::log,
     raise::Envelope,
     router::Router,
@@ -24,6 +29,7 @@ use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -69,12 +75,15 @@ pub(super) fn envelope(message: &Received, subscription: &str, limit: usize) -> 
     // The id must differ from the event's id, because the event is stored too once the message can be read.
     let id = id_of(&["unreadable", subscription, &message.derived_id().to_string()]);
     let whole = (message.size() <= limit).then(|| serde_json::to_string(message).ok()).flatten();
-    let payload = whole
-        .filter(|text| text.len() <= limit)
-        .unwrap_or_else(|| serde_json::json!(Oversized::of(message, limit)).to_string());
+    let whole = whole.filter(|text| text.len() <= limit);
+    // A summary can never be read, so nothing waits for it.
+    let key = whole.as_ref().and_then(|_| message.partition_key());
+    let payload = whole.unwrap_or_else(|| serde_json::json!(Oversized::of(message, limit)).to_string());
     let event = UNREADABLE_MESSAGE.event_name();
     let mut envelope = Envelope::stored(id, event.name.into_owned(), event.version, payload);
     envelope.occurred_at = message.published_at.unwrap_or_else(Utc::now).trunc_subsecs(6);
+    envelope.ordering_key =
+        key.map(|key| fitted(&format!("outbox.unreadable/{subscription}/{key}"), MAX_ORDERING_KEY_BYTES));
     envelope.with_header(SUBSCRIPTION, subscription)
 }
 
@@ -91,6 +100,9 @@ fn forwarded(cx: &MessageContext, subscription: &str) -> Envelope {
     let mut row = cx.row().envelope.clone();
     let event = event_of(subscription);
     row.message_id = id_of(&["passed on", &cx.message_id().to_string()]);
+    // With the same key, the copy would wait for later messages that are still unreadable.
+    row.ordering_key =
+        row.ordering_key.map(|key| fitted(&format!("passed-on.{key}"), MAX_ORDERING_KEY_BYTES));
     row.event_type = event.name;
     row.event_version = event.version;
     row.with_causation_id(cx.message_id())
@@ -122,15 +134,23 @@ pub(super) struct Rereader<S> {
     reader: Reader,
     /// The names of the events that the consumer handles. `None` if it stores all events.
     handled: Option<BTreeSet<String>>,
+    observers: Observers,
 }
 
 impl<S: InboundStore> Rereader<S> {
-    pub(super) fn new(subscription: &str, store: S, reader: Reader, keeps_unhandled: bool) -> Self {
+    pub(super) fn new(
+        subscription: &str,
+        store: S,
+        reader: Reader,
+        keeps_unhandled: bool,
+        observers: Observers,
+    ) -> Self {
         Self {
             subscription: subscription.to_owned(),
             store,
             reader,
             handled: (!keeps_unhandled).then(BTreeSet::new),
+            observers,
         }
     }
 
@@ -150,22 +170,40 @@ impl<S: InboundStore> Rereader<S> {
             let this = self.clone();
             let cx = call.context();
             if let Some(other) = cx.header(SUBSCRIPTION).filter(|name| *name != self.subscription) {
-                let row = forwarded(cx, other);
-                return Ok(Box::pin(async move { Ok(this.store(row).await?) }));
+                return Ok(Box::pin(this.pass_on(forwarded(cx, other))));
             }
             let message = stored_message(cx.payload()).map_err(HandlerError::terminal)?;
             let event = (self.reader)(&message).map_err(HandlerError::terminal)?;
+            let row = &cx.row().envelope;
+            if row.ordering_key.is_some() && row.event_type == UNREADABLE_MESSAGE.event_type {
+                return Ok(Box::pin(this.pass_on(forwarded(cx, &self.subscription))));
+            }
             Ok(Box::pin(async move {
                 let Some(event) = event else { return Ok(()) };
-                if this.is_handled(&event.event_type).await? {
-                    return Ok(this.store(event).await?);
-                }
-                let subscription = &this.subscription;
-                let event = event.event_name();
-                log!(warn, subscription, %event, "no relay handles the event of this message, so it is skipped");
-                Ok(())
+                Ok(this.store_event(event).await?)
             }))
         })
+    }
+
+    async fn pass_on(self: Arc<Self>, row: Envelope) -> Result<(), HandlerError> {
+        Ok(self.store(row).await.map(drop)?)
+    }
+
+    async fn store_event(&self, event: Envelope) -> Result<(), StoreError> {
+        let subscription = &*self.subscription;
+        if !self.is_handled(&event.event_type).await? {
+            let event = event.event_name();
+            log!(warn, subscription, %event, "no relay handles the event of this message, so it is skipped");
+            self.observers.notify(&Observed::Received {
+                subscription,
+                stored: 0,
+                skipped: 1,
+                took: Duration::ZERO,
+            });
+        } else if !self.store(event).await? {
+            self.observers.notify(&Observed::Discarded { subscription, duplicates: 1, ignored: 0 });
+        }
+        Ok(())
     }
 
     async fn is_handled(&self, name: &str) -> Result<bool, StoreError> {
@@ -175,9 +213,10 @@ impl<S: InboundStore> Rereader<S> {
         Ok(handled_names(&self.store.control(None).await?).contains(name))
     }
 
-    async fn store(&self, row: Envelope) -> Result<(), StoreError> {
-        self.store.store_received(&self.subscription, &[row], &PositionChange::default()).await?;
+    /// Stores a row, and returns whether it is new.
+    async fn store(&self, row: Envelope) -> Result<bool, StoreError> {
+        let new = self.store.store_received(&self.subscription, &[row], &PositionChange::default()).await?;
         wake_relays_of(self.store.outbox_name().as_ref());
-        Ok(())
+        Ok(new != Some(0))
     }
 }

@@ -28,13 +28,13 @@ impl EventInfo {
         }
     }
 
-    /// Describes an unordered event of version 1 that has no Rust type.
+    /// Describes a built-in event of version 1 that has no Rust type.
     pub(crate) const fn untyped(event_type: &'static str) -> Self {
         Self {
             event_type,
             event_version: 1,
             ordering: OrderingPolicy::None,
-            proceeds: true,
+            proceeds: false,
             reads: |_| true,
             give_up_after: None,
             aliases: &[],

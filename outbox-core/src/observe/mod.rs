@@ -105,6 +105,15 @@ pub enum Observed<'a> {
         /// How many messages the broker deleted before they were received. 0 if the partition was rewound.
         missed: u64,
     },
+    /// A consumer has received messages that need no row. Both numbers can be zero.
+    Discarded {
+        /// The name of the subscription.
+        subscription: &'a str,
+        /// The number of messages that have the source and the id of an earlier one. Their payloads aren't compared.
+        duplicates: u64,
+        /// The number of messages for which the closure of `read_with` returned `None`.
+        ignored: u64,
+    },
 }
 
 /// The stored result of an attempt.

@@ -1,5 +1,6 @@
 //! The filters and results of row listings. Values that only a newer version defines are returned as stored.
 
+use super::{ErrorFilter, ErrorScope, LastFailure, RowErrors};
 use crate::{
     event::{EventName, MessageId},
     row::{ErrorClass, Progress, RowId, Status, UnreadableRow},
@@ -73,6 +74,9 @@ pub struct ListFilter {
     pub waits_for: Option<WaitsFor>,
     /// Rows whose attempts have all failed for this long, or longer (database clock).
     pub failing_for: Option<Duration>,
+    /// The conditions of the console and the command line on errors. Only [`search`](super::search()) is sure to apply them.
+    #[doc(hidden)]
+    pub errors: ErrorFilter,
 }
 
 /// A filter for the rows that wait for a handler: those in its own queue, and the outbox rows of its events. With a
@@ -89,6 +93,26 @@ pub struct WaitsFor {
 }
 
 impl ListFilter {
+    /// Applies `class` and `error` to the error that operators see, which is the handler's if the filter has one.
+    #[doc(hidden)]
+    pub fn use_shown_errors(&mut self) {
+        self.errors.scope = self.handler.clone().map_or(ErrorScope::Row, ErrorScope::Handler);
+        self.errors.class = self.class.take();
+        self.errors.text = self.error.take();
+    }
+
+    /// Leaves the rows that are uncertain for any handler out of a bulk replay, unless the operator has named that class.
+    /// Returns the filter for the rows that it leaves out.
+    #[doc(hidden)]
+    pub fn exclude_uncertain(&mut self) -> Option<Self> {
+        let class = Some(ErrorClass::Uncertain);
+        (self.errors.class != class).then(|| {
+            let uncertain = Self { class, ..self.clone() };
+            self.not_class = class;
+            uncertain
+        })
+    }
+
     /// Leaves out of a handler's backlog the rows that only other handlers still need. A repair must not change them.
     #[doc(hidden)]
     pub fn narrow_backlog(&mut self) {
@@ -345,6 +369,14 @@ impl ListedRow {
     /// Parses [`handler_progress`](Self::handler_progress). The result is empty if this version can't read it.
     pub fn progress(&self) -> Progress {
         self.handler_progress.as_deref().and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default()
+    }
+
+    /// Combines the row's error with the last failures of its handlers.
+    #[doc(hidden)]
+    pub fn errors<'a>(&'a self, failures: &'a [LastFailure]) -> RowErrors<'a> {
+        let stored =
+            self.error_class.as_deref().map(|class| (class, self.last_error.as_deref().unwrap_or_default()));
+        RowErrors { stored, progress: self.progress(), failures }
     }
 
     /// Parses the status. Returns `None` for a status that only a newer version defines.

@@ -7,8 +7,11 @@ mod blocked;
 mod blocked_schedules;
 mod both_tables;
 mod catch_up;
+mod cause;
+mod dead_groups;
 mod erase;
 mod error;
+mod errors;
 mod event_signals;
 mod failures;
 mod handlers;
@@ -20,6 +23,7 @@ mod outages;
 mod parse;
 mod publish_again;
 mod replay_plan;
+mod search;
 mod signals;
 mod undeclared;
 
@@ -62,6 +66,13 @@ pub use publish_again::PublishAgain;
 pub use replay_plan::{ReplayPlan, ReplayReport};
 pub use signals::{BlockedSignals, Signals, Throughput};
 pub(crate) use undeclared::{UndeclaredOccurrence, stored_cursors, undeclared_occurrences};
+#[doc(hidden)]
+pub use {
+    cause::cause_of,
+    dead_groups::{DeadGroup, DeadGroups},
+    errors::{ErrorFilter, ErrorScope, LastFailure, RowErrors},
+    search::search,
+};
 
 use crate::store::{OutboxStore, StoreError, StoreErrorKind};
 use crate::{event::MessageId, row::RowId};
@@ -312,6 +323,15 @@ pub trait OutboxOperator: OutboxStore {
         id: RowId,
         contents: bool,
     ) -> impl Future<Output = Result<RowDetails, OperateError>> + Send;
+
+    /// Returns the last failure of each handler of these rows, which aren't deliveries. The default shows each row.
+    #[doc(hidden)]
+    fn last_failures(
+        &self,
+        rows: &[RowId],
+    ) -> impl Future<Output = Result<Vec<LastFailure>, StoreError>> + Send {
+        search::shown_failures(self, rows)
+    }
 
     /// Pauses delivery of everything, one event, one handler or the events with a header. Relays apply the pause within
     /// about a second. Repeating a pause replaces its operator and reason. A renamed handler is paused under its stored

@@ -13,7 +13,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 /// The start of the tag that is appended to a stored error message to name the failing tenant. The SQL of the stores
 /// contains the same text.
-const TENANT_TAG_START: &str = " [tenant \"";
+pub(super) const TENANT_TAG_START: &str = " [tenant \"";
 
 /// The text that relays up to release 0.1.3 append when they copy the error of another row.
 const COPIED_ERROR: &str = " (not called for this event: ";

@@ -1,7 +1,7 @@
 //! Replays many dead letters in two steps: find, then execute.
 
-use super::{ListFilter, ListRequest, ListedRow, OperateError, OutboxOperator, StateFilter};
-use crate::row::RowId;
+use super::{ListFilter, ListRequest, ListedRow, OperateError, OutboxOperator, StateFilter, search};
+use crate::row::{ErrorClass, HandlerState, RowId};
 use chrono::{DateTime, Utc};
 
 /// Dead letters to replay. Bulk replays need a plan, so that you can review the rows first:
@@ -29,6 +29,7 @@ use chrono::{DateTime, Utc};
 pub struct ReplayPlan {
     rows: Vec<ListedRow>,
     is_complete: bool,
+    uncertain: Vec<RowId>,
 }
 
 /// The result for one dead letter of a plan.
@@ -84,12 +85,18 @@ impl ReplayPlan {
         now: Option<DateTime<Utc>>,
     ) -> Result<Self, OperateError> {
         let filter = ListFilter { state: StateFilter::Replayable, ..filter.clone() };
-        let mut plan = Self { rows: Vec::new(), is_complete: false };
+        let mut plan = Self { rows: Vec::new(), is_complete: false, uncertain: Vec::new() };
         loop {
             let missing = limit.saturating_sub(u32::try_from(plan.rows.len()).unwrap_or(u32::MAX));
             // One extra row shows whether there are more.
             let limit = missing.saturating_add(1);
-            let page = store.list(&ListRequest { after, limit, now, ..ListRequest::new(&filter) }).await?;
+            let mut page =
+                search(store, &ListRequest { after, limit, now, ..ListRequest::new(&filter) }).await?;
+            if filter.not_class == Some(ErrorClass::Uncertain) {
+                let uncertain = uncertain_in_history(store, &page.rows).await?;
+                page.rows.retain(|row| !uncertain.contains(&row.id));
+                plan.uncertain.extend(uncertain);
+            }
             after = page.next;
             let found = page.rows.len();
             plan.rows.extend(page.rows.into_iter().take(missing as usize));
@@ -105,6 +112,12 @@ impl ReplayPlan {
     /// The dead letters, oldest first.
     pub fn rows(&self) -> &[ListedRow] {
         &self.rows
+    }
+
+    /// The dead letters that `not_class` has left out because a handler is uncertain, although they have another class.
+    #[doc(hidden)]
+    pub fn uncertain_in_history(&self) -> &[RowId] {
+        &self.uncertain
     }
 
     /// Whether the plan has all matching dead letters; `false` if there are more than the limit.
@@ -148,4 +161,20 @@ impl ReplayPlan {
         }
         reports
     }
+}
+
+/// Returns the rows that have an uncertain handler in their history. Early releases kept the class of the first rejection.
+async fn uncertain_in_history(
+    store: &impl OutboxOperator,
+    rows: &[ListedRow],
+) -> Result<Vec<RowId>, OperateError> {
+    let rejections =
+        |row: &ListedRow| row.progress().values().filter(|state| **state == HandlerState::Refused).count();
+    let mut ids: Vec<_> = rows.iter().filter(|row| rejections(row) > 1).map(|row| row.id).collect();
+    if !ids.is_empty() {
+        let mut failures = store.last_failures(&ids).await?;
+        failures.retain(|failure| failure.class == ErrorClass::Uncertain.as_str());
+        ids.retain(|id| failures.iter().any(|failure| failure.row == *id));
+    }
+    Ok(ids)
 }

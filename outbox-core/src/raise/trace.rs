@@ -30,7 +30,9 @@ pub struct TraceContext {
 
 impl TraceContext {
     pub(crate) fn of(headers: &Headers) -> Option<Self> {
-        let header = |name: &str| headers.get(name).cloned();
+        // Go's `http.Header` writes `Traceparent`.
+        let in_any_case = |name| headers.iter().find(|(own, _)| own.eq_ignore_ascii_case(name));
+        let header = |name| Some(headers.get_key_value(name).or_else(|| in_any_case(name))?.1.clone());
         Some(Self { traceparent: header(TRACEPARENT)?, tracestate: header(TRACESTATE) })
     }
 
@@ -39,6 +41,10 @@ impl TraceContext {
         [(TRACEPARENT.to_owned(), self.traceparent)].into_iter().chain(state).collect()
     }
 }
+
+/// The header that a catch-up adds to the deliveries of traced events, so that their calls begin new traces. No other
+/// column of a claimed row distinguishes them from first deliveries. The SQL stores have the fragment `catch_up_headers`.
+pub(crate) const CATCH_UP_HEADER: &str = "outbox-catch-up";
 
 pub(crate) type Headers = BTreeMap<String, String>;
 

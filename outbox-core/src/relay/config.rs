@@ -2,6 +2,8 @@
 
 mod serialization;
 
+pub(super) use serialization::warn_of_bare_zeros;
+
 use crate::{router::CircuitPolicy, row::RetryPolicy, store::FENCE};
 use std::{
     fmt,

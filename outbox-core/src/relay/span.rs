@@ -2,7 +2,7 @@
 
 use crate::{
     origin::Origin,
-    raise::trace::{TracedCall, TracedMessage, tracer},
+    raise::trace::{CATCH_UP_HEADER, TracedCall, TracedMessage, tracer},
     router::Entry,
     row::{ClaimedRow, Failure},
 };
@@ -52,11 +52,19 @@ fn connect<'a>(span: &Span, entry: &Entry, is_batch: bool, rows: impl Iterator<I
         event_type: &row.envelope.event_type,
         correlation_id: row.envelope.correlation_id.as_deref(),
         headers: &row.envelope.headers,
-        is_first_attempt: row.attempts <= 1 && row.replay == 0,
+        is_first_attempt: is_first_attempt(row),
     };
     let messages = rows.map(message).collect();
     let is_publication = entry.publication.is_some();
     tracer.begin(span, &TracedCall { handler: &entry.id, is_publication, is_batch, messages });
+}
+
+/// Whether no handler can have been called for the row before. An outage uses no attempts, so this counts claims. Those
+/// of a delivery include the claim of its event.
+fn is_first_attempt(row: &ClaimedRow) -> bool {
+    row.claims <= 1 + i64::from(row.id.is_delivery())
+        && row.replay == 0
+        && !row.envelope.headers.contains_key(CATCH_UP_HEADER)
 }
 
 /// Ends the span of a call. It gets only the class of an error, because the text can contain data of the event.

@@ -14,6 +14,7 @@ mod location;
 mod names;
 mod options;
 mod order;
+pub(crate) mod payload;
 pub(crate) mod recurring;
 mod register;
 mod routes;

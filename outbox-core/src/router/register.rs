@@ -1,7 +1,7 @@
 //! Adds handlers and publications to a router.
 
 use super::{
-    CodeLocation, Entry, RouterBuilder, RouterError,
+    CodeLocation, Entry, RouterBuilder, RouterError, payload,
     settings::{TenantOf, check_batch_size},
 };
 use crate::{
@@ -145,10 +145,7 @@ impl RouterBuilder {
     pub fn install<Args, H: Handler<Args>>(&mut self, id: &str, location: CodeLocation, handler: H) {
         // Only this closure is compiled for each handler.
         let run: Box<ErasedHandler> = Box::new(move |call| {
-            let envelope = &call.context().row().envelope;
-            let event =
-                H::Event::decode(envelope.event_version, &envelope.payload).map_err(HandlerError::decode)?;
-            handler.call(event, call)
+            handler.call(payload::decode(&call.context().row().envelope, H::Event::decode)?, call)
         });
         self.push_typed(id, location, H::Event::OUTBOX_VARIANTS, run, H::requires());
     }
@@ -249,15 +246,14 @@ fn circuit_by_destination(publication: Arc<dyn AnyPublication>) -> Option<Arc<Te
 }
 
 fn decode<S: EventSet>(message: &MessageContext) -> Result<S, HandlerError> {
-    let (variant, version, payload) = stored_variant(S::OUTBOX_VARIANTS, message);
-    S::decode_variant(variant, version, payload).map_err(HandlerError::decode)
+    let variant = stored_variant(S::OUTBOX_VARIANTS, message);
+    payload::decode(&message.row().envelope, |version, payload| S::decode_variant(variant, version, payload))
 }
 
-/// Returns the index of the enum variant that matches a message, with the stored version and payload. A handler is
-/// called only for its variants.
-fn stored_variant<'a>(variants: &[SetVariant], cx: &'a MessageContext) -> (usize, u16, &'a str) {
+/// Returns the index of the enum variant that matches a message. A handler is called only for its variants.
+fn stored_variant(variants: &[SetVariant], cx: &MessageContext) -> usize {
     let is_read = |SetVariant(event): &SetVariant| {
         (event.event_type, event.event_version) == (cx.event_type(), cx.event_version())
     };
-    (variants.iter().position(is_read).unwrap_or_default(), cx.row().envelope.event_version, cx.payload())
+    variants.iter().position(is_read).unwrap_or_default()
 }

@@ -9,8 +9,8 @@ use crate::{
     event::{EventName, MessageId},
     handler::States,
     operate::{
-        BlockedKey, CatchUp, CatchUpReport, Erase, EraseReport, ListPage, ListRequest, OperateError,
-        OutboxOperator, PublishAgain, RowDetails, Signals,
+        BlockedKey, CatchUp, CatchUpReport, Erase, EraseReport, LastFailure, ListPage, ListRequest,
+        OperateError, OutboxOperator, PublishAgain, RowDetails, Signals,
     },
     row::{OutboxRow, Recovery, RowId},
     store::{
@@ -81,6 +81,7 @@ forward! {
         fn signals_at(now: Now) -> StoreResult<Signals>;
         fn list(request: (&ListRequest<'_>)) -> StoreResult<ListPage>;
         fn show(id: RowId, contents: bool) -> OperateResult<RowDetails>;
+        fn last_failures(rows: (&[RowId])) -> StoreResult<Vec<LastFailure>>;
         fn pause(pause: (&Pause), by: (&str), reason: (Option<&str>)) -> OperateResult<()>;
         fn resume(pause: (&Pause)) -> OperateResult<bool>;
     } and {}

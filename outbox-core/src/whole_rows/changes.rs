@@ -5,7 +5,10 @@ use super::{
     states::{add_due_header, has_history},
 };
 use crate::{
-    raise::{DueTime, Envelope},
+    raise::{
+        DueTime, Envelope,
+        trace::{CATCH_UP_HEADER, TraceContext},
+    },
     row::{
         AttemptOutcome, ErrorClass, FailedAttempt, HandlerState, OperatorAction, OutboxRow, RowId, Status,
         TOO_LATE, Transition,
@@ -41,6 +44,9 @@ pub fn new_delivery(
     let mut row = row.clone();
     add_due_header(&mut row);
     let OutboxRow { mut envelope, claims, created_at, give_up_at, .. } = row;
+    if operated.is_some() && TraceContext::of(&envelope.headers).is_some() {
+        envelope.headers.insert(CATCH_UP_HEADER.to_owned(), true.to_string());
+    }
     envelope.event_type = queue_name(handler, &envelope.event_type).into();
     envelope.ordering_key = envelope.ordering_key.map(|key| queue_key(handler, &key));
     OutboxRow { claims, created_at, give_up_at, operated, ..OutboxRow::pending(NO_ID, envelope, now) }

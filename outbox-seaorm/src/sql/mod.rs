@@ -156,6 +156,7 @@ const SHARED_FRAGMENTS: &[(&str, &str)] = &[
     ("and_without_history", " AND error_class IS NULL AND replay = 0 AND attempts <= 1"),
     // A claimed, scheduled event whose `available_at` is still its due time. The argument is empty, or a table's alias with its dot.
     // `headers_with_due` sets `Envelope::DUE_HEADER` of such an event, which may have been moved since it was stored.
+    // `catch_up_headers` also marks a traced event, so that its call begins a new trace.
     (
         "is_scheduled",
         "@ordered = 0 AND @available_at > @created_at AND @lease_token IS NOT NULL AND @error_class IS NULL",

@@ -124,6 +124,8 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("headers_with_due", r#"CASE WHEN {is_scheduled @} AND JSON_VALID(@headers)
             THEN JSON_SET(@headers, '$."outbox-due"', CAST(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', @available_at) DIV 1000 AS CHAR))
             ELSE @headers END"#),
+        ("catch_up_headers", r#"CASE WHEN instr(lower(@headers), '"traceparent"') > 0 AND JSON_VALID(@headers)
+            THEN JSON_SET({headers_with_due @}, '$."outbox-catch-up"', 'true') ELSE {headers_with_due @} END"#),
         ("contains", "instr(@, :v) > 0"),
         ("until_colon", "substr(@, 1, instr(@, ':'))"),
         ("queue_name", "CONCAT(:queue, @)"),

@@ -248,6 +248,9 @@ pub(super) const DIALECT: Dialect = Dialect {
                 || CASE WHEN strpos(CAST(@headers AS text), '"') > 0 THEN ',' ELSE '' END || '"outbox-due":"'
                 || CAST(floor(EXTRACT(EPOCH FROM @available_at) * 1000) AS bigint) || '"' || chr(125) AS json)
             ELSE @headers END"#),
+        ("catch_up_headers", r#"CASE WHEN strpos(lower(CAST(@headers AS text)), '"traceparent"') > 0 AND json_typeof(@headers) = 'object'
+            THEN CAST(left(rtrim(CAST({headers_with_due @} AS text), E' \t\r\n'), -1) || ',"outbox-catch-up":"true"' || chr(125) AS json)
+            ELSE {headers_with_due @} END"#),
         ("contains", "strpos(@, :v) > 0"),
         ("json_nul", "chr(92) || 'u0000', chr(92) || 'u0001'"),
         ("until_colon", "substr(@, 1, strpos(@, ':'))"),

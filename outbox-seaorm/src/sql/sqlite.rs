@@ -117,6 +117,8 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("headers_with_due", r#"CASE WHEN {is_scheduled @} AND json_valid(@headers)
             THEN json_set(@headers, '$."outbox-due"', printf('%d', round((julianday(@available_at) - 2440587.5) * 86400000)))
             ELSE @headers END"#),
+        ("catch_up_headers", r#"CASE WHEN instr(lower(@headers), '"traceparent"') > 0 AND json_valid(@headers)
+            THEN json_set({headers_with_due @}, '$."outbox-catch-up"', 'true') ELSE {headers_with_due @} END"#),
         ("contains", "instr(@, :v) > 0"),
         ("until_colon", "substr(@, 1, instr(@, ':'))"),
         ("queue_name", ":queue || @"),

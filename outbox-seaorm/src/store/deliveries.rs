@@ -30,7 +30,7 @@ const COPY: &str = "INSERT INTO {deliveries} (message_id, event_type, event_vers
         headers, payload, available_at, turn_at, give_up_at, operated_by, operator_reason)
     SELECT o.message_id, {queue_name o.event_type}, o.event_version, o.aggregate_type, o.aggregate_id,
            o.aggregate_version, {queue_key o.ordering_key}, o.ordered, o.correlation_id, o.causation_id, o.occurred_at, o.created_at,
-           o.payload_bytes, o.claims, {headers_with_due o.}, o.payload, :now, :now, :rest
+           o.payload_bytes, o.claims, :headers, o.payload, :now, :now, :rest
       FROM {outbox} AS o{by_id} WHERE o.id {ids} ORDER BY o.id
     {unless_stored}";
 
@@ -168,6 +168,7 @@ pub(super) async fn hand_over(
     });
     let params = store
         .now()
+        .with("headers", Param::Sql(operator.map_or("{headers_with_due o.}", |_| "{catch_up_headers o.}")))
         .with("ids", store.dialect.ids(rows.iter().map(|id| id.0)))
         .with("queue", queue_name(handler, ""))
         .with("queue_key", queue_key(handler, ""))

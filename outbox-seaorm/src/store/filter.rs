@@ -8,7 +8,7 @@ use crate::sql::{
 use chrono::{DateTime, Utc};
 use outbox_core::{
     EventName,
-    operate::{HeaderFilter, ListFilter, StateFilter, WaitsFor},
+    operate::{ErrorFilter, ErrorScope, HeaderFilter, ListFilter, StateFilter, WaitsFor},
     spi::{Ended, delivery::Table},
 };
 use sea_orm::Value;
@@ -86,6 +86,7 @@ pub(super) fn of_filter(store: &SeaOrmStore, filter: &ListFilter, at: DateTime<U
         all.extend((store.names.table == Table::Outbox).then(|| is_left_for(handler)));
     }
     all.extend(filter.waits_for.iter().map(|wanted| waits_for(store, wanted)));
+    all.extend(filter.errors.has_conditions().then(|| may_have_error(store.names.table, &filter.errors)));
     all.extend(filter.header.as_ref().map(has_header));
     all.extend(filter.correlation_id.as_deref().map(has_correlation_id));
     if let Some(id) = filter.message_id {
@@ -119,6 +120,37 @@ fn of_state(store: &SeaOrmStore, state: StateFilter, at: DateTime<Utc>) -> impl 
     // With `IS NULL`, PostgreSQL expects that hardly a row passes. It then sorts all dead letters to find the first few.
     let has_no_replay = "COALESCE((SELECT{by_message r} 1 FROM {outbox} AS r WHERE {open_replay o}), 0) <> 1";
     condition.into_iter().chain((state == StateFilter::Replayable).then(|| (has_no_replay, none())))
+}
+
+/// Selects the rows that can match an [`ErrorFilter`]. With scalar subqueries, no planner reads the whole history.
+fn may_have_error(table: Table, filter: &ErrorFilter) -> Condition {
+    let value = |value: &str| Params::default().with("v", value);
+    let matching = |has_class, has_word| {
+        let class = filter.class.map(|class| (has_class, value(class.as_str())));
+        let words = filter.words().into_iter().map(|word| (has_word, value(word)));
+        Param::All([("1 = 1", Params::default())].into_iter().chain(class).chain(words).collect())
+    };
+    let params = Params::default()
+        .with("in_row", matching("o.error_class = :v", "{contains o.last_error}"))
+        .with("in_history", matching("a.error_class = :v", "{contains a.error}"));
+    match (&filter.scope, table) {
+        (ErrorScope::Row, _) | (_, Table::Deliveries) => ("o.error_class IS NOT NULL AND :in_row", params),
+        (ErrorScope::Any, _) => (
+            "o.error_class IS NOT NULL AND ((:in_row)
+                OR (SELECT COUNT(*) FROM {attempts} AS a WHERE a.outbox_id = o.id AND :in_history) > 0)",
+            params,
+        ),
+        (ErrorScope::Handler(handler), _) => (
+            "o.error_class IS NOT NULL AND ((o.error_class IN (:classes) AND :in_row) OR COALESCE(
+                (SELECT SUM(CASE WHEN :in_history THEN 1 ELSE 0 END) FROM {attempts} AS a
+                  WHERE a.outbox_id = o.id AND a.handler_id = :handler),
+                CASE WHEN :in_row THEN 1 ELSE 0 END) > 0)",
+            params.with("handler", handler.replace('\0', "")).with(
+                "classes",
+                Param::Values(ErrorFilter::ROW_CLASSES.map(|class| class.as_str().into()).into()),
+            ),
+        ),
+    }
 }
 
 fn waits_for(store: &SeaOrmStore, wanted: &WaitsFor) -> Condition {

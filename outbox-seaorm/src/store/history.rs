@@ -1,9 +1,9 @@
 //! The history of failures.
 
 use super::SeaOrmStore;
-use crate::connection::GuardedTransaction;
-use outbox_core::{RowId, spi::FailedAttempt};
-use sea_orm::DbErr;
+use crate::{connection::GuardedTransaction, sql::template::Params};
+use outbox_core::{RowId, operate::LastFailure, spi::FailedAttempt};
+use sea_orm::{DbErr, QueryResult};
 use serde_json::{Value, json};
 
 const RECORD: &str = "INSERT INTO {attempts}
@@ -13,6 +13,26 @@ const RECORD: &str = "INSERT INTO {attempts}
      WHERE o.id {ids}
     {on_conflict outbox_id, fingerprint} times = {attempts}.times + 1, attempt = {new attempt}, relay = {new relay},
         failed_at = {new failed_at}";
+
+const LAST: &str = "SELECT outbox_id, handler_id, error_class, error FROM (
+        SELECT outbox_id, handler_id, error_class, error,
+               ROW_NUMBER() OVER (PARTITION BY outbox_id, handler_id ORDER BY failed_at DESC, attempt DESC, id DESC) AS n
+          FROM {attempts} WHERE outbox_id {ids} AND handler_id IS NOT NULL) AS failures
+     WHERE n = 1";
+
+/// Reads the last failure of each handler of these rows.
+pub(super) async fn last_failures(store: &SeaOrmStore, rows: &[RowId]) -> Result<Vec<LastFailure>, DbErr> {
+    let params = Params::default().with("ids", store.dialect.ids(rows.iter().map(|id| id.0)));
+    let failure = |row: &QueryResult| {
+        Ok(LastFailure {
+            row: RowId(row.try_get("", "outbox_id")?),
+            handler: row.try_get("", "handler_id")?,
+            class: row.try_get("", "error_class")?,
+            error: row.try_get("", "error")?,
+        })
+    };
+    store.search(LAST, &params).await?.iter().map(failure).collect()
+}
 
 /// Adds failed attempts to the history of locked, claimed rows. A repeated failure increments the counter of its
 /// existing entry.

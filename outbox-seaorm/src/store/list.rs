@@ -70,6 +70,7 @@ fn sections(filter: &ListFilter, table: Table) -> &'static [Section] {
         _ if filter.failed
             || filter.class.is_some()
             || filter.error.is_some()
+            || filter.errors.has_conditions()
             || (filter.handler.is_some() && table == Table::Outbox) =>
         {
             &[Section::Live, Section::Unresolved, Section::Resolved]

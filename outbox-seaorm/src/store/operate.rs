@@ -17,8 +17,8 @@ use chrono::{DateTime, Utc};
 use outbox_core::{
     ErrorClass, MessageId, OutboxOperator, OutboxStore, RowId, Status, StoreError,
     operate::{
-        BlockedKey, Erase, ListPage, ListRequest, OperateError, PublishAgain, Refusal, RowDetails, RowState,
-        Signals, list_both, only_for_events,
+        BlockedKey, Erase, LastFailure, ListPage, ListRequest, OperateError, PublishAgain, Refusal,
+        RowDetails, RowState, Signals, list_both, only_for_events,
     },
     spi::{
         FailedAttempt, HandlerState, OperatorAction, Pause, Progress, SKIPPED, StoreErrorKind,
@@ -288,6 +288,12 @@ impl OutboxOperator for SeaOrmStore {
         let table = Table::of(id);
         let shown = super::list::show(&self.of(table), table.id(id), contents).await;
         shown.map(|row| table.shown(row)).map_err(|error| table.refused(error))
+    }
+
+    async fn last_failures(&self, rows: &[RowId]) -> Result<Vec<LastFailure>, StoreError> {
+        super::history::last_failures(self, rows)
+            .await
+            .map_err(|error| store_error("read failed attempts", error))
     }
 
     async fn pause(&self, pause: &Pause, by: &str, reason: Option<&str>) -> Result<(), OperateError> {

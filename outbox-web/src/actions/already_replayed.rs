@@ -4,7 +4,7 @@ use crate::{context::Context, failure::Failure, text::number};
 use chrono::{DateTime, Utc};
 use outbox_core::{
     Status,
-    operate::{ListFilter, ListRequest, ListedRow, StateFilter},
+    operate::{ErrorFilter, ListFilter, ListRequest, ListedRow, StateFilter},
 };
 use std::{
     collections::{BTreeMap, HashMap},
@@ -24,8 +24,7 @@ pub(super) async fn by_operator(
     let mut copies = matching.clone();
     dead.state = StateFilter::Status(Status::Dead);
     copies.state = StateFilter::Any;
-    copies.class = None;
-    copies.error = None;
+    copies.errors = ErrorFilter::default();
     copies.failed = false;
     // The replay of a shared row has left that handler's filter once it is dispatched.
     copies.handler = None;

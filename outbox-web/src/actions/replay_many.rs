@@ -50,15 +50,11 @@ fn filter(cx: &Context, now: DateTime<Utc>) -> Result<Filter, Failure> {
     empty.map_or(Ok(filter), |(name, value)| Err(invalid(name, value)))
 }
 
-/// Returns the filter for matching dead letters that died before `before`. It excludes the error class `uncertain` (the
-/// handler may have had its effect), unless `with_uncertain` is set or `filter` names that class.
-fn matching(filter: &Filter, before: DateTime<Utc>, with_uncertain: bool) -> ListFilter {
+/// Returns the filter for matching dead letters that died before `before`.
+fn matching(filter: &Filter, before: DateTime<Utc>) -> ListFilter {
     let mut list = filter.list.clone();
     list.state = StateFilter::Replayable;
     list.dead_before = Some(before);
-    if list.class.is_none() && !with_uncertain {
-        list.not_class = Some(ErrorClass::Uncertain);
-    }
     list
 }
 
@@ -80,12 +76,12 @@ async fn find(
 pub(super) async fn check(cx: &Context, problem: Option<&str>) -> Result<Response, Failure> {
     let now = cx.snapshot()?.now();
     let filter = filter(cx, now)?;
-    let plan = find(cx, matching(&filter, now, false), None, MAX_COUNTED).await?;
-    let mut uncertain = 0;
-    if filter.list.class.is_none() {
-        let mut list = matching(&filter, now, true);
-        list.class = Some(ErrorClass::Uncertain);
-        uncertain = find(cx, list, None, MAX_COUNTED).await?.rows().len() as u64;
+    let mut list = matching(&filter, now);
+    let left_out = list.exclude_uncertain();
+    let plan = find(cx, list, None, MAX_COUNTED).await?;
+    let mut uncertain = plan.uncertain_in_history().len() as u64;
+    if let Some(left_out) = left_out {
+        uncertain += find(cx, left_out, None, MAX_COUNTED).await?.rows().len() as u64;
     }
     let n = plan.rows().len() as u64;
     let some = if plan.is_complete() { number(n) } else { format!("more than {}", number(n)) };
@@ -181,7 +177,10 @@ pub(super) async fn step(cx: &Arc<Context>, fields: &Params) -> Result<Response,
     };
     let before = fields.get("before").unwrap_or_default();
     let before = parse_time(before, cx.snapshot()?.now()).ok_or_else(|| invalid("before", before))?;
-    let list = matching(&filter(cx, before)?, before, fields.get("uncertain").is_some());
+    let mut list = matching(&filter(cx, before)?, before);
+    if fields.get("uncertain").is_none() {
+        list.exclude_uncertain();
+    }
     let mut progress = Progress {
         after: fields.get("after").and_then(|id| id.parse().ok()).map(RowId),
         done: fields.number("done"),
@@ -295,8 +294,16 @@ fn results(cx: &Context, fields: &Params, progress: &Progress) -> Markup {
     let Progress { done, refusals, gone, gone_by, .. } = progress;
     let has_no_relay = cx.snapshot().is_ok_and(|snapshot| snapshot.signals.relays.is_empty());
     // Replayed events have another state, age and class than the dead letters.
-    let others =
-        |since| [("class", ""), ("error", ""), ("older-than", ""), ("newer-than", ""), ("dead-since", since)];
+    let others = |since| {
+        [
+            ("class", ""),
+            ("error", ""),
+            ("cause", ""),
+            ("older-than", ""),
+            ("newer-than", ""),
+            ("dead-since", since),
+        ]
+    };
     let filter = cx.snapshot().and_then(|snapshot| filter(cx, snapshot.now())).ok();
     let since = fields.get("before").unwrap_or_default();
     let lists = [

@@ -120,7 +120,7 @@ fn tabs(snapshot: &Snapshot, filter: &Filter) -> Markup {
         has_only(&["event"]).then(|| events_of(snapshot, filter).map(count).sum())
     };
     let dead = events_of(snapshot, filter).flat_map(|event| &event.dead);
-    let dead = dead.filter(|(class, _)| filter.list.class.is_none_or(|chosen| chosen == **class));
+    let dead = dead.filter(|(class, _)| filter.list.errors.class.is_none_or(|chosen| chosen == **class));
     let tabs: [(_, _, Option<u64>); 7] = [
         (DEAD.name, "Dead letters", has_only(&["event", "class"]).then(|| dead.map(|(_, n)| n).sum())),
         ("retrying", "Retrying", total(|event| event.retrying)),
@@ -169,6 +169,7 @@ fn form(snapshot: &Snapshot, filter: &Filter) -> Markup {
     let others = [
         ("handler", "Handler", "mail.send"),
         ("error", "Error contains", "550"),
+        ("cause", "Cause", "no such order *"),
         ("aggregate", "Aggregate", "order/48112"),
         ("correlation", "Conversation", ""),
         ("header", "Header", "webhook-endpoint=17"),

@@ -12,14 +12,20 @@ use crate::{
     text::{at_least, capitalized, counted},
 };
 use outbox_core::{
+    EventName,
     consume::Jump,
     doctor::{AffectedRows, DeliveryProblems, DoctorOptions, LateRows},
-    operate::{Absence, BlockCause, EventSignals, ListFilter, Outage, Pause, PauseEntry, StateFilter},
+    operate::{
+        Absence, BlockCause, DeadGroup, EventSignals, ListFilter, Outage, Pause, PauseEntry, StateFilter,
+    },
 };
 use std::cmp::Reverse;
 
 /// The number of findings (diagnosed problems) that the overview page shows in full.
 const MAX_FIRST_SCREEN_FINDINGS: usize = 6;
+
+/// The longest cause that a card shows in full.
+const MAX_CAUSE_BYTES: usize = 100;
 
 /// The category of a finding. Findings that don't fit on the first screen are counted by category.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -174,6 +180,7 @@ fn dead(rows: &AffectedRows<'_>, snapshot: &Snapshot) -> FindingCard {
         text.push(format!("The last one failed {}.", ago(last, snapshot.now())));
     }
     let name = event.event_name();
+    text.extend(main_causes(&name, snapshot));
     if name == Jump::MISSED {
         text = vec!["The broker deleted messages before the consumer received them.".to_owned()];
     } else if name == Jump::REWOUND {
@@ -193,6 +200,18 @@ fn dead(rows: &AffectedRows<'_>, snapshot: &Snapshot) -> FindingCard {
         button: Some(show_events(&rows.filter, count, is_complete)),
         events: count + behind,
     }
+}
+
+/// Returns a sentence for each main cause of an event's dead letters.
+fn main_causes(event: &EventName, snapshot: &Snapshot) -> Vec<String> {
+    let Some(causes) = snapshot.causes.get(event) else { return Vec::new() };
+    let sentence = |(DeadGroup { handler, cause, .. }, count): &(DeadGroup, u64)| {
+        let handler = handler.as_ref().map(|id| format!(" in {}", snapshot.name_of(id))).unwrap_or_default();
+        let (shown, cut) = cause.split_at(cause.floor_char_boundary(MAX_CAUSE_BYTES));
+        let more = if cut.is_empty() { "" } else { "…" };
+        format!("{} failed{handler} with “{shown}{more}”.", at_least(*count, causes.is_complete))
+    };
+    causes.groups.iter().map(sentence).collect()
 }
 
 fn unroutable(rows: &AffectedRows<'_>, snapshot: &Snapshot) -> FindingCard {

@@ -5,6 +5,7 @@ use crate::{
     foreign::{event, events, read, send},
     proxy::Proxy,
     receiving::{Service, numbered, publication, publish},
+    wait::until,
 };
 use fastrand::Rng;
 use outbox_core::{
@@ -213,8 +214,17 @@ pub async fn any_bytes_end_as_an_event_or_a_dead_letter<B: Broker>(_: &B, destin
         event.ordering_key = None;
         Ok(Some(event))
     });
-    consumer.run(service.until(9)).await.unwrap();
-    let dead = service.store.rows().iter().filter(|row| row.status == Status::Dead).count();
+    // An unreadable message waits behind the dead letter of its key.
+    let failed = || {
+        let rows = service.store.rows();
+        let dead = rows.iter().filter(|row| row.status == Status::Dead);
+        let keys: Vec<_> = dead.clone().filter_map(|row| row.envelope.ordering_key.as_ref()).collect();
+        let waiting =
+            rows.iter().filter(|row| row.finished_at.is_none()).flat_map(|row| &row.envelope.ordering_key);
+        dead.count() + waiting.filter(|key| keys.contains(key)).count()
+    };
+    consumer.run(until("all have ended", async || service.numbers().len() + failed() >= 252)).await.unwrap();
+    let dead = failed();
     assert_eq!(service.numbers().len() + dead, 252);
     assert!((25..225).contains(&dead), "the messages are of both kinds: {dead}");
 }

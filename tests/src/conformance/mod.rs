@@ -3,5 +3,6 @@
 pub mod consume;
 pub mod foreign;
 pub mod publish;
+pub mod unreadable;
 
 pub use outbox_conformance::*;

@@ -92,9 +92,10 @@ async fn every_database_stores_any_message(database: &TestDatabase) {
     };
     until("the last one is handled", is_done).await;
     consumer.stop().await;
-    let dead =
-        database.count("outbox WHERE event_type = 'outbox.unreadable-message' AND status = 'dead'").await;
-    assert_eq!((database.count("outbox").await, usize::try_from(dead)), (201, Ok(unreadable)));
+    let kept = database
+        .count("outbox WHERE event_type = 'outbox.unreadable-message' AND status <> 'dispatched'")
+        .await;
+    assert_eq!((database.count("outbox").await, usize::try_from(kept)), (201, Ok(unreadable)));
 }
 
 /// The third one is within the consumer's limit, but with its row it is larger than MariaDB's default packet.
@@ -102,6 +103,7 @@ async fn large_messages_are_dead_letters_and_hide_no_good_copy(database: &TestDa
     let text = |bytes| format!("\"{}\"", "x".repeat(bytes));
     let mut messages =
         vec![message(vec![0; 3 * MIB]), message(text(16 * MIB)), message(text(16 * MIB - 2)), good()];
+    messages[1].key = Some("a summary holds up nothing".into());
     messages[2].headers.remove("ce_id");
     let service = Service::on(SeaOrmStore::new(database.db.clone()));
     service.run_until(Listed(messages, Vec::new()), 9).await;
@@ -113,6 +115,7 @@ async fn large_messages_are_dead_letters_and_hide_no_good_copy(database: &TestDa
         serde_json::from_str::<Received>(&rows[1].envelope.payload).is_err(),
         "no version reads it as a message"
     );
+    assert_eq!(rows[1].envelope.ordering_key, None);
     let limit = service.store.max_payload_bytes().await.unwrap().min(16 * MIB);
     let (_, error) = rows[1].last_error.as_ref().unwrap();
     assert!(error.contains(&format!("a row of {limit},")) && error.contains("max_message_bytes"), "{error}");

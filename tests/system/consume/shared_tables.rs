@@ -6,8 +6,14 @@ use outbox_core::{
     publish::{Outgoing, Publisher},
     testing::{MemoryBroker, MemoryStore},
 };
-use outbox_tests::{events::OrderPlaced, running::Running, wait::until};
+use outbox_seaorm::SeaOrmStore;
+use outbox_tests::{
+    conformance::unreadable, database::TestDatabase, events::OrderPlaced, for_each_database,
+    running::Running, wait::until,
+};
 use serde_json::json;
+
+for_each_database! { two_consumers_keep_the_order_of_unreadable_messages }
 
 const PLACED: EventName = EventName::new("orders.order-placed", 1);
 const PAYLOAD: &str = r#"{"order_id":1,"total_cents":2}"#;
@@ -82,4 +88,8 @@ async fn a_replayed_message_whose_event_has_no_handler_is_skipped() {
     service.until_the_replay_is_done().await;
     assert_eq!(service.store.rows().len(), 2, "a third row would wait forever");
     refunds.stop().await;
+}
+
+async fn two_consumers_keep_the_order_of_unreadable_messages(database: &TestDatabase) {
+    Box::pin(unreadable::two_consumers_keep_the_order(SeaOrmStore::new(database.db.clone()))).await;
 }

@@ -157,14 +157,13 @@ impl Instruments {
             Observed::Ended(end) => self.ended(end),
             Observed::LeasesLost { rows } => self.leases_lost.add(rows, &[]),
             Observed::Received { subscription, stored, skipped, .. } => {
-                for (result, messages) in [("stored", stored), ("skipped", skipped)] {
-                    let subscription = KeyValue::new("subscription", subscription.to_owned());
-                    self.received.add(messages, &[subscription, KeyValue::new("result", result)]);
-                }
+                self.count_received(subscription, &[("stored", stored), ("skipped", skipped)]);
+            }
+            Observed::Discarded { subscription, duplicates, ignored } => {
+                self.count_received(subscription, &[("duplicate", duplicates), ("ignored", ignored)]);
             }
             Observed::Jumped { subscription, missed, .. } => {
-                let subscription = KeyValue::new("subscription", subscription.to_owned());
-                self.received.add(missed, &[subscription, KeyValue::new("result", "missed")]);
+                self.count_received(subscription, &[("missed", missed)]);
             }
             Observed::Behind { subscription, messages } => {
                 self.behind.record(messages, &[KeyValue::new("subscription", subscription.to_owned())]);
@@ -173,6 +172,13 @@ impl Instruments {
                 let doing = KeyValue::new("doing", deprecated_label_value(operation));
                 self.store_failures.add(1, &[KeyValue::new("operation", operation), doing]);
             }
+        }
+    }
+
+    fn count_received(&self, subscription: &str, results: &[(&'static str, u64)]) {
+        for &(result, messages) in results {
+            let subscription = KeyValue::new("subscription", subscription.to_owned());
+            self.received.add(messages, &[subscription, KeyValue::new("result", result)]);
         }
     }
 

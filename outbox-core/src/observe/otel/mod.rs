@@ -16,6 +16,13 @@
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! # Limits
+//!
+//! * If a lease is lost, `outbox.attempts` counts only the dead letters of that batch.
+//! * A monitor counts up to 10,000 unfinished rows of each event; `is_complete` is false if there are more.
+//! * `outbox.handler.latency` and `outbox.delivery.duration` compare the clocks of two machines. If a scheduled event
+//!   was moved, the retries of an ordinary handler count from its original time.
 
 mod instruments;
 mod metrics;

@@ -38,7 +38,7 @@ metrics! {
     DELIVERY_DURATION = "outbox.delivery.duration", "s", ["event"], "time from raising an event to its dispatch, by the clocks of the applications";
     LEASES_LOST = "outbox.leases.lost", "{lease}", [], "leases that were lost before their rows could be marked";
     STORE_FAILURES = "outbox.store.failures", "{failure}", ["operation", "doing"], "failed database operations";
-    RECEIVED = "outbox.consumer.messages", "{message}", ["subscription", "result"], "messages received from a broker by result: stored, skipped (no handler), missed (deleted unread)";
+    RECEIVED = "outbox.consumer.messages", "{message}", ["subscription", "result"], "messages received from a broker by result: stored, duplicate, ignored (by the reader), skipped (no handler), missed (deleted unread)";
     BEHIND = "outbox.consumer.behind", "{message}", ["subscription"], "messages that wait in the broker";
     OLD_WRITTEN = "outbox.written", "{event}", [], "deprecated: use outbox.events.written";
     OLD_CLAIMED = "outbox.claimed", "{row}", [], "deprecated: use outbox.rows.claimed";

@@ -52,7 +52,8 @@ impl Propagation {
     }
 
     /// Makes the first attempt of a handler a child of the span that has raised the event. With parent-based sampling, each sampled
-    /// request then leads to its handlers. Retries, replays and batches of several events still begin new traces, with links.
+    /// request then leads to its handlers. Retries, replays, catch-ups, events that a relay has put back, and batches of
+    /// several events still begin new traces, with links.
     pub fn with_request_as_parent(self) -> Self {
         Self { has_request_as_parent: true, ..self }
     }

@@ -4,17 +4,51 @@
 //! file can override a configuration other than the default one.
 
 use super::{RelayConfig, Retention};
-use crate::{operate::parse_span, router::CircuitPolicy, row::RetryPolicy};
+use crate::{operate::parse_span, origin::log, router::CircuitPolicy, row::RetryPolicy};
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
     de::{self, DeserializeSeed, MapAccess, Visitor},
     ser::SerializeStruct as _,
 };
 use serde_json::Value;
-use std::{fmt, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
 
 /// The text for an optional duration without a value. TOML and the environment have no null.
 const FOREVER: &str = "forever";
+
+/// The keys that were set to 0 without a unit, and whether each has been logged. Many services read their settings
+/// before they install a subscriber, and a `RelayConfig` has no field that could record this.
+static BARE_ZEROS: Mutex<BTreeMap<String, bool>> = Mutex::new(BTreeMap::new());
+
+/// Records an optional duration of 0, which many other tools read as no limit.
+fn check_bare_zero(path: &str, value: &Value) {
+    if duration(value) == Some(Duration::ZERO)
+        && text(value).is_some_and(|text| !text.contains(char::is_alphabetic))
+    {
+        BARE_ZEROS.lock().unwrap_or_else(PoisonError::into_inner).entry(path.to_owned()).or_default();
+        if tracing::enabled!(tracing::Level::WARN) {
+            warn_of_bare_zeros();
+        }
+    }
+}
+
+/// Logs each key that was set to 0 without a unit, once in a process.
+pub(in crate::relay) fn warn_of_bare_zeros() {
+    for (path, is_logged) in BARE_ZEROS.lock().unwrap_or_else(PoisonError::into_inner).iter_mut() {
+        if !std::mem::replace(is_logged, true) {
+            let effect = if path == "wait_for_programs" { "ends the wait" } else { "deletes finished rows" };
+            log!(
+                warn,
+                "`{path} = 0` {effect} immediately; write `0s` if that is intended, or `forever` for no limit"
+            );
+        }
+    }
+}
 
 impl RelayConfig {
     /// Returns this configuration with the settings that the deserializer has, for a service whose defaults differ from the
@@ -150,7 +184,7 @@ impl<T: Section + Serialize> Setting for T {
 
 /// Implements [`Setting`] for a scalar. Null, which an empty value in YAML is, keeps the setting unless `parse` accepts it.
 macro_rules! scalar {
-    ($type:ty, $parse:expr, $write:expr, $expected:literal) => {
+    ($type:ty, $parse:expr, $write:expr, $expected:literal $(, $check:ident)?) => {
         impl Setting for $type {
             fn read<'de, D: Deserializer<'de>>(
                 &mut self,
@@ -158,6 +192,7 @@ macro_rules! scalar {
                 deserializer: D,
             ) -> Result<(), D::Error> {
                 let value = Value::deserialize(deserializer)?;
+                $($check(path, &value);)?
                 match $parse(&value) {
                     Some(parsed) => *self = parsed,
                     None if value.is_null() => {}
@@ -182,7 +217,8 @@ scalar!(
     Option<Duration>,
     optional_duration,
     |duration: &Self| duration.map_or_else(|| FOREVER.to_owned(), with_unit),
-    "a time with a unit, such as 12h or 7d, or `forever`"
+    "a time with a unit, such as 12h or 7d, or `forever`",
+    check_bare_zero
 );
 
 /// Returns a string or an integer as text. Some loaders convert every variable that looks like a number. A fraction is

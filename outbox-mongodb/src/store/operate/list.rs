@@ -1,159 +1,163 @@
 //! Lists and shows rows. The server prefilters them, and `whole_rows::fits` applies the exact filter.
 
+use super::filter::{choose_index, error_condition, field_conditions};
 use crate::{
-    db::{Db, Name, Result, Time, number},
-    rows::{Fields, Stored, binary, by_ids, copies_of, date, live_queues, of_messages, queued_event, read},
+    db::{Db, Name, Query, Result, Time, number},
+    rows::{Fields, Stored, by_ids, copies_of, ids, of_messages, read},
     setup::index,
     store::{effects, history, leases::add_renewals},
 };
-use mongodb::bson::{Bson, Document, doc};
+use mongodb::bson::{Document, doc};
 use outbox_core::{
-    EventName, RowId, Status,
-    operate::{ListFilter, ListPage, ListRequest, RowDetails, StateFilter},
+    RowId,
+    operate::{ErrorScope, LastFailure, ListPage, ListRequest, RowDetails},
     spi::{
-        delivery::{Table, event_type_of, split_queue_name},
-        whole_rows::{HistoryEntry, before, fits, is_replayed, listed},
+        FailedAttempt,
+        delivery::Table,
+        whole_rows::{HistoryEntry, fits, is_replayed, listed},
     },
 };
-use std::time::Duration;
 
 /// The minimum number of rows that one query of a listing requests, unless payloads are included.
 const MIN_QUERY_ROWS: usize = 200;
 
-pub(super) async fn page(db: &Db, table: Table, request: ListRequest<'_>, now: Time) -> Result<ListPage> {
-    let limit = request.bounded_limit() as usize;
-    let mut page = ListPage::default();
-    let (index, mut conditions) = choose_index(db, table, request.filter, now).await?;
-    conditions.extend(field_conditions(table, request.filter, now));
-    let (beyond, until, order) = if request.newest_first { ("$lt", "$gte", -1) } else { ("$gt", "$lte", 1) };
-    let follows =
-        |row: Option<RowId>| row.map_or_else(Document::new, |row| doc! { "_id": { beyond: row.0 } });
-    let mut last_read = None;
-    if index == index::ID
-        && let Some(rows) = request.max_read
-    {
-        let all =
-            db.query(Name::Rows(table), follows(request.after)).index(index::ID).sort(doc! { "_id": order });
-        let last = all.then(doc! { "$skip": i64::from(rows.saturating_sub(1)) }).limit(1).ids().await?;
-        last_read = last.first().and_then(number).map(RowId);
-        conditions.extend(last_read.map(|row| doc! { "_id": { until: row.0 } }));
+/// The most ids that one scan returns.
+const MAX_SCAN_IDS: usize = 200_000;
+
+/// Reads the rows that meet some conditions in batches, by id.
+///
+/// Only the primary index has that order, so a query on another one reads all its rows. If the first batch doesn't fill
+/// the page, one more query therefore collects the ids for all further batches.
+struct Scan<'a> {
+    db: &'a Db,
+    table: Table,
+    index: &'static str,
+    conditions: Vec<Document>,
+    newest_first: bool,
+    /// The last row that a query has returned.
+    after: Option<RowId>,
+    /// The collected ids whose rows haven't been read; `None` while queries return whole rows.
+    ids: Option<std::vec::IntoIter<RowId>>,
+    is_exhausted: bool,
+}
+
+impl<'a> Scan<'a> {
+    fn query(&self) -> Query<'a> {
+        let (beyond, order) = if self.newest_first { ("$lt", -1) } else { ("$gt", 1) };
+        let follows = self.after.map_or_else(Document::new, |row| doc! { "_id": { beyond: row.0 } });
+        let all: Vec<_> = self.conditions.iter().cloned().chain([follows]).collect();
+        self.db
+            .query(Name::Rows(self.table), doc! { "$and": all })
+            .index(self.index)
+            .sort(doc! { "_id": order })
     }
-    let (fields, size) = if request.contents {
-        (Fields::All, limit)
-    } else {
-        (Fields::WithoutPayload, limit.max(MIN_QUERY_ROWS))
+
+    /// Ends the scan after so many rows, and returns the last of them if there are enough.
+    async fn stop_after(&mut self, rows: u32) -> Result<Option<RowId>> {
+        let last =
+            self.query().then(doc! { "$skip": i64::from(rows.saturating_sub(1)) }).limit(1).ids().await?;
+        let last = last.first().and_then(number);
+        let until = if self.newest_first { "$gte" } else { "$lte" };
+        self.conditions.extend(last.map(|id| doc! { "_id": { until: id } }));
+        Ok(last.map(RowId))
+    }
+
+    async fn next_batch(&mut self, size: usize, fields: Fields) -> Result<Option<Vec<Stored>>> {
+        let is_drained = self.ids.as_ref().is_none_or(|ids| ids.len() == 0);
+        if is_drained && self.is_exhausted {
+            return Ok(None);
+        }
+        if self.ids.is_none() {
+            let rows = read(self.query().limit(size), fields).await?;
+            self.is_exhausted = rows.len() < size;
+            self.after = rows.last().map(Stored::id);
+            self.ids = (self.index != index::ID).then(<_>::default);
+            return Ok(Some(rows));
+        }
+        if is_drained {
+            let ids = self.query().limit(MAX_SCAN_IDS).ids().await?;
+            let ids: Vec<_> = ids.iter().filter_map(number).map(RowId).collect();
+            self.is_exhausted = ids.len() < MAX_SCAN_IDS;
+            self.after = ids.last().copied();
+            self.ids = Some(ids.into_iter());
+        }
+        let batch = self.ids.iter_mut().flatten().take(size).collect();
+        let mut rows = by_ids(self.db, self.table, batch, doc! {}, fields).await?;
+        if self.newest_first {
+            rows.reverse();
+        }
+        Ok(Some(rows))
+    }
+}
+
+pub(super) async fn page(db: &Db, table: Table, request: ListRequest<'_>, now: Time) -> Result<ListPage> {
+    let ListRequest { filter, newest_first, after, contents, .. } = request;
+    let limit = request.bounded_limit() as usize;
+    let (index, conditions) = choose_index(db, table, filter, now).await?;
+    let mut scan = Scan {
+        db,
+        table,
+        index,
+        conditions: Vec::new(),
+        newest_first,
+        after,
+        ids: None,
+        is_exhausted: limit == 0,
     };
-    let mut after = request.after;
-    while page.rows.len() + page.unreadable.len() < limit {
-        let filter = doc! { "$and": conditions.iter().cloned().chain([follows(after)]).collect::<Vec<_>>() };
-        let mut rows = read(
-            db.query(Name::Rows(table), filter).index(index).sort(doc! { "_id": order }).limit(size),
-            fields,
-        )
-        .await?;
+    let mut page = ListPage::default();
+    if let Some(rows) = request.max_read.filter(|_| index == index::ID) {
+        page.next = scan.stop_after(rows).await?;
+    }
+    scan.conditions.extend(conditions.into_iter().chain(field_conditions(table, filter, now)));
+    scan.conditions.push(error_condition(db, table, &request).await?);
+    let (fields, size) =
+        if contents { (Fields::All, limit) } else { (Fields::WithoutPayload, limit.max(MIN_QUERY_ROWS)) };
+    // The caller applies `errors` too, but would need a scan for each page that it discards.
+    let needs_history =
+        table == Table::Outbox && filter.errors.has_conditions() && filter.errors.scope != ErrorScope::Row;
+    while let Some(mut rows) = scan.next_batch(size, fields).await? {
         add_renewals(db, table, &mut rows, None).await?;
-        let is_last = rows.len() < size;
         let copies = copies_of(db, table, &rows).await?;
+        let with_history: Vec<_> = rows.iter().filter(|_| needs_history).map(Stored::id).collect();
+        let failures = last_failures(db, &with_history).await?;
         for stored in rows {
-            after = Some(stored.id());
+            let id = stored.id();
             let copies = Stored::copies(&copies, &stored.row);
-            if fits(&stored.row, is_replayed(&stored.row, &copies), request.filter, now) {
-                match stored.readable() {
-                    Ok(row) => page.rows.push(listed(&row, &copies, request.contents)),
-                    Err(row) => page.unreadable.push(row),
-                }
+            if !fits(&stored.row, is_replayed(&stored.row, &copies), filter, now) {
+                continue;
+            }
+            let own =
+                failures.partition_point(|own| own.row < id)..failures.partition_point(|own| own.row <= id);
+            match stored.readable().map(|row| listed(&row, &copies, contents)) {
+                Ok(row) if filter.errors.matches(&row.errors(&failures[own])) => page.rows.push(row),
+                Ok(_) => {}
+                Err(row) => page.unreadable.push(row),
             }
             if page.rows.len() + page.unreadable.len() == limit {
-                return Ok(ListPage { next: after, ..page });
+                return Ok(ListPage { next: Some(id), ..page });
             }
         }
-        if is_last {
-            break;
-        }
     }
-    Ok(ListPage { next: last_read, ..page })
+    Ok(page)
 }
 
-/// Chooses the index for a list filter, and returns it with its query conditions. Unfinished rows and dead
-/// letters are found without scanning dispatched rows.
-async fn choose_index(
-    db: &Db,
-    table: Table,
-    filter: &ListFilter,
-    now: Time,
-) -> Result<(&'static str, Vec<Document>)> {
-    if let Some(id) = filter.message_id {
-        return Ok((index::MESSAGE, vec![doc! { "message_id": binary(id.as_uuid()) }]));
+/// Reads the last failure of each handler of these rows of the outbox, sorted by row.
+pub(super) async fn last_failures(db: &Db, rows: &[RowId]) -> Result<Vec<LastFailure>> {
+    if rows.is_empty() {
+        return Ok(Vec::new());
     }
-    let due = doc! { "$lte": date(now) };
-    let later = doc! { "$gt": date(now) };
-    let none = doc! { "$exists": false };
-    let some = doc! { "$exists": true };
-    let waits = match filter.effective_state() {
-        StateFilter::Unresolved | StateFilter::Replayable => {
-            return Ok((index::DEAD, vec![doc! { "unresolved": true }]));
-        }
-        StateFilter::Skipped => return Ok((index::RESOLVED, vec![doc! { "resolved_at": some }])),
-        StateFilter::Status(status @ (Status::Dead | Status::Dispatched)) => {
-            return Ok((index::ID, vec![doc! { "status": status.as_str() }]));
-        }
-        StateFilter::Any if filter.claimed_by.is_none() => return Ok((index::ID, Vec::new())),
-        StateFilter::Status(status) => doc! { "status": status.as_str() },
-        StateFilter::Ready => doc! { "lease": none, "turn_at": due },
-        StateFilter::Blocked => doc! { "available_at": due, "turn_at": later },
-        StateFilter::Retrying => doc! { "available_at": later, "error": some },
-        StateFilter::Scheduled => doc! { "available_at": later, "error": none },
-        StateFilter::Expired => doc! { "lease.until": due },
-        StateFilter::Backlog => {
-            doc! { "$or": [{ "available_at": due }, { "error": &some }, { "lease": &some }] }
-        }
-        _ => Document::new(),
+    let last =
+        doc! { "$top": { "sortBy": { "failed_at": -1, "attempt": -1, "place": -1 }, "output": "$$ROOT" } };
+    let query = db
+        .query(Name::Attempts(Table::Outbox), doc! { "row": { "$in": ids(rows.iter().copied()) } })
+        .index(index::ROW)
+        .then(doc! { "$group": { "_id": { "row": "$row", "handler": "$handler" }, "last": last } })
+        .then(doc! { "$replaceWith": "$last" })
+        .sort(doc! { "row": 1, "handler": 1 });
+    let failure = |HistoryEntry { id, failed: FailedAttempt { handler, class, error }, .. }| {
+        Some(LastFailure { row: id, handler: handler?, class: class.as_str().to_owned(), error })
     };
-    let is_wanted = |event: EventName| {
-        let handler = split_queue_name(&event.name).map(|(handler, _)| handler);
-        filter.event_type.as_deref().is_none_or(|name| name == event_type_of(&event.name))
-            && filter.handler.as_deref().is_none_or(|wanted| handler.is_none_or(|own| own == wanted))
-    };
-    let mut queues = live_queues(db, table).await?;
-    queues.retain(|queue| queued_event(queue).is_some_and(is_wanted));
-    // The server uses a partial index only if it can prove that no other document can match.
-    Ok((index::QUEUE, vec![doc! { "queue": { "$exists": true, "$in": queues } }, waits]))
-}
-
-/// Returns the query conditions for the parts of a list filter that compare single fields.
-fn field_conditions(table: Table, filter: &ListFilter, now: Time) -> Vec<Document> {
-    let of_outbox =
-        |text: &Option<String>| if table == Table::Outbox { text.clone().map(Bson::from) } else { None };
-    let range =
-        |operator: &str, time: Option<Time>| time.map(|time| Bson::from(doc! { operator: date(time) }));
-    let ago = |age: Option<Duration>| age.map(|age| before(now, age));
-    let header = filter
-        .header
-        .as_ref()
-        .map(|header| doc! { "$elemMatch": { "name": header.name(), "value": header.value() } });
-    let fields = [
-        ("event_type", of_outbox(&filter.event_type)),
-        ("ordering_key", of_outbox(&filter.ordering_key)),
-        ("event_version", filter.event_version.map(|version| i32::from(version).into())),
-        ("aggregate_type", filter.aggregate_type.clone().map(Bson::from)),
-        ("aggregate_id", filter.aggregate_id.clone().map(Bson::from)),
-        ("lease.relay", filter.claimed_by.clone().map(Bson::from)),
-        ("error", (filter.failed || filter.error.is_some()).then(|| doc! { "$exists": true }.into())),
-        ("status", of_outbox(&filter.handler).map(|_| doc! { "$ne": Status::Dispatched.as_str() }.into())),
-        ("error.class", filter.class.map(|class| class.as_str().into())),
-        ("headers", header.map(Bson::from)),
-        ("created_at", range("$lte", ago(filter.older_than))),
-        ("created_at", range("$gte", ago(filter.newer_than))),
-        ("failing_since", range("$lte", ago(filter.failing_for))),
-        ("finished_at", range("$lte", filter.dead_before)),
-        ("finished_at", range("$gte", filter.dead_since)),
-    ];
-    let mut conditions: Vec<_> =
-        fields.into_iter().filter_map(|(field, value)| Some(doc! { field: value? })).collect();
-    conditions.extend(filter.correlation_id.as_ref().map(|id| {
-        doc! { "$or": [{ "correlation_id": id }, { "message_id": { "$in": Vec::from_iter(id.parse().ok().map(binary)) } }] }
-    }));
-    conditions
+    Ok(history::read(query).await?.into_iter().filter_map(failure).collect())
 }
 
 pub(super) async fn show(db: &Db, table: Table, id: RowId, contents: bool) -> Result<Option<RowDetails>> {

@@ -3,6 +3,7 @@
 mod actions;
 mod blocked;
 mod erase;
+mod filter;
 mod list;
 mod signals;
 mod tools;
@@ -17,8 +18,8 @@ use mongodb::bson::doc;
 use outbox_core::{
     MessageId, OutboxOperator, OutboxStore, RowId, StoreError, StoreErrorKind,
     operate::{
-        BlockedKey, BlockedSchedule, Erase, EventSignals, ListPage, ListRequest, OperateError, Pause,
-        PublishAgain, RowDetails, Signals, list_both,
+        BlockedKey, BlockedSchedule, Erase, EventSignals, LastFailure, ListPage, ListRequest, OperateError,
+        Pause, PublishAgain, RowDetails, Signals, list_both,
     },
     spi::delivery::Table,
 };
@@ -103,6 +104,10 @@ impl OutboxOperator for MongoStore {
         Ok(table.shown(
             list::show(&self.db, table, table.id(id), contents).await?.ok_or(OperateError::NotFound(id))?,
         ))
+    }
+
+    async fn last_failures(&self, rows: &[RowId]) -> Result<Vec<LastFailure>> {
+        list::last_failures(&self.db, rows).await
     }
 
     async fn pause(&self, pause: &Pause, by: &str, reason: Option<&str>) -> Operated<()> {

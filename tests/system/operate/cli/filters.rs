@@ -9,12 +9,15 @@ use outbox_tests::{
     handed_over::{pass_until, relay},
     subject::{Sql, Subject},
 };
+use sea_orm::ConnectionTrait;
 use std::time::Duration;
 
 for_each_database! {
     each_command_selects_the_rows_that_status_counts,
     skip_takes_shared_rows_only_if_asked_and_replay_no_uncertain_ones,
     retry_now_takes_filters_and_leaves_scheduled_events_alone,
+    each_handler_has_its_own_error_and_skip_needs_a_flag_for_it,
+    a_value_can_begin_with_a_hyphen_unless_it_is_a_flag on [sqlite],
 }
 
 const HOUR: Duration = Duration::from_hours(1);
@@ -116,4 +119,52 @@ async fn retry_now_takes_filters_and_leaves_scheduled_events_alone(database: &Te
         "4: due now\n"
     );
     assert_eq!(rows(database, &["retry-now", "--dry-run"], &["--failed"]).await, "");
+}
+
+async fn each_handler_has_its_own_error_and_skip_needs_a_flag_for_it(database: &TestDatabase) {
+    let audit = async |order: OrderPlaced| {
+        Err::<(), _>(match order.order_id {
+            3 => HandlerError::uncertain("no answer"),
+            _ => HandlerError::terminal("rejected:\r\n\tlog full"),
+        })
+    };
+    let charge = async |order: OrderPlaced| {
+        Err::<(), _>(HandlerError::terminal(format!("card declined for order {}", order.order_id)))
+    };
+    let router = Router::builder().on("audit.write", audit).on("billing.charge", charge);
+    Sql::new(database).append(&placed_many(3)).await;
+    pass_until(database, &relay(database, "shop", router), "outbox WHERE status = 'dead'", 3).await;
+    let shown = outbox(database, &["show", "1"]).await.out;
+    let copied = shown.lines().find_map(|line| line.strip_prefix("error        terminal: ")).unwrap();
+    let billing = |flag, value| vec!["--handler", "billing.charge", flag, value];
+    for (filter, listed, replayed, skipped) in [
+        (billing("--error", "card declined"), "1 2 3", "1 2", ""),
+        (billing("--class", "terminal"), "1 2 3", "1 2", "1 2"),
+        (billing("--error", "log full"), "", "", ""),
+        (billing("--cause", "card declined for order 77"), "1 2 3", "1 2", "1 2 3"),
+        (vec!["--error", copied], "1 2", "1 2", ""),
+    ] {
+        assert_eq!(rows(database, &["list"], &filter).await, listed, "{filter:?}");
+        assert_eq!(rows(database, &["replay", "--dry-run"], &filter).await, replayed, "{filter:?}");
+        assert_eq!(rows(database, &["skip", "--shared", "--dry-run"], &filter).await, skipped, "{filter:?}");
+    }
+    let run = async |command: &[&str]| {
+        outbox(database, &[command, &billing("--error", "card declined")].concat()).await
+    };
+    assert!(run(&["skip", "--shared", "--yes"]).await.err.contains("3 rows left out"));
+    assert!(run(&["replay", "--dry-run"]).await.err.contains("1 uncertain dead letter left out"));
+    run(&["skip", "--shared", "--as-listed"]).await.failed(1, "terminal: card declined for order 3");
+    assert_eq!(run(&["skip", "--shared", "--as-listed", "--yes"]).await.success().out.lines().count(), 3);
+}
+
+async fn a_value_can_begin_with_a_hyphen_unless_it_is_a_flag(database: &TestDatabase) {
+    shop(database).await;
+    database.db.execute_unprepared("UPDATE outbox SET correlation_id = '-x7' WHERE id = 2").await.unwrap();
+    assert_eq!(rows(database, &["list"], &["--correlation", "-x7"]).await, "2");
+    let others = ["--waits-for", "mail.send", "--tenant", "-1001234", "--key", "--k", "--header", "-a=-b"];
+    assert_eq!(rows(database, &["list"], &others).await, "");
+    outbox(database, &["forget", "-old", "--yes"]).await.failed(1, "-old");
+    outbox(database, &["skip", "1", "--yes", "--reason", "--dry-run"]).await.failed(2, "--reason");
+    outbox(database, &["skip", "1", "--reason", "- a test", "--yes"]).await.success();
+    assert_eq!(database.count("outbox WHERE operator_reason = '- a test'").await, 1);
 }

@@ -1,0 +1,106 @@
+//! Reduces an error to its cause, by masking the parts that differ from event to event.
+//!
+//! Operators skip whole groups, so two causes in one group are worse than one cause in two. Plain words therefore stay,
+//! even in quotes, where they often name a field or a constraint.
+
+use super::outages::TENANT_TAG_START;
+
+/// The replacement of a variable part.
+pub(super) const MASK: char = '*';
+
+/// The longest cause, which is a part of links.
+const MAX_CAUSE_BYTES: usize = 500;
+
+/// The words after which three digits are a status, and not an id.
+const BEFORE_STATUS: [&str; 8] =
+    ["answered", "error", "http", "responded", "responded with", "smtp", "status", "status code"];
+
+/// Returns an error on one line, with `*` for each number, id, address and URL: `no such order *`. The result is never empty.
+pub fn cause_of(error: &str) -> String {
+    let mut rest = error.split_once(TENANT_TAG_START).map_or(error, |(error, _)| error);
+    let mut cause = String::new();
+    while let Some(first) = rest.chars().next().filter(|_| cause.len() < MAX_CAUSE_BYTES) {
+        let token = first_token(rest);
+        if token.is_empty() {
+            if !first.is_whitespace() && !first.is_control() {
+                cause.push(first);
+            } else if !cause.is_empty() && !cause.ends_with(' ') {
+                cause.push(' ');
+            }
+        } else if is_variable(token) && !is_status(token, &cause) {
+            // A list, or a date with its time, is one value.
+            match cause.trim_end_matches([' ', ',']) {
+                before if before.ends_with(MASK) => cause.truncate(before.len()),
+                _ => cause.push(MASK),
+            }
+        } else {
+            cause.push_str(token);
+        }
+        rest = &rest[token.len().max(first.len_utf8())..];
+    }
+    // An IPv6 address has brackets before its port.
+    let cause = cause[..cause.floor_char_boundary(MAX_CAUSE_BYTES)].trim_end().replace("[*]*", "*");
+    if cause.is_empty() { MASK.to_string() } else { cause }
+}
+
+/// Returns the word, number, path, address or URL at the start of a text, without the punctuation after it.
+fn first_token(text: &str) -> &str {
+    if text.starts_with('\'') {
+        return "";
+    }
+    // Scripts from Thai on can lack spaces between their words.
+    let is_part = |c: char| (c.is_alphanumeric() && c < '\u{e00}') || "_-.:/\\@+%#~'".contains(c);
+    let mut end = text.find(|c| !is_part(c));
+    if text[..end.unwrap_or(text.len())].contains("://") {
+        end = text.find(|c: char| c.is_whitespace() || "\"`<>".contains(c));
+    }
+    text[..end.unwrap_or(text.len())].trim_end_matches(['.', ':', ',', ';', ')', ']', '\''])
+}
+
+fn is_variable(token: &str) -> bool {
+    // A hash, or an id such as `cus_NffrFeUfNV`, can lack digits by chance.
+    let is_hexadecimal = token.len() >= 8 && token.chars().all(|c| c.is_ascii_hexdigit());
+    let is_prefixed_id = token.rsplit_once('_').is_some_and(|(prefix, id)| {
+        id.len() >= 8
+            && id.chars().all(char::is_alphabetic)
+            && id.contains(char::is_uppercase)
+            && !prefix.contains(char::is_uppercase)
+    });
+    token.contains(|c: char| c.is_ascii_digit() || c == '@')
+        || token.contains("://")
+        || is_hexadecimal
+        || is_prefixed_id
+}
+
+fn is_status(token: &str, before: &str) -> bool {
+    token.len() == 3 && matches!(token.parse(), Ok(100..600_u16)) && {
+        let before = before.trim_end_matches([' ', ':', '=', '(', '"']).to_ascii_lowercase();
+        BEFORE_STATUS.iter().any(|word| before.ends_with(word))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn variable_parts_are_masked_and_words_and_statuses_stay() {
+        for (error, cause) in [
+            ("no such order 404", "no such order *"),
+            ("balance -1,204.50 at 2026-01-02 03:04:05.", "balance * at *."),
+            ("items [1, 22, 333] of 'cus_NffrFeUfNV' in deadbeef", "items [*] of '*' in *"),
+            ("550 <o'neil+x@münchen.example>: mailbox full", "* <*>: mailbox full"),
+            ("url (https://a.example/b?c=d,e&f): timed out", "url (*): timed out"),
+            ("can't reach [2001:db8::1]:25 or 192.0.2.7:25", "can't reach * or *"),
+            ("it answered 503 [tenant \"acme\" of hooks.call]", "it answered 503"),
+            ("HTTP 429 for id=429", "HTTP 429 for id=*"),
+            ("violates \"orders_customer_fkey\"", "violates \"orders_customer_fkey\""),
+            (" failed\r\n\nCaused by:\n\tno stock\n", "failed Caused by: no stock"),
+            ("订单17不存在", "订单*不存在"),
+            ("", "*"),
+        ] {
+            assert_eq!(cause_of(error), cause);
+        }
+        assert_eq!(cause_of(&"é".repeat(2_000)).len(), MAX_CAUSE_BYTES);
+    }
+}

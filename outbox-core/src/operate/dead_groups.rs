@@ -1,0 +1,117 @@
+//! Groups dead letters by handler and cause. Each count equals the rows that [`search`](super::search()) finds with the
+//! same filter and the group's conditions.
+
+use super::{
+    ErrorFilter, ErrorScope, HandlerSignals, ListFilter, ListRequest, ListedRow, OutboxOperator, RowErrors,
+    cause_of, search::LastFailures,
+};
+use crate::{row::HandlerState, store::StoreError};
+use std::{cmp::Reverse, collections::BTreeMap};
+
+/// The dead letters of one handler with one cause.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DeadGroup {
+    /// The stored id of the handler; `None` if no subscribed handler has failed.
+    pub handler: Option<String>,
+    /// The text of an error class.
+    pub class: String,
+    /// The [cause](cause_of) of the errors.
+    pub cause: String,
+}
+
+/// The groups among the newest dead letters of a filter.
+#[derive(Debug, Default)]
+pub struct DeadGroups {
+    /// The number of dead letters that were read.
+    pub read: u64,
+    /// Whether all dead letters were read.
+    pub is_complete: bool,
+    /// The number of dead letters of each handler, whatever their causes.
+    pub by_handler: BTreeMap<String, u64>,
+    /// The size of each group, and whether it is shown. A group without a handler counts the rows of all handlers, as
+    /// its filter does, but is shown only for a row that is in no other group.
+    sizes: BTreeMap<DeadGroup, (u64, bool)>,
+}
+
+impl DeadGroups {
+    /// Reads pages of dead letters, newest first, while `continues` accepts the number that was read.
+    ///
+    /// # Errors
+    ///
+    /// The store's error.
+    pub async fn find(
+        store: &impl OutboxOperator,
+        filter: &ListFilter,
+        handlers: &[HandlerSignals],
+        continues: impl Fn(u64) -> bool + Send,
+    ) -> Result<Self, StoreError> {
+        let mut filter = filter.clone();
+        // A group adds its handler to the filter, whose conditions then apply to that handler's error.
+        filter.errors.scope = filter.handler.clone().map_or(ErrorScope::Any, ErrorScope::Handler);
+        let mut request =
+            ListRequest { newest_first: true, limit: ListRequest::MAX_LIMIT, ..ListRequest::new(&filter) };
+        let mut groups = Self::default();
+        loop {
+            let page = store.list(&request).await?;
+            let failures = LastFailures::read(store, &page.rows, &filter.errors.scope).await?;
+            for row in &page.rows {
+                let errors = failures.errors_of(row);
+                let only = row.handler.as_deref().or(filter.handler.as_deref());
+                let waiting = only.map_or_else(|| waiting_handlers(row, &errors, handlers), |id| vec![id]);
+                groups.add(&errors, &waiting, &filter.errors);
+            }
+            request.after = page.next;
+            if page.next.is_none() || !continues(groups.read) {
+                return Ok(Self { is_complete: page.next.is_none(), ..groups });
+            }
+        }
+    }
+
+    fn add(&mut self, errors: &RowErrors<'_>, waiting: &[&str], filter: &ErrorFilter) {
+        self.read += 1;
+        let mut count = |handler: Option<&str>, error: Option<(&str, &str)>, shows: bool| {
+            let Some((class, text)) = error else { return };
+            let group = DeadGroup {
+                handler: handler.map(str::to_owned),
+                class: class.to_owned(),
+                cause: cause_of(text),
+            };
+            let (size, is_shown) = self.sizes.entry(group).or_default();
+            *size += 1;
+            *is_shown |= shows;
+        };
+        for &handler in waiting.iter().filter(|handler| filter.accepts(errors.of(handler))) {
+            *self.by_handler.entry(handler.to_owned()).or_default() += 1;
+            count(Some(handler), errors.of(handler), true);
+        }
+        if filter.scope == ErrorScope::Any && filter.accepts(errors.stored) {
+            count(None, errors.stored, waiting.iter().all(|handler| errors.of(handler).is_none()));
+        }
+    }
+
+    /// Returns the groups with their counts, the largest first.
+    pub fn largest_first(&self) -> Vec<(&DeadGroup, u64)> {
+        let shown = self.sizes.iter().filter(|(_, (_, is_shown))| *is_shown);
+        let mut groups: Vec<_> = shown.map(|(group, (size, _))| (group, *size)).collect();
+        groups.sort_by_key(|(group, size)| (Reverse(*size), group.handler.is_none()));
+        groups
+    }
+}
+
+/// Returns the subscribed handlers that haven't finished a shared row.
+fn waiting_handlers<'a>(
+    row: &ListedRow,
+    errors: &RowErrors<'_>,
+    handlers: &'a [HandlerSignals],
+) -> Vec<&'a str> {
+    let subscribed = handlers.iter().filter(|handler| {
+        handler
+            .versions
+            .iter()
+            .any(|event| event.name == row.event_type && i32::from(event.version) == row.event_version)
+    });
+    subscribed
+        .map(|handler| &*handler.id)
+        .filter(|id| errors.progress.get(*id) != Some(&HandlerState::Done))
+        .collect()
+}
