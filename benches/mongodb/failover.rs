@@ -1,8 +1,10 @@
 //! Producers and two relays with `Tx` work on three members, while the primary steps down and is killed.
+//! In a sharded cluster, chunks also migrate and routers are killed.
 
 use crate::{
     Ordered, Result,
     members::{self, Member},
+    servers::{SHARDS, Servers},
     text,
 };
 use futures_util::TryStreamExt;
@@ -40,13 +42,17 @@ async fn book(event: Ordered, tx: Tx, cx: MessageContext) -> std::result::Result
     Ok(())
 }
 
-pub(crate) async fn run(events: u32) -> Result {
-    let ((mut members, url), started) = (members::start(3).await?, Instant::now());
+pub(crate) async fn run(events: u32, is_sharded: bool) -> Result {
+    let mut servers = Servers::start(3, is_sharded).await?;
+    let (url, started) = (servers.url.clone(), Instant::now());
     // A careless URL, which the store overrides.
     let connect = async || {
         Result::Ok(Client::with_uri_str(format!("{url}&w=1&readPreference=nearest")).await?.database("bench"))
     };
     let db = Client::with_uri_str(&url).await?.database("bench");
+    for name in ["accounts", "books"] {
+        servers.create(&db, name).await?;
+    }
     MongoStore::new(connect().await?).migrate().await?;
     let (mut relays, mut writers, acknowledged) = (Vec::new(), JoinSet::new(), Arc::new(AtomicU32::new(0)));
     for name in ["one", "two"] {
@@ -69,7 +75,10 @@ pub(crate) async fn run(events: u32) -> Result {
     }
     for trouble in 1..=TROUBLES {
         until_dispatched(&db, (events * trouble / (TROUBLES + 1)).into()).await;
-        make_trouble(&mut members, trouble % 2 == 0).await?;
+        if is_sharded {
+            disturb_cluster(&mut servers.routers, trouble as usize).await?;
+        }
+        make_trouble(&mut servers.members, trouble % 2 == 0).await?;
         println!("{:.0?}: {} events are acknowledged", started.elapsed(), acknowledged.load(SeqCst));
     }
     let unknown: u32 = writers.join_all().await.into_iter().sum();
@@ -125,6 +134,25 @@ async fn make_trouble(members: &mut [Member], kills: bool) -> Result {
         .command(doc! { "replSetStepDown": 10, "secondaryCatchUpPeriodSecs": 0, "force": true })
         .await
         .map(drop)
+}
+
+/// Moves a chunk of each collection to the other shard, and in every third round kills a router.
+async fn disturb_cluster(routers: &mut [Member], round: usize) -> Result {
+    let to = SHARDS[round % 2];
+    for name in ["bench.accounts", "bench.books"] {
+        let command = doc! { "moveChunk": name, "find": { "_id": "0" }, "to": to };
+        // An open transaction can make it time out.
+        match routers[0].command(command).await {
+            Ok(_) => println!("a chunk of {name} is on {to}"),
+            Err(error) => println!("a chunk of {name} hasn't moved: {error}"),
+        }
+    }
+    if round % 3 == 1 {
+        println!("router {} is killed", round % 2);
+        routers[round % 2].kill()?;
+        routers[round % 2].restart()?;
+    }
+    Ok(())
 }
 
 async fn until_dispatched(db: &Database, rows: u64) {

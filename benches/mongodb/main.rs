@@ -6,6 +6,7 @@ mod bare;
 mod failover;
 mod members;
 mod rates;
+mod servers;
 
 use outbox_mongodb::prelude::*;
 
@@ -38,8 +39,11 @@ async fn main() -> Result {
     let number = |place: usize, default: u32| arguments.get(place).map_or(Ok(default), |text| text.parse());
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["rates", ..] => rates::run(number(1, 3)?, number(2, 20_000)?).await,
-        ["failover", ..] => failover::run(number(1, 20_000)?).await,
+        ["failover", "sharded", ..] => failover::run(number(2, 20_000)?, true).await,
+        ["failover", ..] => failover::run(number(1, 20_000)?, false).await,
         ["memory", url, _] => rates::drain_for_memory(url, number(2, 0)?).await,
-        _ => Err("usage: benches/mongodb/run.sh rates [ROUNDS] [EVENTS] | failover [EVENTS]".into()),
+        _ => {
+            Err("usage: benches/mongodb/run.sh rates [ROUNDS] [EVENTS] | failover [sharded] [EVENTS]".into())
+        }
     }
 }

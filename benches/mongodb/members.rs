@@ -1,4 +1,4 @@
-//! A replica set on loopback, with its journal on the disk.
+//! Replica sets and routers on loopback, with their journals on the disk.
 
 use crate::Result;
 use outbox_mongodb::mongodb::{
@@ -16,15 +16,24 @@ use tokio::time::sleep;
 pub(crate) struct Member {
     port: u16,
     directory: PathBuf,
+    command: Command,
     process: Child,
 }
 
 impl Member {
-    fn start() -> Result<Self> {
+    /// Starts `mongod` or `mongos`.
+    pub(crate) fn start(program: &str, arguments: &[&str]) -> Result<Self> {
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         let directory = std::env::temp_dir().join(format!("outbox-bench-mongodb-{port}"));
         std::fs::create_dir(&directory)?;
-        Ok(Self { process: spawn(port, &directory)?, port, directory })
+        let mongod = std::env::var("MONGOD").map_err(|_| "MONGOD isn't set; use benches/mongodb/run.sh")?;
+        let mut command = Command::new(PathBuf::from(mongod).with_file_name(program));
+        command.args(["--bind_ip", "127.0.0.1", "--port", &port.to_string(), "--nounixsocket", "--quiet"]);
+        command.args(arguments).stdout(Stdio::null());
+        if program == "mongod" {
+            command.args(["--wiredTigerCacheSizeGB", "0.5", "--dbpath"]).arg(&directory);
+        }
+        Ok(Self { process: command.spawn()?, command, port, directory })
     }
 
     fn address(&self) -> String {
@@ -44,7 +53,7 @@ impl Member {
     }
 
     pub(crate) fn restart(&mut self) -> Result {
-        self.process = spawn(self.port, &self.directory)?;
+        self.process = self.command.spawn()?;
         Ok(())
     }
 }
@@ -56,38 +65,24 @@ impl Drop for Member {
     }
 }
 
-fn spawn(port: u16, directory: &std::path::Path) -> Result<Child> {
-    let mut command =
-        Command::new(std::env::var("MONGOD").map_err(|_| "MONGOD isn't set; use benches/mongodb/run.sh")?);
-    command.args([
-        "--replSet",
-        "bench",
-        "--bind_ip",
-        "127.0.0.1",
-        "--nounixsocket",
-        "--wiredTigerCacheSizeGB",
-        "0.5",
-        "--quiet",
-    ]);
-    Ok(command
-        .args(["--port", &port.to_string(), "--dbpath"])
-        .arg(directory)
-        .stdout(Stdio::null())
-        .spawn()?)
+/// The addresses of servers, as a URL lists them.
+pub(crate) fn hosts(members: &[Member]) -> String {
+    members.iter().map(Member::address).collect::<Vec<_>>().join(",")
 }
 
-/// Returns the members and their URL, when one is the primary.
-pub(crate) async fn start(count: usize) -> Result<(Vec<Member>, String)> {
-    let members = (0..count).map(|_| Member::start()).collect::<Result<Vec<_>>>()?;
+/// Starts a replica set, and returns its members when one is the primary.
+pub(crate) async fn start(set: &str, count: usize, role: &[&str]) -> Result<Vec<Member>> {
+    let arguments = [&["--replSet", set], role].concat();
+    let members = (0..count).map(|_| Member::start("mongod", &arguments)).collect::<Result<Vec<_>>>()?;
     for member in &members {
         member.command(doc! { "ping": 1 }).await?;
     }
     let addresses: Vec<_> = members.iter().map(Member::address).collect();
     let listed: Vec<_> =
         (0..).zip(&addresses).map(|(id, host): (i32, _)| doc! { "_id": id, "host": host }).collect();
-    members[0].command(doc! { "replSetInitiate": { "_id": "bench", "members": listed } }).await?;
+    members[0].command(doc! { "replSetInitiate": { "_id": set, "members": listed } }).await?;
     primary(&members).await?;
-    Ok((members, format!("mongodb://{}/?replicaSet=bench", addresses.join(","))))
+    Ok(members)
 }
 
 /// Waits for a primary, and returns its place. All members must be running.

@@ -1,6 +1,6 @@
-//! Compares saves and drains on one member with the same requests from the driver alone.
+//! Compares saves and drains on one member with the same requests from the driver alone, and with a sharded cluster.
 
-use crate::{KEYS, Ordered, Result, Unordered, bare, members, text};
+use crate::{KEYS, Ordered, Result, Unordered, bare, servers::Servers, text};
 use outbox_mongodb::{
     Relay, Router, Transaction,
     mongodb::{Client, Database},
@@ -18,10 +18,10 @@ enum Work {
 }
 
 pub(crate) async fn run(rounds: u32, events: u32) -> Result {
-    let (_members, url) = members::start(1).await?;
-    let db = Client::with_uri_str(&url).await?.database("bench");
+    let set = Servers::start(1, false).await?;
+    let cluster = Servers::start(1, true).await?;
     println!(
-        "| work | this library, events/s | bare requests | ratio | ratios of the rounds |\n| --- | ---: | ---: | ---: | --- |"
+        "| work | this library, events/s | bare requests | ratio | ratios of the rounds | sharded, events/s |\n| --- | ---: | ---: | ---: | --- | ---: |"
     );
     let all = [
         ("save a document and an ordered event, 8 writers", Work::Save, events / 5),
@@ -30,27 +30,32 @@ pub(crate) async fn run(rounds: u32, events: u32) -> Result {
     ];
     for (name, work, events) in all {
         let mut rates = Vec::new();
+        let mut sharded = Vec::new();
         for round in 0..rounds {
             // Each side goes first in turn.
-            let first = measure(&db, work, events, round % 2 == 1).await?;
-            let second = measure(&db, work, events, round % 2 == 0).await?;
+            let first = measure(&set, work, events, round % 2 == 1).await?;
+            let second = measure(&set, work, events, round % 2 == 0).await?;
             rates.push(if round % 2 == 0 { (first, second) } else { (second, first) });
+            sharded.push(measure(&cluster, work, events, false).await?);
         }
+        sharded.sort_by(f64::total_cmp);
         rates.sort_by(|a, b| (a.0 / a.1).total_cmp(&(b.0 / b.1)));
         let ((own, bare), ratios) =
             (rates[rates.len() / 2], rates.iter().map(|(own, bare)| format!("{:.2}", own / bare)));
         println!(
-            "| {name} | {own:.0} | {bare:.0} | {:.2} | {} |",
+            "| {name} | {own:.0} | {bare:.0} | {:.2} | {} | {:.0} |",
             own / bare,
-            ratios.collect::<Vec<_>>().join(", ")
+            ratios.collect::<Vec<_>>().join(", "),
+            sharded[sharded.len() / 2]
         );
     }
     println!(
         "\n| backlog of ordered events | events/s | peak memory of the relay's process |\n| ---: | ---: | ---: |"
     );
+    drop(cluster);
     for backlog in [events, events * 10] {
-        fill(&empty(&db).await?, backlog, true).await?;
-        Command::new(std::env::current_exe()?).args(["memory", &url, &backlog.to_string()]).status()?;
+        fill(&empty(&set).await?, backlog, true).await?;
+        Command::new(std::env::current_exe()?).args(["memory", &set.url, &backlog.to_string()]).status()?;
     }
     Ok(())
 }
@@ -65,16 +70,18 @@ pub(crate) async fn drain_for_memory(url: &str, events: u32) -> Result {
     Ok(())
 }
 
-async fn empty(db: &Database) -> Result<MongoStore> {
+async fn empty(servers: &Servers) -> Result<MongoStore> {
+    let db = Client::with_uri_str(&servers.url).await?.database("bench");
     db.drop().await?;
-    db.create_collection("orders").await?;
-    let store = MongoStore::new(db.clone());
+    servers.create(&db, "orders").await?;
+    let store = MongoStore::new(db);
     store.migrate().await?;
     Ok(store)
 }
 
-async fn measure(db: &Database, work: Work, events: u32, is_bare: bool) -> Result<f64> {
-    let store = empty(db).await?;
+async fn measure(servers: &Servers, work: Work, events: u32, is_bare: bool) -> Result<f64> {
+    let store = empty(servers).await?;
+    let db = &store.database().clone();
     if let Work::Drain { is_ordered } = work {
         fill(&store, events, is_ordered).await?;
     }

@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # The benchmarks on MongoDB. They install the server like the tests, and start their own members on loopback.
 #
-#   benches/mongodb/run.sh rates [ROUNDS] [EVENTS]   compares saves and drains with the driver alone; memory at ten times the backlog
+#   benches/mongodb/run.sh rates [ROUNDS] [EVENTS]   compares saves and drains with the driver alone and a sharded cluster, and measures memory
 #   benches/mongodb/run.sh failover [EVENTS]         three members, whose primary steps down and is killed
+#   benches/mongodb/run.sh failover sharded [EVENTS] the same as one of two shards; chunks migrate, and routers are killed
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 . scripts/programs.sh

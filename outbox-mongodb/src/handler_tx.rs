@@ -51,6 +51,8 @@ impl Tx {
     /// The database's error.
     pub async fn begin(&self) -> Result<&Transaction, SaveError> {
         let outbox = self.0.store.outbox();
+        // `Db::begin` must know this, but doesn't ask: a save needs no recent snapshot.
+        outbox.is_sharded().await?;
         self.0
             .open
             .get_or_try_init(|| OpenTransaction::begin(&outbox))

@@ -117,7 +117,7 @@ impl StartOptions {
         store: &MongoStore,
     ) -> impl Future<Output = Result<Vec<SetupWarning>, StartError>> + Send + use<> {
         let store = store.clone();
-        Box::pin(async move { Ok(self.shared_pool().without_migration().prepare(&store).await?.warnings) })
+        Box::pin(async move { Ok(self.shared_pool().assemble(&store, false)?.warnings) })
     }
 
     /// Creates the collections, and returns a relay that a test controls, with the same handlers, states, settings and observers as
@@ -158,12 +158,31 @@ impl StartOptions {
 
     /// Checks the options, opens the clients, and creates the collections.
     async fn prepare(self, store: &MongoStore) -> Result<Assembled<MongoStore>, StartError> {
+        let (migrates, has_consumers) = (self.startup.migrates, self.startup.has_consumers());
+        let is_sharded = if self.startup.runs_handlers { store.db().is_sharded().await } else { Ok(false) };
+        let assembled = self.assemble(store, matches!(is_sharded, Ok(true)))?;
+        is_sharded.map_err(|error| {
+            if migrates { StartError::Migration(error) } else { RelayError::from(error).into() }
+        })?;
+        if migrates {
+            store.migrate().await.map_err(StartError::Migration)?;
+        }
+        if migrates && has_consumers {
+            let result = store.received().migrate().await;
+            assembled.check_received_migration(result).map_err(StartError::Migration)?;
+        }
+        Ok(assembled)
+    }
+
+    fn assemble(self, store: &MongoStore, is_sharded: bool) -> Result<Assembled<MongoStore>, StartError> {
         self.startup.validate().map_err(RelayError::from)?;
-        let (mut for_relay, for_handlers) = self.stores(store).map_err(RelayError::from)?;
+        let (mut for_relay, mut for_handlers) = self.stores(store).map_err(RelayError::from)?;
         if let Some(archive) = self.startup.archive.clone() {
             for_relay = for_relay.archived_to(archive);
         }
-        let (migrates, has_consumers) = (self.startup.migrates, self.startup.has_consumers());
+        if is_sharded {
+            for_handlers = for_handlers.with_linearizable_reads();
+        }
         let handlers_db = for_handlers.database().clone();
         let stores = Stores {
             received: for_relay.received(),
@@ -179,13 +198,6 @@ impl StartOptions {
                 })
                 .map_state(|given: Option<Database>| given.unwrap_or(handlers_db))
         })?;
-        if migrates {
-            store.migrate().await.map_err(StartError::Migration)?;
-        }
-        if migrates && has_consumers {
-            let result = store.received().migrate().await;
-            assembled.check_received_migration(result).map_err(StartError::Migration)?;
-        }
         Ok(assembled)
     }
 

@@ -4,7 +4,8 @@
 # That has no shell, so the tests initiate the set.
 #
 # For own.sh: OWN_SETTINGS has further arguments, in which {key} stands for a key file. With OWN_STANDALONE=1 the server has no
-# replica set, and with OWN_SERVER=host:port it is the router of a sharded cluster with that config server.
+# replica set, and with OWN_SERVER=host:port it is the router of a sharded cluster with that config server. OWN_SET names the
+# replica set, and OWN_CLOCK=+45 sets the clock of a router ahead by so many seconds.
 
 # shellcheck source=scripts/servers/conda.sh
 . "$(dirname "${BASH_SOURCE[0]}")/conda.sh"
@@ -42,12 +43,23 @@ use_mongodb_backup_tools() {
   PATH=$PATH:$prefix/bin
 }
 
+# Debian's library, or that of conda-forge.
+faketime_library() {
+  local prefix=${mongodb_cache%/*}/libfaketime
+  compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' ||
+    { conda_install "$prefix" libfaketime && find "$prefix/lib" -name libfaketimeMT.so.1; }
+}
+
 prepare_mongodb() {
+  if [ -n "${OWN_CLOCK:-}" ] && ! faketime_library; then
+    echo 'libfaketime is missing; install it, or micromamba' >&2
+    return 1
+  fi
   install_mongodb && mkdir -p "$directory/data" && (umask 077 && echo "$password" >"$directory/key")
 }
 
 mongodb_settings() {
-  [ -n "${OWN_STANDALONE:-}" ] || echo --replSet outbox
+  [ -n "${OWN_STANDALONE:-}" ] || echo --replSet "${OWN_SET:-outbox}"
   # Dropped collections keep their files for as long as old snapshots are kept.
   echo --wiredTigerCacheSizeGB 0.25 --oplogSize 100 --setParameter minSnapshotHistoryWindowInSeconds=5 \
     --setParameter diagnosticDataCollectionEnabled=false --quiet
@@ -56,10 +68,11 @@ mongodb_settings() {
 
 # As the caller, because its programs can be in the caller's cache.
 serve_mongodb() {
-  local address=(--bind_ip 127.0.0.1 --port "$port" --nounixsocket)
+  local address=(--bind_ip 127.0.0.1 --port "$port" --nounixsocket) clock=(env)
   # Each index is a file.
   ulimit -n "$(ulimit -Hn)" || :
-  if [ -n "${OWN_SERVER:-}" ]; then exec "$(mongodb_tool mongos)" "${address[@]}" --configdb "outbox/$OWN_SERVER"; fi
+  if [ -n "${OWN_CLOCK:-}" ]; then clock+=("LD_PRELOAD=$(faketime_library)" "FAKETIME=$OWN_CLOCK" DONT_FAKE_MONOTONIC=1); fi
+  if [ -n "${OWN_SERVER:-}" ]; then exec "${clock[@]}" "$(mongodb_tool mongos)" "${address[@]}" --configdb "outbox/$OWN_SERVER"; fi
   # shellcheck disable=SC2046 # one word for each argument
   exec "$(mongodb_tool mongod)" "${address[@]}" --dbpath "$directory/data" $(mongodb_settings)
 }

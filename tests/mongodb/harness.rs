@@ -98,7 +98,20 @@ impl Mongo {
     pub(crate) async fn at(url: &str) -> Self {
         let mongo = Self::on(connect(url).await.database(&format!("outbox_{}", ObjectId::new())));
         mongo.store.migrate().await.unwrap();
+        if mongo.admin(doc! { "hello": 1 }).await.contains_key("msg") {
+            for name in ["accounts", "books", "orders"] {
+                mongo.shard(name, doc! { "_id": "hashed" }).await;
+            }
+        }
         mongo
+    }
+
+    pub(crate) async fn shard(&self, name: &str, key: Document) {
+        self.admin(doc! { "shardCollection": self.namespace(name), "key": key }).await;
+    }
+
+    pub(crate) fn namespace(&self, name: &str) -> String {
+        format!("{}.{name}", self.db.name())
     }
 
     pub(crate) fn on(db: Database) -> Self {

@@ -16,6 +16,7 @@ mod relay;
 mod save;
 mod schedules;
 mod setups;
+mod sharded;
 mod simulation;
 mod tools;
 mod tx;

@@ -54,14 +54,6 @@ async fn a_server_whose_replica_set_was_not_initiated_is_refused() {
 }
 
 #[tokio::test]
-async fn a_sharded_cluster_is_refused() {
-    let config = own_server("--configsvr");
-    connect(&config.url).await;
-    let router = OwnServer::start_with("mongodb", vec![("OWN_SERVER", address(&config.url).to_owned())]);
-    assert_refused(&store_at(&router.url).await, "connect to a replica set", false).await;
-}
-
-#[tokio::test]
 async fn missing_collections_a_missing_index_and_an_unknown_format_are_refused() {
     let mongo = Mongo::new().await;
     let other = MongoStore::with_prefix(mongo.db.clone(), "other_");

@@ -12,6 +12,8 @@ pub(crate) const NAMESPACE_NOT_FOUND: i32 = 26;
 pub(crate) const NAMESPACE_EXISTS: i32 = 48;
 pub(crate) const MAX_TIME_EXPIRED: i32 = 50;
 pub(crate) const NO_SUCH_TRANSACTION: i32 = 251;
+/// `OperationNotSupportedInTransaction`. A shard also returns it when it refuses to prepare a commit.
+pub(super) const NOT_IN_TRANSACTION: i32 = 263;
 pub(crate) const DUPLICATE_KEY: i32 = 11_000;
 pub(crate) const WRITE_CONFLICT: i32 = 112;
 /// The codes `TemporarilyUnavailable` and `TransactionTooLargeForCache`. Both mean that the storage engine
@@ -41,6 +43,9 @@ const UNAVAILABLE: [i32; 17] = [
     13_435,
     13_436,
 ];
+
+/// Error codes of a router that finds no primary of a shard, gets no answer from it, or meets a database that is being moved.
+const SHARD_UNAVAILABLE: [i32; 6] = [83, 133, 202, 249, 319, 13_388];
 
 /// The code and message of a MongoDB error, used as the source of a [`StoreError`]. The driver's error isn't
 /// used, because its text includes the server's whole response.
@@ -100,7 +105,9 @@ pub(super) fn error_in(answer: &Document) -> Option<StoreError> {
 fn classified(kind: Option<StoreErrorKind>, answer: ServerError) -> StoreError {
     let kind = kind.unwrap_or(match answer.code {
         Some(code) if DENIED.contains(&code) => StoreErrorKind::Denied,
-        Some(code) if UNAVAILABLE.contains(&code) => StoreErrorKind::Unavailable,
+        Some(code) if UNAVAILABLE.contains(&code) || SHARD_UNAVAILABLE.contains(&code) => {
+            StoreErrorKind::Unavailable
+        }
         Some(DUPLICATE_KEY | WRITE_CONFLICT) => StoreErrorKind::Conflict,
         _ if answer.is_retryable => StoreErrorKind::Conflict,
         _ => StoreErrorKind::Other,
@@ -111,6 +118,9 @@ fn classified(kind: Option<StoreErrorKind>, answer: ServerError) -> StoreError {
         }
         _ if answer.code == Some(CACHE_PRESSURE) => {
             "MongoDB's cache is overloaded; reduce the load, or enlarge the cache"
+        }
+        _ if answer.code == Some(NOT_IN_TRANSACTION) => {
+            "MongoDB can't do this in a transaction; on a sharded cluster, create your collections before you write to them"
         }
         StoreErrorKind::Denied => {
             "MongoDB refused the login or a request; check the password, and give the login the role `readWrite`"

@@ -4,6 +4,7 @@
 //! request runs in its own task, because the driver's futures aren't cancel safe and callers can be
 //! cancelled.
 
+mod cluster;
 mod error;
 mod query;
 mod transaction;
@@ -20,14 +21,17 @@ pub(crate) use write::Update;
 use chrono::{DateTime, Utc};
 use mongodb::{
     ClientSession, Database,
-    bson::{Bson, Document, doc},
+    bson::{Bson, Document},
     options::{DatabaseOptions, ReadConcern, ReadPreference, SelectionCriteria, WriteConcern},
 };
 use outbox_core::{
     StoreError, StoreErrorKind,
     spi::{OutboxName, delivery::Table, with_time_limit},
 };
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 pub(crate) type Result<T, E = StoreError> = std::result::Result<T, E>;
@@ -69,6 +73,8 @@ pub(crate) struct Db {
     database: Database,
     prefix: Arc<str>,
     session: Option<Arc<Mutex<ClientSession>>>,
+    /// Whether the client is connected to routers, once a server has said so.
+    is_sharded: Arc<OnceLock<bool>>,
 }
 
 impl Db {
@@ -79,7 +85,12 @@ impl Db {
             .write_concern(WriteConcern::majority())
             .build();
         let database = database.client().database_with_options(database.name(), options);
-        Self { database, prefix: prefix.into(), session: None }
+        Self { database, prefix: prefix.into(), session: None, is_sharded: Arc::default() }
+    }
+
+    /// Returns a handle to the same collections through another client of the same servers.
+    pub(crate) fn through(&self, database: &Database) -> Self {
+        Self { is_sharded: self.is_sharded.clone(), ..Self::new(database, &self.prefix) }
     }
 
     pub(crate) fn database(&self) -> &Database {
@@ -154,27 +165,6 @@ impl Db {
             }
         })
         .await
-    }
-
-    /// Runs the `hello` command, which returns the primary's clock and replication state.
-    pub(crate) async fn hello(&self) -> Result<Document> {
-        self.outside().command(doc! { "hello": 1 }).await
-    }
-
-    /// Returns `pinned` if it is set, and otherwise the primary's current time. The result has millisecond
-    /// precision, like all stored times.
-    pub(crate) async fn clock(&self, pinned: Option<Time>) -> Result<Time> {
-        let millis = match pinned {
-            Some(now) => Some(now.timestamp_millis()),
-            None => self
-                .hello()
-                .await?
-                .get("localTime")
-                .and_then(Bson::as_datetime)
-                .map(|now| now.timestamp_millis()),
-        };
-        let now = millis.and_then(DateTime::from_timestamp_millis);
-        now.ok_or_else(|| StoreError::new(StoreErrorKind::Other, "MongoDB didn't return its time"))
     }
 }
 

@@ -22,7 +22,11 @@ pub(crate) struct Query<'a> {
 
 impl Db {
     pub(crate) fn query(&self, name: Name, filter: Document) -> Query<'_> {
-        Query { db: self, name, stages: vec![doc! { "$match": filter }], index: None }
+        self.pipeline(name, doc! { "$match": filter })
+    }
+
+    pub(super) fn pipeline(&self, name: Name, first_stage: Document) -> Query<'_> {
+        Query { db: self, name, stages: vec![first_stage], index: None }
     }
 
     pub(crate) async fn by_id(&self, name: Name, id: impl Into<Bson>) -> Result<Option<Document>> {

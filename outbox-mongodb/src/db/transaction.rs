@@ -4,11 +4,14 @@
 //! written since. Reads take no locks, so transactions that must exclude each other write the same document.
 
 use super::{
-    Db, Result, SERVER_TIMEOUT,
-    error::{NO_SUCH_TRANSACTION, code_of, is_cache_full, is_retryable},
+    Db, Name, Result, SERVER_TIMEOUT,
+    error::{NO_SUCH_TRANSACTION, NOT_IN_TRANSACTION, code_of, is_cache_full, is_retryable},
     primary,
 };
-use mongodb::options::{ReadConcern, TransactionOptions, WriteConcern};
+use mongodb::{
+    bson::{Document, doc},
+    options::{ReadConcern, TransactionOptions, WriteConcern},
+};
 use outbox_core::{StoreError, StoreErrorKind};
 use std::{sync::Arc, time::Duration};
 use tokio::{
@@ -55,8 +58,16 @@ impl Db {
             .max_commit_time(SERVER_TIMEOUT)
             .build();
         let client = self.database.client().clone();
+        let control = self.database.collection::<Document>(&self.name(Name::Control));
+        let is_sharded = self.is_sharded.get() == Some(&true);
         let begin = |_| async move {
             let mut session = client.start_session().await?;
+            if is_sharded {
+                // A router takes the snapshot at the latest time that it knows, which can be before the claim of a handler's
+                // event. Sessions are causally consistent, so this read moves it past all acknowledged writes of the outbox.
+                let read = control.find_one(doc! {}).projection(doc! { "_id": 1 });
+                read.max_time(SERVER_TIMEOUT).session(&mut session).await?;
+            }
             session.start_transaction().with_options(options).await.map(|()| session)
         };
         let session = self.outside().send(begin).await?;
@@ -73,7 +84,8 @@ impl Db {
                 session.commit_transaction().await
             });
             let Err(error) = commit.await else { return Ok(()) };
-            let is_refused = is_retryable(&error) || is_cache_full(&error);
+            let is_refused =
+                is_retryable(&error) || is_cache_full(&error) || code_of(&error) == Some(NOT_IN_TRANSACTION);
             // An earlier attempt may have committed, so on a retry only `NoSuchTransaction` proves an abort.
             if is_refused && (is_first || code_of(&error) == Some(NO_SUCH_TRANSACTION)) {
                 return Err(CommitError::Aborted(error));

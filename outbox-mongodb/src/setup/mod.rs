@@ -2,9 +2,11 @@
 
 mod counters;
 mod majority;
+mod placement;
 
 pub(crate) use counters::{counter_field, counters_behind};
 pub(crate) use majority::{RESTORE_MAJORITY, missing_majority};
+pub(crate) use placement::Placement;
 
 use crate::db::{
     DUPLICATE_KEY, Db, NAMESPACE_EXISTS, NAMESPACE_NOT_FOUND, Name, Result, Update, code_of, number,
@@ -177,11 +179,9 @@ pub(crate) fn not_migrated(db: &Db) -> StoreError {
 
 pub(crate) async fn check_server(db: &Db) -> Result<()> {
     let hello = db.hello().await?;
-    let problem = if hello.get("msg").and_then(Bson::as_str) == Some("isdbgrid") {
-        "this MongoDB is a sharded cluster, on which the order of events isn't certain; connect to a replica set"
-    } else if hello.contains_key("isreplicaset") {
+    let problem = if hello.contains_key("isreplicaset") {
         "this MongoDB isn't a member of a replica set yet; run `rs.initiate()` on it once, or add it to its set"
-    } else if !hello.contains_key("setName") {
+    } else if !hello.contains_key("setName") && !db.is_sharded().await? {
         "this MongoDB is a standalone server, which has no transactions; start it with `--replSet rs0` and run \
          `rs.initiate()` once. One member is enough"
     } else if hello.get("maxWireVersion").and_then(number) < Some(MIN_WIRE_VERSION) {

@@ -2,8 +2,11 @@
 //! open further ones.
 
 use super::{MongoStore, wake::Watcher};
-use crate::db::{Db, Result, store_error};
-use mongodb::{Client, Database, options::ClientOptions};
+use crate::db::{Result, store_error};
+use mongodb::{
+    Client, Database,
+    options::{ClientOptions, DatabaseOptions, ReadConcern, ReadPreference},
+};
 use std::{sync::Arc, time::Duration};
 
 /// The maximum size of a relay's connection pool. The change stream occupies one of the connections.
@@ -49,10 +52,23 @@ impl MongoStore {
             options.max_idle_time.get_or_insert(IDLE_TIMEOUT);
             let client = Client::with_options(options).map_err(|error| store_error(&error))?;
             let database = client.database(self.database.name());
-            Ok(Self { db: Db::new(&database, self.db.prefix()), database, ..self.clone() })
+            Ok(Self { db: self.db.through(&database), database, ..self.clone() })
         };
         let relay = Self { watcher: Watcher::on_own_client(), ..reopen(Some(MAX_RELAY_CONNECTIONS))? };
         Ok(Some((relay, reopen(handler_connections)?)))
+    }
+
+    /// Makes reads through [`database`](Self::database) wait for a commit that has reached only some shards. With `snapshot` they
+    /// would wait too, but could still read at a time before the commit.
+    pub(crate) fn with_linearizable_reads(self) -> Self {
+        let options = DatabaseOptions::builder()
+            .read_concern(ReadConcern::linearizable())
+            .selection_criteria(Some(ReadPreference::Primary.into()))
+            .write_concern(self.database.write_concern().cloned());
+        Self {
+            database: self.database.client().database_with_options(self.database.name(), options.build()),
+            ..self
+        }
     }
 
     pub(crate) fn is_clone_of(&self, other: &Self) -> bool {

@@ -68,6 +68,7 @@ struct Shared {
     /// Whether the store records the ids of received events in the inbox, for deduplication.
     keeps_records: AtomicBool,
     control: control_cache::ControlCache,
+    placement: setup::Placement,
 }
 
 impl MongoStore {
@@ -94,6 +95,7 @@ impl MongoStore {
     #[must_use]
     pub fn prefixed(&self, prefix: &str) -> Self {
         Self {
+            db: self.db.with_prefix(prefix),
             client_options: self.client_options.clone(),
             ..Self::with_prefix(self.database.clone(), prefix)
         }
@@ -115,7 +117,7 @@ impl MongoStore {
     ///
     /// # Errors
     ///
-    /// [`StoreErrorKind::Setup`] for a standalone server, a sharded cluster, a server before 7.0, collections of an unknown
+    /// [`StoreErrorKind::Setup`] for a standalone server, a server before 7.0, collections of an unknown
     /// format, and a collection of yours that has one of the outbox's names; the database's error.
     pub async fn migrate(&self) -> Result<(), StoreError> {
         setup::migrate(&self.db).await
@@ -176,10 +178,12 @@ impl MongoStore {
 
 impl OutboxStore for MongoStore {
     async fn check(&self) -> Result<()> {
-        setup::check(&self.db).await
+        setup::check(&self.db).await?;
+        self.shared.placement.check(&self.db).await
     }
 
     async fn check_setup(&self) -> Result<()> {
+        self.shared.placement.check(&self.db).await?;
         setup::check_counters(&self.db).await
     }
 
@@ -202,7 +206,7 @@ impl OutboxStore for MongoStore {
     }
 
     async fn claim(&self, request: &ClaimRequest<'_>) -> Result<Claimed> {
-        let claim = claim::Claim::new(&self.db, &self.shared.claims, request).await?;
+        let claim = claim::Claim::new(&self.db, &self.shared, request).await?;
         claim
             .run(Box::pin(claim::unordered(&claim)))
             .await
@@ -222,13 +226,13 @@ impl OutboxStore for MongoStore {
     }
 
     async fn claim_ordered(&self, request: &ClaimRequest<'_>, recovery: Recovery) -> Result<Claimed> {
-        let claim = claim::Claim::new(&self.db, &self.shared.claims, request).await?;
+        let claim = claim::Claim::new(&self.db, &self.shared, request).await?;
         let claimed = claim.run(Box::pin(claim::ordered(&claim, recovery))).await;
         claimed.inspect(|claimed| self.watcher.pause_if_backlog(claimed))
     }
 
     async fn recover(&self, request: &ClaimRequest<'_>, recovery: Recovery) -> Result<Claimed> {
-        let claim = claim::Claim::new(&self.db, &self.shared.claims, request).await?;
+        let claim = claim::Claim::new(&self.db, &self.shared, request).await?;
         claim.run(Box::pin(claim::recover(&claim, recovery))).await
     }
 

@@ -13,7 +13,7 @@ pub(super) use ordered::ordered;
 pub(super) use recover::recover;
 pub(super) use unordered::unordered;
 
-use super::{control, history, leases::lock_expired};
+use super::{Shared, control, history, leases::lock_expired};
 use crate::{
     db::{Db, MAX_TIME_EXPIRED, Name, Result, Time, Update, code_of},
     rows::{Fields, Stored, binary, by_ids, date, ids, queue_of, read, touched},
@@ -69,19 +69,15 @@ pub(super) struct Claim<'a> {
 }
 
 impl<'a> Claim<'a> {
-    pub(super) async fn new(
-        db: &'a Db,
-        state: &'a [ClaimState; 2],
-        request: &'a ClaimRequest<'a>,
-    ) -> Result<Self> {
+    pub(super) async fn new(db: &'a Db, shared: &'a Shared, request: &'a ClaimRequest<'a>) -> Result<Self> {
         let table = Table::of_events(request.routes);
-        let now = db.clock(request.now).await?;
+        let now = shared.placement.clock(db, table, request.now).await?;
         Ok(Self {
             db,
             table,
             request,
             now,
-            state: &state[table as usize],
+            state: &shared.claims[table as usize],
             id: ObjectId::new(),
             tried: Mutex::default(),
         })

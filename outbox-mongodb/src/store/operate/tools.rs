@@ -17,7 +17,7 @@ use outbox_core::{
     operate::{EventSignals, Purge, PurgeTarget, Signals},
     spi::{command_line, delivery::Table, forget_handlers, whole_rows::before},
 };
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 /// The age at which `outbox doctor` reports an open transaction. By default, the server aborts a transaction after a
 /// minute or a little more.
@@ -77,7 +77,8 @@ impl OutboxTools for MongoStore {
             }
             checked => diagnosis.add("the server and the collections", Ok(checked.map(|()| Vec::new())?)),
         }
-        diagnosis.add("replication", Ok(Vec::new()));
+        let hidden = CheckFailed("a router doesn't report it; run `rs.status()` on each shard".to_owned());
+        diagnosis.add("replication", if self.db.is_sharded().await? { Err(hidden) } else { Ok(Vec::new()) });
         diagnosis.add("id counters", counters(self).await);
         check_transactions(&cx, &mut diagnosis).await;
         diagnosis.add("purges", purges(&cx).await);
@@ -156,12 +157,14 @@ async fn check_transactions(cx: &Context<'_, MongoStore>, diagnosis: &mut Diagno
 }
 
 fn long_transactions(open: Result<Vec<Document>>) -> CheckResult {
+    // Each shard of a transaction reports it.
+    let mut seen = BTreeSet::new();
     let finding = |operation: &Document| {
         let seconds =
             number(operation.get("transaction")?.as_document()?.get("timeOpenMicros")?)? / 1_000_000;
         let operation = Reader::new(operation);
-        let session = operation.inner("lsid", |session| session.uuid("id"))?;
-        let client = operation.text("client").unwrap_or_default();
+        let session = operation.inner("lsid", |session| session.uuid("id")).filter(|id| seen.insert(*id))?;
+        let client = operation.text("client").or_else(|| operation.text("client_s")).unwrap_or_default();
         Some(Finding::warning(
             "long-transaction",
             format!("the transaction of session {session} from {client} has been open for {seconds} seconds"),
