@@ -42,7 +42,7 @@ def written(message):
         event = CloudEvent(attributes=message["event"], data=message["data"])
         record = amqp.to_structured_event(event) if message.get("structured") else amqp.to_binary_event(event)
         headers, body = record.application_properties, record.application_data
-        fields = {"content_type": record.properties["content-type"]}
+        fields = {"content_type": record.properties.get("content-type")}
     else:
         # Names are strings in AMQP.
         pairs = message.get("headers", [])

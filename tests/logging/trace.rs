@@ -15,11 +15,12 @@ use opentelemetry_sdk::{
     trace::{InMemorySpanExporter, Sampler, SdkTracerProvider, SpanData},
 };
 use outbox_core::{
-    Batch, Envelope, EventMetadata, HandlerError, MessageContext, OutboxOperator, Router, RouterBuilder,
+    Batch, Envelope, EventMetadata, HandlerError, MessageContext, OutboxOperator, Relay, RelayConfig, Router,
+    RouterBuilder,
     operate::CatchUp,
     otel::{Propagation, propagate},
     publish::Publication,
-    testing::{MemoryBroker, MemoryStore, TestRelay},
+    testing::{Inspect, MemoryBroker, MemoryStore, TestRelay},
 };
 use outbox_tests::{
     database::TestDatabase,
@@ -171,7 +172,7 @@ async fn each_sampled_request_leads_to_its_first_attempt() {
         1 => Err(HandlerError::transient("not yet")),
         _ => Ok(()),
     };
-    let mut config = outbox_core::RelayConfig::default();
+    let mut config = RelayConfig::default();
     config.circuit.failures = 1_000;
     let router = Router::builder().on("tests.handle", fail_once).independent("tests.handle");
     traces.relay(router).with_config(config).drain().await.assert_all_dispatched();
@@ -208,6 +209,21 @@ async fn a_call_after_an_outage_begins_a_new_trace() {
     }
 }
 
+async fn catch_up(relay: &TestRelay<impl Inspect + OutboxOperator + Clone>) {
+    // Only a relay with a program name subscribes its handlers.
+    let config = RelayConfig { program: "shop".to_owned(), ..RelayConfig::default() };
+    Relay::new(relay.store().clone(), relay.router().clone())
+        .with_config(config)
+        .run(async {})
+        .await
+        .unwrap();
+    relay
+        .store()
+        .catch_up(&CatchUp::new("tests.handle", chrono::DateTime::UNIX_EPOCH), "ann", None)
+        .await
+        .unwrap();
+}
+
 /// Returns whether each span is in the request's trace, after checking that it links to the request.
 fn joined(spans: &[SpanData], request: &SpanContext) -> Vec<bool> {
     assert!(spans.iter().all(|span| links(span) == [request.span_id()]));
@@ -223,14 +239,10 @@ async fn a_catch_up_begins_a_new_trace_and_a_header_is_read_in_any_case() {
         let context = event.headers.remove("traceparent").unwrap();
         event.with_header("Traceparent", context)
     });
-    let relay =
+    let mut relay =
         traces.relay(Router::builder().on("tests.handle", async |_: OrderPlaced| Ok::<(), HandlerError>(())));
     relay.drain().await.assert_all_dispatched();
-    traces
-        .store
-        .catch_up(&CatchUp::new("tests.handle", chrono::DateTime::UNIX_EPOCH), "ann", None)
-        .await
-        .unwrap();
+    catch_up(&relay).await;
     relay.drain().await.assert_all_dispatched();
     assert_eq!(joined(&traces.named("process tests.handle"), &request), [true, false]);
 }
@@ -247,20 +259,16 @@ async fn a_catch_up_marks_only_traced_events(database: &TestDatabase) {
         std::future::ready(Ok::<(), HandlerError>(()))
     };
     let router = Router::builder().on("tests.handle", record).independent("tests.handle");
-    let relay = TestRelay::new(subject.store().clone(), router.build().unwrap());
-    let handled = async || {
+    let mut relay = TestRelay::new(subject.store().clone(), router.build().unwrap());
+    let handled = async |relay: &mut TestRelay<_>| {
         relay.drain().await.assert_all_dispatched();
         received.try_iter().collect::<BTreeMap<_, _>>().into_values().collect::<Vec<_>>()
     };
     let mut expected = events.map(|event| event.headers);
-    assert_eq!(handled().await, expected);
-    subject
-        .store()
-        .catch_up(&CatchUp::new("tests.handle", chrono::DateTime::UNIX_EPOCH), "ann", None)
-        .await
-        .unwrap();
+    assert_eq!(handled(&mut relay).await, expected);
+    catch_up(&relay).await;
     expected[1].insert("outbox-catch-up".into(), "true".into());
-    assert_eq!(handled().await, expected);
+    assert_eq!(handled(&mut relay).await, expected);
 }
 
 /// A format other than W3C's.
