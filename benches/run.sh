@@ -19,6 +19,7 @@
 #
 # ROUNDS is 3. PERCENT is 100, and scales the work of most parts.
 # PEERS selects the other libraries; the default is gears,hexeract,river.
+# SUBJECTS selects rows of a comparison by the ends of their names, such as 'on a pool|independent'.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/programs.sh

@@ -4,7 +4,7 @@
 //! old event last. So the marks of a run are written in order, by one write at a time, and not at all after a lost
 //! mark.
 
-use super::{gate::WaitTarget, log::log_failure};
+use super::{gate::WaitTarget, log::log_failure, wake::Freed};
 use crate::{
     observe::AttemptResult,
     origin::{Origin, log},
@@ -128,15 +128,27 @@ impl PendingMark {
         self.retries += 1;
     }
 
-    /// Whether storing this result makes rows of `table` claimable, by unblocking an ordering key or by queueing copies
-    /// of the event for handlers.
-    fn frees(&self, table: Table) -> bool {
-        let hands_over = table == Table::Deliveries && !self.mark.transition.handed_over().is_empty();
+    fn hands_over(&self) -> bool {
+        !self.mark.transition.handed_over().is_empty()
+    }
+
+    /// What storing this result makes claimable in `table`.
+    fn frees(&self, table: Table) -> Freed {
         // The key stays claimed as long as later rows of the run are claimed.
         let continues = matches!(self.mark.transition.of_row(), Transition::Dispatched | Transition::Deleted)
             && !self.is_last_of_run;
-        hands_over || (self.is_ordered && !continues && Table::of(self.mark.id) == table)
+        if table == Table::Deliveries && self.hands_over() {
+            if self.is_ordered { Freed::OrderedDeliveries } else { Freed::AnyDeliveries }
+        } else if self.is_ordered && !continues && Table::of(self.mark.id) == table {
+            Freed::Keys
+        } else {
+            Freed::Nothing
+        }
     }
+}
+
+fn freed_by(marks: &[PendingMark]) -> [Freed; 2] {
+    Table::ALL.map(|table| marks.iter().map(|pending| pending.frees(table)).max().unwrap_or_default())
 }
 
 fn set_writing(marks: &[PendingMark], is_writing: bool) {
@@ -189,8 +201,8 @@ pub(crate) struct WriteOutcome {
     pub(crate) error: Option<StoreError>,
     /// The results that are certainly stored, for observers.
     pub(crate) results: Vec<AttemptResult>,
-    /// For each table, whether the write made rows claimable, by unblocking ordering keys or queueing copies of events.
-    pub(crate) frees: [bool; 2],
+    /// For each table, what the write has made claimable.
+    pub(crate) frees: [Freed; 2],
     /// The paused or unavailable handlers that the written rows wait for.
     pub(super) awaited: BTreeSet<WaitTarget>,
     retry: Vec<PendingMark>,
@@ -202,7 +214,7 @@ pub(crate) struct WriteOutcome {
 impl WriteOutcome {
     /// Builds the result for marks that were stored by the transactions of their handlers.
     pub(super) fn by_handlers(marks: Vec<PendingMark>) -> Self {
-        let frees = Table::ALL.map(|table| marks.iter().any(|pending| pending.frees(table)));
+        let frees = freed_by(&marks);
         Self {
             frees,
             results: marks.into_iter().filter_map(|pending| pending.result).collect(),
@@ -308,7 +320,7 @@ impl Marks {
         let store = self.store.clone();
         let now = self.now;
         let span = tracing::debug_span!("outbox.mark", rows = marks.len());
-        let frees = Table::ALL.map(|table| marks.iter().any(|pending| pending.frees(table)));
+        let frees = freed_by(&marks);
         let awaited = marks.iter().flat_map(|pending| &pending.awaited).cloned().collect();
         set_writing(&marks, true);
         let mut runs: Vec<_> = marks.iter().filter_map(|pending| pending.order.clone()).collect();
@@ -475,6 +487,7 @@ mod tests {
         let frees = |transition, is_last| {
             let mark = Mark { id: RowId(1), token: LeaseToken::new(), transition, is_replay: false };
             PendingMark::new(mark, None, true).in_run(None, is_last, Vec::new()).frees(Table::Outbox)
+                == Freed::Keys
         };
         assert!(!frees(Transition::Dispatched, false));
         assert!(frees(Transition::Dispatched, true));

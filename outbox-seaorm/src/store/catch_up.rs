@@ -212,7 +212,8 @@ async fn replace(
         store.of(Table::Deliveries).execute(tx, DELETE, &params).await?;
     }
     reassign_reused_ids(store, tx, chosen).await?;
-    hand_over(store, tx, &step.job.handler, chosen, Some((&step.job.by, step.job.reason.as_deref()))).await?;
+    hand_over(store, tx, &[&step.job.handler], chosen, Some((&step.job.by, step.job.reason.as_deref())))
+        .await?;
     if events.is_empty() {
         return Ok(true);
     }

@@ -1,4 +1,7 @@
 //! Adds deliveries, and finds the keys that have open ones. `outbox_core::spi::delivery` describes how they are stored.
+//!
+//! A delivery can outlive its event. Keeping the event instead would make each purge read past all events that have
+//! deliveries.
 
 use super::{
     SeaOrmStore, effects,
@@ -23,7 +26,7 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use uuid::Uuid;
 
-/// Copies outbox rows into the deliveries table, where they wait for one handler. It inserts in id order, which
+/// Copies outbox rows into the deliveries table, once for each handler. It inserts in id order, which
 /// preserves the order of each key. The counter `claims` is copied, because it is the fencing token.
 const COPY: &str = "INSERT INTO {deliveries} (message_id, event_type, event_version, aggregate_type, aggregate_id,
         aggregate_version, ordering_key, ordered, correlation_id, causation_id, occurred_at, created_at, payload_bytes, claims,
@@ -31,8 +34,10 @@ const COPY: &str = "INSERT INTO {deliveries} (message_id, event_type, event_vers
     SELECT o.message_id, {queue_name o.event_type}, o.event_version, o.aggregate_type, o.aggregate_id,
            o.aggregate_version, {queue_key o.ordering_key}, o.ordered, o.correlation_id, o.causation_id, o.occurred_at, o.created_at,
            o.payload_bytes, o.claims, :headers, o.payload, :now, :now, :rest
-      FROM {outbox} AS o{by_id} WHERE o.id {ids} ORDER BY o.id
+      FROM {outbox} AS o{by_id} CROSS JOIN (:queues) AS q WHERE o.id {ids} ORDER BY o.id
     {unless_stored}";
+
+const QUEUE: &str = "SELECT :name AS name_prefix, :key AS key_prefix";
 
 const SET_UNCERTAIN: &str = "UPDATE {deliveries} SET handler_progress = {json :progress}, error_class = 'uncertain', last_error = :error
      WHERE message_id = (SELECT message_id FROM {outbox} WHERE id = :id)
@@ -151,12 +156,12 @@ pub(super) async fn delete_delivered(
     Ok(())
 }
 
-/// Copies outbox rows into the deliveries table, where they wait for one handler. Skips rows that were already copied.
+/// Copies outbox rows into the deliveries table, once for each handler. Skips rows that were already copied.
 /// `operator` holds the name and reason of an operator's request; such deliveries ignore `give_up_after`.
 pub(super) async fn hand_over(
     store: &SeaOrmStore,
     tx: &GuardedTransaction,
-    handler: &str,
+    handlers: &[&str],
     rows: &[RowId],
     operator: Option<(&str, Option<&str>)>,
 ) -> Result<(), DbErr> {
@@ -166,12 +171,16 @@ pub(super) async fn hand_over(
     let rest = operator.map_or(Param::Sql("o.give_up_at, NULL, NULL"), |(by, reason)| {
         Param::Each("NULL, :by, :reason", vec![Params::default().with("by", by).with("reason", reason)])
     });
+    let queue = |handler: &&str| {
+        Params::default().with("name", queue_name(handler, "")).with("key", queue_key(handler, ""))
+    };
     let params = store
         .now()
         .with("headers", Param::Sql(operator.map_or("{headers_with_due o.}", |_| "{catch_up_headers o.}")))
         .with("ids", store.dialect.ids(rows.iter().map(|id| id.0)))
-        .with("queue", queue_name(handler, ""))
-        .with("queue_key", queue_key(handler, ""))
+        .with("queues", Param::Union(QUEUE, handlers.iter().map(queue).collect()))
+        .with("queue", Param::Sql("q.name_prefix"))
+        .with("queue_key", Param::Sql("q.key_prefix"))
         .with("rest", rest);
     store.execute(tx, COPY, &params).await.map(drop)
 }

@@ -28,7 +28,10 @@ use outbox_core::{
 };
 use sea_orm::{ConnectionTrait, DbErr};
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::atomic::Ordering::Relaxed,
+};
 
 /// Maximum number of failed rows in one statement.
 const MAX_FAILED: usize = 50;
@@ -223,7 +226,16 @@ async fn finish_all(store: &SeaOrmStore, marks: &[&Mark]) -> Result<u64, DbErr> 
     let params = params_of(store, marks).with("rows", i64::try_from(marks.len()).unwrap_or(i64::MAX));
     let Some(tx) = store.begin_single(marks.len() >= BACKLOG_THRESHOLD).await? else {
         let all = if marks.len() > 1 { "{and_all_leased}" } else { "" };
-        return store.execute(&store.db, &format!("{sql}{all}"), &params).await;
+        let statement = store.statement(&format!("{sql}{all}"), &params);
+        let result = if sql == DELETED && store.dialect.index_plans.is_some() {
+            // Such a table is often empty. A plan that was cached then would scan all pages of deleted rows. So the next
+            // claim forces index scans, and this statement, whose values are numbers and a UUID, is planned each time.
+            store.claims().has_backlog.store(true, Relaxed);
+            store.db.execute_unprepared(&statement.to_string()).await?
+        } else {
+            store.db.execute_raw(statement).await?
+        };
+        return Ok(result.rows_affected());
     };
     let marked = store.execute(&tx, &with_own_plan(sql), &params).await?;
     if marked < marks.len() as u64 {
@@ -351,6 +363,8 @@ async fn lock_and_hand_over(
     let (writable, lost) = writable_marks(marks, row, &queues);
     let handed = writable.iter().filter(|mark| !mark.transition.handed_over().is_empty());
     let has_earlier = reassign_reused_ids(store, tx, &handed.map(|mark| mark.id).collect::<Vec<_>>()).await?;
+    let mut handlers_of = BTreeMap::<Vec<RowId>, Vec<&str>>::new();
+    let mut uncertain = Vec::new();
     for handler in &queues {
         // A first try can have committed after the relay gave it up.
         let is_owed = |mark: &&Mark| {
@@ -362,12 +376,16 @@ async fn lock_and_hand_over(
         if has_earlier {
             delete_delivered(store, tx, handler, &rows).await?;
         }
-        hand_over(store, tx, handler, &rows, None).await?;
-        for (row, error) in
-            owed.iter().filter_map(|mark| Some((mark.id, mark.transition.uncertain(handler)?)))
-        {
-            set_uncertain(store, tx, handler, row, error).await?;
-        }
+        handlers_of.entry(rows).or_default().push(handler);
+        uncertain.extend(
+            owed.iter().filter_map(|mark| Some((handler, mark.id, mark.transition.uncertain(handler)?))),
+        );
+    }
+    for (rows, handlers) in handlers_of {
+        hand_over(store, tx, &handlers, &rows, None).await?;
+    }
+    for (handler, row, error) in uncertain {
+        set_uncertain(store, tx, handler, row, error).await?;
     }
     Ok((writable, lost))
 }

@@ -39,7 +39,7 @@ fn program() -> RelayConfig {
 type AddHandler = fn(RouterBuilder) -> RouterBuilder;
 
 pub(super) async fn measure(database: &TestDatabase, table: &mut Table) {
-    let kinds: [(&str, AddHandler); 7] = [
+    let kinds: [(&str, AddHandler); 8] = [
         ("an event for an ordinary handler", |router| router.on(ID, accept)),
         ("an event for a handler with `Tx`", |router| router.on(ID, query::<OrderPlaced>)),
         ("an event for a handler with `AtMostOnce`", |router| {
@@ -49,6 +49,9 @@ pub(super) async fn measure(database: &TestDatabase, table: &mut Table) {
             router.publish(Publication::new(ID, MemoryBroker::default()).event::<OrderPlaced>())
         }),
         ("an event for an independent handler", |router| router.on(ID, accept).independent(ID)),
+        ("an event for three independent handlers", |router| {
+            router.on("costs.a", accept).on("costs.b", accept).on("costs.c", accept).independent("*")
+        }),
         ("an event for an independent handler with `Tx`", |router| {
             router.on(ID, query::<OrderPlaced>).independent(ID)
         }),

@@ -9,7 +9,7 @@ use super::{
     cost::{SEARCH, pages_of, store_many},
 };
 use outbox_core::{
-    Envelope, OutboxStore, Relay, Router,
+    Envelope, HandlerError, OutboxStore, Relay, Router,
     operate::{ListFilter, ReplayPlan},
     spi::{ClaimedRow, Mark, Transition},
 };
@@ -24,7 +24,7 @@ use outbox_tests::{
     subject::{Sql, Subject},
     wait::until,
 };
-use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, Statement, TransactionTrait};
+use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, IsolationLevel, Statement, TransactionTrait};
 use statistics::{Analysed, ROWS, freeze_statistics};
 use std::collections::BTreeSet;
 
@@ -33,6 +33,7 @@ for_each_database! {
     no_executed_plan_scans_a_table_with_outdated_statistics on [postgres],
     a_backlog_costs_the_same_with_any_statistics on [postgres, mysql], // SQLite doesn't count the rows that it reads.
     a_backlog_is_not_scanned_with_plans_for_an_empty_table on [postgres], // The others plan each statement again.
+    deleted_deliveries_are_not_scanned_with_plans_for_an_empty_table on [postgres], // The others plan each statement again.
     a_replay_reads_only_the_first_of_many_dead_letters on [postgres], // The others don't estimate what a subquery finds.
 }
 
@@ -232,6 +233,39 @@ async fn a_backlog_is_not_scanned_with_plans_for_an_empty_table(database: &TestD
     let scanned = read_by_session(database, relay, "seq_tup_read").await;
     // Only the first claim of each kind can't know yet that many rows are waiting. It looks at a few keys.
     assert!(scanned <= i64::from(20 * CLAIMS * 100), "{scanned} rows were read by scans");
+}
+
+async fn deleted_deliveries_are_not_scanned_with_plans_for_an_empty_table(database: &TestDatabase) {
+    let subject = Sql::new(database);
+    freeze_statistics(database).await;
+    let pool = postgres::connect(&database.url, "force_generic_plan").await;
+    let router = Router::builder().on("mail.send", async |_: OrderPlaced| Ok::<_, HandlerError>(()));
+    let relay = Relay::new(SeaOrmStore::new(pool.clone()), router.independent("*").build().unwrap());
+    let deliver = async |events: i32| {
+        store_many(&subject, &placed_many(events)).await;
+        while relay.pass().await.unwrap().dispatched > 0
+            && database.count("outbox WHERE finished_at IS NULL").await > 0
+        {}
+    };
+    for _ in 0..10 {
+        deliver(2).await;
+    }
+    // An old snapshot keeps all deleted rows.
+    let backup = database.db.begin_with_config(Some(IsolationLevel::RepeatableRead), None).await.unwrap();
+    backup.execute_unprepared("SELECT count(*) FROM outbox_deliveries").await.unwrap();
+    deliver(2_000).await;
+    deliver(2).await;
+    let log = Log::of_all_threads();
+    deliver(2).await;
+    let plans = postgres::plans(&log.text());
+    assert!(plans.iter().any(|(sql, _)| sql.contains("DELETE")), "no delivery was deleted");
+    let mut scans = Scans::default();
+    for (sql, plan) in plans.iter().filter(|(sql, _)| sql.contains("outbox_deliveries")) {
+        scans.add("", sql, postgres::full_scans(plan));
+    }
+    scans.assert_none();
+    backup.rollback().await.unwrap();
+    pool.close().await.unwrap();
 }
 
 /// More than a list sorts.

@@ -54,6 +54,9 @@ pub(crate) async fn run(url: &str, scenarios: &str, size: Size) {
 async fn compare(server: &Server, scenario: &str, peers: &[Subject], size: Size) {
     let mut subjects = Subject::of(scenario, peers, size);
     subjects.retain(|subject| server.is_postgres() || subject.runs_everywhere());
+    if let Ok(part) = std::env::var("SUBJECTS") {
+        subjects.retain(|subject| part.split('|').any(|end| subject.name.ends_with(end)));
+    }
     let mut results: Vec<Result<Vec<_>, String>> = subjects.iter().map(|_| Ok(Vec::new())).collect();
     for round in 0..size.rounds {
         // Alternates the direction, so that no subject always runs after the same one.

@@ -101,7 +101,7 @@ impl Server {
             let saved = number(&fresh.db, "SELECT count(*) FROM bench_orders").await;
             let written = number(&fresh.db, "SELECT count(*) FROM bench_effects").await;
             let handled = number(&fresh.db, "SELECT count(DISTINCT order_id) FROM bench_effects").await;
-            measured.insert("lost".to_owned(), saved - handled);
+            measured.insert("lost".to_owned(), saved * f64::from(subject.handlers()) - handled);
             measured.insert("twice".to_owned(), written - handled);
         }
         Ok(measured)

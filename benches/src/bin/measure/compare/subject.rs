@@ -54,6 +54,11 @@ impl Subject {
         self.arguments[0] == "sustained"
     }
 
+    /// The number of handlers that each insert a row for an event.
+    pub(crate) fn handlers(&self) -> u8 {
+        if self.start.last().is_some_and(|subject| subject == "three-independent") { 3 } else { 1 }
+    }
+
     /// Builds the peers, in the target directory of this program.
     pub(crate) fn peers() -> Vec<Self> {
         let own = std::env::current_exe().expect("a program");
@@ -172,8 +177,11 @@ impl Subject {
             Some(own("this library, batches with `Tx`", "batches")),
             peer(GEARS, "batches", ", batches"),
             Some(own("this library, on a pool", "pool")),
+            Some(own("this library, on a pool, independent", "independent-pool")),
+            Some(own("this library, on a pool, three independent", "three-independent")),
             peer(HEXERACT, "single", ""),
             Some(own("this library, a `Tx` for each event", "ours")),
+            Some(own("this library, a `Tx` for each event, independent", "independent-tx")),
             peer(RIVER, "single", ""),
             peer(GEARS, "single", ", a commit for each event"),
         ];

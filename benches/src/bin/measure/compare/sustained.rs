@@ -6,7 +6,13 @@ use outbox_benches::peers::{
 };
 use outbox_seaorm::{Batch, RouterBuilder, State, prelude::*};
 use sea_orm::{ConnectionTrait, Database, DatabaseConnection, DbBackend, Set, Statement};
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Mutex,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
 
 mod order {
     #![allow(unreachable_pub)] // SeaORM's macros need public types.
@@ -46,8 +52,31 @@ pub(crate) async fn save(db: DatabaseConnection, number: u64) {
 }
 
 /// Sends one INSERT for each event, as the handlers of the other libraries do.
-async fn write(db: &impl ConnectionTrait, number: i64) -> Result<(), HandlerError> {
+async fn insert(db: &impl ConnectionTrait, number: i64) -> Result<(), HandlerError> {
     db.execute_raw(Statement::from_sql_and_values(DbBackend::Postgres, effects(1), [number.into()])).await?;
+    Ok(())
+}
+
+/// An event counts as handled when all three handlers have written their rows.
+async fn write_as_one_of_three(
+    db: DatabaseConnection,
+    number: i64,
+    handler: i64,
+) -> Result<(), HandlerError> {
+    static WRITTEN: Mutex<BTreeMap<i64, u8>> = Mutex::new(BTreeMap::new());
+    insert(&db, number * 3 + handler).await?;
+    let mut written = WRITTEN.lock().expect("no panic");
+    let handlers = written.entry(number).or_default();
+    *handlers |= 1 << handler;
+    if handlers.count_ones() == 3 {
+        written.remove(&number);
+        sustained::handled(number.cast_unsigned());
+    }
+    Ok(())
+}
+
+async fn write(db: &impl ConnectionTrait, number: i64) -> Result<(), HandlerError> {
+    insert(db, number).await?;
     sustained::handled(number.cast_unsigned());
     Ok(())
 }
@@ -67,12 +96,25 @@ pub(crate) async fn run(url: &str, size: Sustained, subject: &str) {
     db.execute_unprepared(EFFECTS).await.expect("a table");
     let add_handler = |router: RouterBuilder| match subject {
         "batches" => router.on_batch(ID, BATCH as usize, write_batch),
-        "pool" => router.on(ID, async |event: OrderCreated, State(db): State<DatabaseConnection>| {
-            write(&db, event.number).await
+        "three-independent" => (0..3).fold(router, |router, handler| {
+            router.on(
+                &format!("{ID}-{handler}"),
+                move |event: OrderCreated, State(db): State<DatabaseConnection>| {
+                    write_as_one_of_three(db, event.number, handler)
+                },
+            )
         }),
+        "pool" | "independent-pool" => router
+            .on(ID, async |event: OrderCreated, State(db): State<DatabaseConnection>| {
+                write(&db, event.number).await
+            }),
         _ => router.on(ID, async |event: OrderCreated, tx: Tx| write(tx.begin().await?, event.number).await),
     };
-    let relay = outbox_seaorm::start_with(&db, add_handler).await.expect("a relay");
+    let configure = |router| {
+        let router = add_handler(router);
+        if subject.contains("independent") { router.independent("*") } else { router }
+    };
+    let relay = outbox_seaorm::start_with(&db, configure).await.expect("a relay");
     sustained::run(size, move |number| save(db.clone(), number)).await;
     relay.shutdown().await.expect("a graceful stop");
 }
