@@ -229,7 +229,7 @@ async fn finish_all(store: &SeaOrmStore, marks: &[&Mark]) -> Result<u64, DbErr> 
         let statement = store.statement(&format!("{sql}{all}"), &params);
         let result = if sql == DELETED && store.dialect.index_plans.is_some() {
             // Such a table is often empty. A plan that was cached then would scan all pages of deleted rows. So the next
-            // claim forces index scans, and this statement, whose values are numbers and a UUID, is planned each time.
+            // unordered claim forces index scans, and this statement is planned each time. It must contain no user's text.
             store.claims().has_backlog.store(true, Relaxed);
             store.db.execute_unprepared(&statement.to_string()).await?
         } else {

@@ -24,9 +24,9 @@ const MAX_ROWS: usize = 500;
 const LOST: &str = "ordered = 0 AND (lease_expires_at <= :now OR (lease_token IS NULL AND crashes > 0))";
 
 /// Selects the event types whose oldest due row is claimed or was being handled when a relay crashed. Other types have
-/// nothing to recover yet; see [`PICK`].
+/// nothing to recover yet; see [`PICK`]. Without `AS held`, PostgreSQL would name the CASE `turn_at`, and sort all rows by it.
 const HELD_EVENTS: &str = "SELECT n, head FROM (SELECT {bigint r.n} AS n, (
-        SELECT CASE WHEN lease_token IS NULL AND crashes = 0 THEN NULL ELSE turn_at END FROM {outbox} {live_index}
+        SELECT CASE WHEN lease_token IS NULL AND crashes = 0 THEN NULL ELSE turn_at END AS held FROM {outbox} {live_index}
          WHERE finished_at IS NULL AND {is_of_route} AND event_version = r.event_version
            AND ordered = 0 AND turn_at >= :since{and_head_is_due}
          ORDER BY event_type, event_version, turn_at, id LIMIT 1) AS head

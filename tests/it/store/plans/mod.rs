@@ -258,10 +258,15 @@ async fn deleted_deliveries_are_not_scanned_with_plans_for_an_empty_table(databa
     let log = Log::of_all_threads();
     deliver(2).await;
     let plans = postgres::plans(&log.text());
+    let mut recoveries = plans.iter().filter(|(sql, _)| sql.contains("AS heads")).peekable();
+    assert!(recoveries.peek().is_some() && recoveries.all(|(_, plan)| !plan.to_string().contains("Sort")));
     assert!(plans.iter().any(|(sql, _)| sql.contains("DELETE")), "no delivery was deleted");
     let mut scans = Scans::default();
-    for (sql, plan) in plans.iter().filter(|(sql, _)| sql.contains("outbox_deliveries")) {
-        scans.add("", sql, postgres::full_scans(plan));
+    for (sql, plan) in &plans {
+        let mut found = postgres::full_scans(plan);
+        // The histories are empty.
+        found.retain(|scan| !scan.contains("attempts:") && sql.contains("outbox_deliveries"));
+        scans.add("", sql, found);
     }
     scans.assert_none();
     backup.rollback().await.unwrap();
