@@ -202,12 +202,21 @@ impl Message {
         let has_retried = last_failure.is_some() && (was_owed || registered.is_none());
         let has_succeeded = has_effect || (!had_queue && (is_done || has_retried));
         let dispatched_at = row.finished_at.filter(|_| row.known_status() == Some(Status::Dispatched));
+        // A delivery that was given up is purged like an event that was dispatched at that time.
+        let deadline = self.rows.iter().find_map(|details| details.row.give_up_at);
+        let outlives_deadline =
+            deadline.is_some_and(|deadline| deadline <= dispatched_at.unwrap_or(self.control.at));
         let (finished, unknown) = (HandlerOutcome::Finished, HandlerOutcome::NotRecorded);
         match (dispatched_at, since) {
             (Some(at), _) if has_succeeded && last_failure.is_some() && !had_queue => {
                 (HandlerOutcome::Succeeded, "the event was dispatched at", Some(at))
             }
             _ if has_succeeded => (HandlerOutcome::Succeeded, "the time isn't recorded", None),
+            _ if was_owed && had_queue && outlives_deadline => (
+                unknown,
+                "it has succeeded, or its delivery was given up and purged; the deadline was",
+                deadline,
+            ),
             _ if was_owed && had_queue => {
                 (finished, "a first-attempt success leaves no record, nor does a purged delivery", None)
             }

@@ -274,6 +274,8 @@ pub struct ListedRow {
     pub finished_at: Option<DateTime<Utc>>,
     /// When the dead letter was skipped, or its replay dispatched (database clock).
     pub resolved_at: Option<DateTime<Utc>>,
+    /// The deadline from `give_up_after`.
+    pub give_up_at: Option<DateTime<Utc>>,
     /// The states of the handlers that won't run again for this row, as a JSON object.
     pub handler_progress: Option<String>,
     #[doc(hidden)]
@@ -344,6 +346,7 @@ impl ListedRow {
             created_at: at,
             finished_at: None,
             resolved_at: None,
+            give_up_at: None,
             handler: None,
             handler_progress: None,
             error_class: None,

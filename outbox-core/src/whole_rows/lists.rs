@@ -94,6 +94,7 @@ pub fn listed(row: &OutboxRow, copies: &[&OutboxRow], contents: bool) -> ListedR
         occurred_at: envelope.occurred_at,
         finished_at: row.finished_at,
         resolved_at: row.resolved_at,
+        give_up_at: row.give_up_at,
         handler_progress: (!row.progress.is_empty())
             .then(|| serde_json::to_string(&row.progress).unwrap_or_default()),
         error_class: error.map(|(class, _)| class.as_str().to_owned()),

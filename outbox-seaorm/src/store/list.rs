@@ -26,7 +26,7 @@ const MAX_SORTED_ROWS: i64 = 100_000;
 
 const LIST: &str = "SELECT o.id, o.message_id, o.event_type, o.event_version, o.aggregate_type, o.aggregate_id, o.aggregate_version,
         o.ordering_key, o.correlation_id, o.causation_id, o.status, o.attempts, o.claims, o.available_at, o.claimed_by,
-        o.lease_expires_at, o.occurred_at, o.created_at, o.finished_at, o.resolved_at,
+        o.lease_expires_at, o.occurred_at, o.created_at, o.finished_at, o.resolved_at, o.give_up_at,
         {text o.handler_progress} AS handler_progress, o.error_class, o.last_error, o.failing_since,
         o.replay, o.operated_by, o.operator_reason,
         CASE WHEN o.replay > 0
@@ -225,6 +225,7 @@ fn read(reader: &RowReader<'_>, contents: bool) -> Result<ListedRow, StoreError>
     row.occurred_at = reader.get("occurred_at")?;
     row.finished_at = reader.get("finished_at")?;
     row.resolved_at = reader.get("resolved_at")?;
+    row.give_up_at = reader.get("give_up_at")?;
     row.handler_progress = reader.get("handler_progress")?;
     row.error_class = reader.get("error_class")?;
     row.last_error = reader.get("last_error")?;

@@ -45,6 +45,20 @@ fn postpones_a_row_that_was_made_due(Report { history, .. }: &Report) -> bool {
     })
 }
 
+/// The event is kept as a resolved dead letter, for longer than its delivery.
+#[test]
+fn a_delivery_that_was_given_up_and_purged_is_not_shown_as_finished() {
+    let report = run(&Scenario::of(4_699), Detail::Full);
+    assert_eq!(report.violation, None, "{report}");
+    let entries = || report.history.iter().map(|(_, entry)| entry);
+    let has_situation = entries().any(|entry| {
+        let Entry::Shown(shown) = entry else { return false };
+        let given_up = Entry::GivenUp(shown.side, shown.event, [shown.handler].into());
+        shown.state == "not-recorded" && entries().any(|entry| *entry == given_up)
+    });
+    assert!(has_situation, "{report}");
+}
+
 fn assert_promises(seeds: Range<u64>) {
     for seed in seeds {
         if let Some(scenario) = shrink(seed) {
