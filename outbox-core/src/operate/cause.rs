@@ -12,8 +12,23 @@ pub(super) const MASK: char = '*';
 const MAX_CAUSE_BYTES: usize = 500;
 
 /// The words after which three digits are a status, and not an id.
-const BEFORE_STATUS: [&str; 8] =
-    ["answered", "error", "http", "responded", "responded with", "smtp", "status", "status code"];
+const BEFORE_STATUS: [&str; 12] = [
+    "answered",
+    "code",
+    "error",
+    "http",
+    "http/1.0",
+    "http/1.1",
+    "http/2",
+    "responded",
+    "responded with",
+    "returned",
+    "smtp",
+    "status",
+];
+
+/// The words after which a name such as `address_line1` isn't an id.
+const BEFORE_NAME: [&str; 6] = ["column", "constraint", "field", "for key", "relation", "table"];
 
 /// Returns an error on one line, with `*` for each number, id, address and URL: `no such order *`. The result is never empty.
 pub fn cause_of(error: &str) -> String {
@@ -27,7 +42,7 @@ pub fn cause_of(error: &str) -> String {
             } else if !cause.is_empty() && !cause.ends_with(' ') {
                 cause.push(' ');
             }
-        } else if is_variable(token) && !is_status(token, &cause) {
+        } else if is_variable(token) && !is_status_or_name(token, &cause) {
             // A list, or a date with its time, is one value.
             match cause.trim_end_matches([' ', ',']) {
                 before if before.ends_with(MASK) => cause.truncate(before.len()),
@@ -53,6 +68,12 @@ fn first_token(text: &str) -> &str {
     let mut end = text.find(|c| !is_part(c));
     if text[..end.unwrap_or(text.len())].contains("://") {
         end = text.find(|c: char| c.is_whitespace() || "\"`<>".contains(c));
+    } else if let Some((value, word)) = text[..end.unwrap_or(text.len())].rsplit_once(':')
+        && !word.chars().all(|c| c.is_ascii_hexdigit())
+        && !is_variable(word)
+    {
+        // As in `7:timeout`, but not in an IPv6 address.
+        end = Some(value.len());
     }
     text[..end.unwrap_or(text.len())].trim_end_matches(['.', ':', ',', ';', ')', ']', '\''])
 }
@@ -72,11 +93,14 @@ fn is_variable(token: &str) -> bool {
         || is_prefixed_id
 }
 
-fn is_status(token: &str, before: &str) -> bool {
-    token.len() == 3 && matches!(token.parse(), Ok(100..600_u16)) && {
-        let before = before.trim_end_matches([' ', ':', '=', '(', '"']).to_ascii_lowercase();
-        BEFORE_STATUS.iter().any(|word| before.ends_with(word))
+fn is_status_or_name(token: &str, before: &str) -> bool {
+    let before = before.trim_end_matches([' ', ':', '=', '(', '"', '\'', '`']).to_ascii_lowercase();
+    let follows = |words: &[&str]| words.iter().any(|word| before.ends_with(word));
+    if token.len() == 3 && matches!(token.parse(), Ok(100..600_u16)) {
+        return before.is_empty() || follows(&BEFORE_STATUS);
     }
+    let is_identifier = token.starts_with(char::is_alphabetic) && !token.contains(['-', '@', ':']);
+    is_identifier && (token.starts_with("HTTP/") || follows(&BEFORE_NAME))
 }
 
 #[cfg(test)]
@@ -89,7 +113,10 @@ mod tests {
             ("no such order 404", "no such order *"),
             ("balance -1,204.50 at 2026-01-02 03:04:05.", "balance * at *."),
             ("items [1, 22, 333] of 'cus_NffrFeUfNV' in deadbeef", "items [*] of '*' in *"),
-            ("550 <o'neil+x@münchen.example>: mailbox full", "* <*>: mailbox full"),
+            ("550 <o'neil+x@münchen.example>: mailbox full", "550 <*>: mailbox full"),
+            ("HTTP/1.1 503, gateway returned 402", "HTTP/1.1 503, gateway returned 402"),
+            ("constraint \"line1_check\" at column 7", "constraint \"line1_check\" at column *"),
+            ("order 7:card_declined from fe80::abcd", "order *:card_declined from *"),
             ("url (https://a.example/b?c=d,e&f): timed out", "url (*): timed out"),
             ("can't reach [2001:db8::1]:25 or 192.0.2.7:25", "can't reach * or *"),
             ("it answered 503 [tenant \"acme\" of hooks.call]", "it answered 503"),
