@@ -122,6 +122,9 @@ fn classified(kind: Option<StoreErrorKind>, answer: ServerError) -> StoreError {
         _ if answer.code == Some(NOT_IN_TRANSACTION) => {
             "MongoDB can't do this in a transaction; on a sharded cluster, create your collections before you write to them"
         }
+        _ if answer.code.is_some_and(|code| SHARD_UNAVAILABLE.contains(&code)) => {
+            "a shard of MongoDB is unavailable"
+        }
         StoreErrorKind::Denied => {
             "MongoDB refused the login or a request; check the password, and give the login the role `readWrite`"
         }

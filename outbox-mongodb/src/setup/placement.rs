@@ -45,8 +45,8 @@ async fn common_shard(db: &Db) -> Result<Option<String>> {
         let stats = db.command(doc! { "collStats": &name }).await?;
         if stats.get_bool("sharded").unwrap_or_default() {
             return Err(setup_error(format!(
-                "the collection {name} is sharded, which would reorder events; run `unshardCollection`, or before MongoDB 8 stop \
-                 the service, and dump, drop and restore the collection"
+                "the collection {name} is sharded, which would reorder events; run `unshardCollection` with the \
+                 database's primary shard as `toShard`, or before MongoDB 8 stop the service, and dump, drop and restore the collection"
             )));
         }
         let shard = stats.get_document("shards").ok().and_then(|shards| shards.keys().next().cloned());

@@ -146,6 +146,10 @@ async fn check_transactions(cx: &Context<'_, MongoStore>, diagnosis: &mut Diagno
         i64::try_from(cx.options.long_transaction.min(LONG_TRANSACTION).as_micros()).unwrap_or(i64::MAX);
     let open = match open_transactions(&cx.store.db, micros, true).await {
         Err(error) if error.kind() == StoreErrorKind::Denied => {
+            if matches!(cx.store.db.is_sharded().await, Ok(true)) {
+                let why = "on a sharded cluster, this needs the role `clusterMonitor`";
+                return diagnosis.add("long transactions", Err(CheckFailed(why.to_owned())));
+            }
             let why = "this login lacks the privilege `inprog`; add the role `clusterMonitor`, or use the login of the service";
             diagnosis.add("long transactions of other logins", Err(CheckFailed(why.to_owned())));
             let own = open_transactions(&cx.store.db, micros, false).await;
