@@ -4,7 +4,7 @@
 -- Rights on single columns protect the events: whoever delivers or repairs them can't change what they say. Deliveries are
 -- copies that these roles make, so they have no such protection.
 
--- Saves aggregates and appends events. It can't read them.
+-- Saves aggregates and appends events. It can't read them. `start` checks the tables, and also needs outbox_viewer.
 GRANT INSERT (message_id, event_type, event_version, aggregate_type, aggregate_id, aggregate_version, ordering_key, ordered,
         payload, payload_bytes, headers, correlation_id, causation_id, occurred_at, available_at, turn_at, give_up_at),
     SELECT (id, message_id, replay)

@@ -249,8 +249,8 @@ impl BudgetState {
         };
         log!(
             warn,
-            "{reason}. For now, {except}{}. Raise the limit, make the pool smaller, or choose `StartOptions::shared_pool` or \
-             `handler_connections`; {}",
+            "{reason}. For now, {except}{}. Raise the limit, make the pool smaller, or set \
+             `StartOptions::handler_connections`; {}",
             sharing.consequence(),
             self.own.advice_on_concurrency()
         );

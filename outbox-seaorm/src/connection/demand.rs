@@ -237,10 +237,13 @@ impl fmt::Display for Shortage {
             _ => write!(f, "the pools of {pools} applications")?,
         }
         write!(f, ", {relays} for relays and their handlers")?;
-        match limit.other_clients {
-            0 => Ok(()),
-            sessions => write!(f, ", {sessions} of other clients"),
+        if limit.other_clients > 0 {
+            write!(f, ", {} of other clients", limit.other_clients)?;
         }
+        if applications.saturating_add(limit.other_clients) > limit.allowed {
+            f.write_str(". Even without relays, the server can refuse connections")?;
+        }
+        Ok(())
     }
 }
 
@@ -301,6 +304,12 @@ mod tests {
 
     #[test]
     fn sessions_of_other_clients_count() {
+        assert!(
+            shortage(LimitScope::Server, 100, 91, &[])
+                .unwrap()
+                .to_string()
+                .ends_with("can refuse connections")
+        );
         assert_eq!(shortage(LimitScope::Server, 100, 81, &[]), None);
         assert!(
             shortage(LimitScope::Server, 100, 82, &[]).unwrap().to_string().ends_with("82 of other clients")

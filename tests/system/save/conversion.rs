@@ -12,6 +12,7 @@ use sea_orm::{
 
 for_each_database! {
     a_delete_by_a_composite_key_returns_its_row_or_none,
+    an_optional_filter_applies_only_with_a_value on [sqlite],
     doing_nothing_returns_only_the_inserted_rows,
     doing_nothing_locks_no_existing_row on [postgres], // MySQL locks it, also for SeaORM.
 }
@@ -103,4 +104,17 @@ async fn doing_nothing_locks_no_existing_row(database: &TestDatabase) {
     let unlocked = Entity::find().lock_with_behavior(LockType::Update, LockBehavior::SkipLocked);
     assert_eq!(unlocked.all(&database.db).await.unwrap().len(), 2);
     tx.commit().await.unwrap();
+}
+
+async fn an_optional_filter_applies_only_with_a_value(database: &TestDatabase) {
+    let db = &database.db;
+    create_wares(database, "tenant INT, UNIQUE (sku)").await;
+    add_missing(db, &[("a", 1), ("b", 2), ("c", 3)]).await;
+    for (sku, rows) in [(Some("a"), 1), (None, 2)] {
+        let update = Entity::update_with_events().col_expr(Column::Price, Expr::value(9));
+        let update = update.apply_if(sku, |update, sku| update.filter(Column::Sku.eq(sku)));
+        let delete =
+            Entity::delete_with_events().apply_if(sku, |delete, sku| delete.filter(Column::Sku.eq(sku)));
+        assert_eq!([update.exec(db).await.unwrap().len(), delete.exec(db).await.unwrap().len()], [rows; 2]);
+    }
 }

@@ -64,8 +64,9 @@ pub(crate) async fn cascade_warning(db: &DatabaseConnection) -> Option<String> {
         .ok()?;
     (!cascades.is_empty()).then(|| {
         format!(
-            "these foreign keys change rows of `#[on_save]` entities without an event: {}. Delete the parent with \
-             `cascade_delete`, or first write its children with `delete_with_events` or `update_with_events`. After \
+            "these foreign keys change rows of `#[on_save]` entities without an event: {}. Before you delete a parent, \
+             write its children with `delete_with_events` or `update_with_events`. `cascade_delete` does that only for \
+             the relations that the parent's model declares, and clears a nullable key instead of deleting its row. After \
              that, or if you need no such events, add `accept_cascades` to the child's `#[on_save]`",
             cascades.join(", ")
         )

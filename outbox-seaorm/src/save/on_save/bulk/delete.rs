@@ -35,6 +35,14 @@ impl<E: OnSaveEntity> DeleteWithEvents<E> {
         self
     }
 
+    /// Calls `apply` if there is a value, like SeaORM's `QueryTrait::apply_if`.
+    pub fn apply_if<T>(self, value: Option<T>, apply: impl FnOnce(Self, T) -> Self) -> Self {
+        match value {
+            Some(value) => apply(self, value),
+            None => self,
+        }
+    }
+
     /// Deletes the rows, and returns them as they were, in the order of their keys.
     ///
     /// # Errors

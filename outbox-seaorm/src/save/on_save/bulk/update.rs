@@ -50,6 +50,14 @@ impl<E: OnSaveEntity> UpdateWithEvents<E> {
         self
     }
 
+    /// Calls `apply` if there is a value, like SeaORM's `QueryTrait::apply_if`.
+    pub fn apply_if<T>(self, value: Option<T>, apply: impl FnOnce(Self, T) -> Self) -> Self {
+        match value {
+            Some(value) => apply(self, value),
+            None => self,
+        }
+    }
+
     /// Updates the rows, and returns their new state in primary key order. A row whose values don't change raises no
     /// event.
     ///
