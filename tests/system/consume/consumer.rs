@@ -296,8 +296,11 @@ async fn a_message_that_cannot_be_read_or_stored_holds_up_no_other() {
         store.rows().iter().any(|row| row.status == Status::Dead)
     })
     .await;
+    until("the second one is passed on", async || store.rows().len() > 3).await;
     consumer.stop().await;
-    assert_eq!(store.rows().len(), 3);
+    let rows = store.rows();
+    assert_eq!(rows.len(), 4);
+    assert_ne!(rows[3].status, Status::Dispatched, "it is kept");
 }
 
 #[outbox_tests::test]

@@ -59,12 +59,19 @@ async fn no_statement_scans_a_table_with_outdated_statistics(database: &TestData
     // The doctor also reads catalogues, and tables that may not exist.
     sent.retain(|sql| explained::has_large_table(sql));
     assert!(sent.len() > 60, "only {} statements were recorded", sent.len());
+    // MariaDB rightly scans an empty history instead of looking up many ids in it.
+    let (lookups, sent): (Vec<_>, Vec<_>) =
+        sent.into_iter().partition(|sql| sql.contains("PARTITION BY outbox_id"));
     let mut scans = Scans::default();
     for analysed in Analysed::ALL {
         analysed.prepare(database).await;
         // An open connection to SQLite doesn't load the statistics that another one has written.
         let db = connect(&database.url, 1).await;
         for sql in &sent {
+            scans.add(&format!("{analysed:?}"), sql, explained::full_scans(&db, sql).await);
+        }
+        statistics::add_history(database).await;
+        for sql in &lookups {
             scans.add(&format!("{analysed:?}"), sql, explained::full_scans(&db, sql).await);
         }
         db.close().await.unwrap();

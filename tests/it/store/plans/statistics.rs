@@ -109,6 +109,15 @@ async fn add_waiting_rows(database: &TestDatabase) {
     run(database, &copy).await;
 }
 
+/// Gives each event a failure.
+pub(super) async fn add_history(database: &TestDatabase) {
+    let failures =
+        "INSERT INTO outbox_attempts (outbox_id, message_id, attempt, relay, error_class, error, fingerprint,
+            first_failed_at, failed_at)
+        SELECT id, message_id, 1, 'relay', 'transient', 'busy', 1, created_at, created_at FROM outbox";
+    run(database, failures).await;
+}
+
 async fn run(database: &TestDatabase, sql: &str) {
     let statement = Statement::from_string(database.db.get_database_backend(), sql);
     database.db.query_all_raw(statement).await.unwrap();
