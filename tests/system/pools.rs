@@ -149,7 +149,7 @@ async fn a_fleet_drains_a_backlog_without_a_repeat_or_a_failed_request(database:
         until("the backlog is drained", async || {
             futures_util::future::try_join_all(replicas.iter().map(|replica| replica.db.ping()))
                 .await
-                .expect("no request fails");
+                .unwrap_or_else(|error| panic!("a request of {size} replicas has failed: {error}"));
             database.count("outbox WHERE status <> 'dispatched'").await == 0
         })
         .await;

@@ -50,7 +50,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the surplus connections of a pool in use stay open.
 const SHRINK_PERIOD: Duration = Duration::from_secs(10);
 
-/// How long connections stay open after the relay has begun to share the application's pool.
+/// How long the handlers' connections stay open after they have begun to share. A state can still use them.
 const UNUSED_SHRINK_PERIOD: Duration = Duration::from_secs(1);
 
 /// How long a shutdown waits for the connections that are still in use.
@@ -284,7 +284,8 @@ impl OwnPools {
         if self.are_used() {
             self.relay_surplus.shrink(&self.relay, SHRINK_PERIOD, MIN_RELAY_CONNECTIONS as usize);
         } else {
-            self.relay_surplus.shrink(&self.relay, UNUSED_SHRINK_PERIOD, 0);
+            // The application's pool now grows by as many, and MySQL refuses a connection beyond its limit.
+            driver::close_some_idle(&self.relay, driver::idle_connections(&self.relay));
         }
         if self.sharing() == Sharing::Nothing {
             self.handler_surplus.shrink(&self.handlers, SHRINK_PERIOD, 1);
