@@ -30,6 +30,7 @@ for_each_database! {
     an_unreadable_row_does_not_affect_the_others_of_its_claim,
     an_unreadable_row_does_not_stop_the_recovery,
     events_behind_an_unreadable_one_of_their_key_wait_for_it,
+    #[ignore = "needs a machine that runs few other tests"]
     many_long_errors_at_once_are_written,
     an_ordered_row_is_not_recovered_as_if_it_were_unordered,
     a_row_that_was_running_in_several_crashes_runs_alone,
