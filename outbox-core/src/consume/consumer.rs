@@ -161,7 +161,7 @@ impl<C: Source, S: InboundStore> Consumer<C, S> {
     }
 
     /// Stops receiving while this many stored messages are unfinished; default 1,000,000. Further messages wait in the
-    /// broker. Unreadable messages don't count, nor do those that wait only for a handler which has never run.
+    /// broker. Unreadable messages don't count, nor do messages that wait only for a handler which has never run.
     pub fn max_unfinished(mut self, messages: u32) -> Self {
         self.max_unfinished = messages.max(1);
         self

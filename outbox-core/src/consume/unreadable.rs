@@ -6,7 +6,7 @@
 //! Consumers that share tables all claim that event, but each has its own way to read messages. So a consumer passes the
 //! message of another one on, as an event that only the other one claims.
 //!
-//! The unreadable messages of one key share an ordering key, which differs from that of the readable ones. The first is
+//! The unreadable messages of one key share an ordering key, which no readable message has. The first is
 //! a dead letter and the others wait behind it, because replays have no order. Even their own consumer passes them on:
 //! if it stored the event directly, that would overtake the messages that another consumer has passed on.
 

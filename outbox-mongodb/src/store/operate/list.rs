@@ -52,7 +52,7 @@ impl<'a> Scan<'a> {
             .sort(doc! { "_id": order })
     }
 
-    /// Ends the scan after so many rows, and returns the last of them if there are enough.
+    /// Ends the scan after `rows` rows, and returns the id of the last row if there are that many.
     async fn stop_after(&mut self, rows: u32) -> Result<Option<RowId>> {
         let last =
             self.query().then(doc! { "$skip": i64::from(rows.saturating_sub(1)) }).limit(1).ids().await?;
