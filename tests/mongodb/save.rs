@@ -30,6 +30,8 @@ async fn a_failed_save_stores_nothing_and_runs_once() {
     let (mongo, runs) = (Mongo::new().await, AtomicU32::new(0));
     mongo.store.transaction(async |tx| order(&tx, 1).await).await.unwrap();
     let first = mongo.rows().await.remove(0).envelope;
+    // On a cluster, this collection is on the outbox's shard. `sharded` has the case of another shard.
+    mongo.collection("notes").insert_one(doc! { "_id": 1 }).await.unwrap();
     let fails = async |step: u8| {
         let work = async |tx: Transaction| {
             runs.fetch_add(1, SeqCst);
@@ -45,9 +47,9 @@ async fn a_failed_save_stores_nothing_and_runs_once() {
                 4 => tx.append(NoteTaken { text: "x".repeat(2 << 20) }).map(drop).or(Ok(())),
                 5 => tx.append(OrderNumbered { number: 1 }).map(drop),
                 6 => {
-                    let orders = tx.database().collection::<Document>("orders");
+                    let notes = tx.database().collection::<Document>("notes");
                     tx.with_session(async |session| {
-                        Ok(orders.insert_one(doc! { "_id": 1 }).session(session).await.is_ok())
+                        Ok(notes.insert_one(doc! { "_id": 1 }).session(session).await.is_ok())
                     })
                     .await
                     .map(drop)

@@ -106,7 +106,8 @@ impl Transaction {
 
     /// Runs any request of the driver in the transaction. **Pass the session to it:** otherwise it runs outside. Return its error,
     /// don't commit or abort the session, and send no other request of this transaction meanwhile.
-    /// One more request then checks that the transaction is still open.
+    /// One more request then checks that the transaction is still open. On a sharded cluster it reaches only the outbox's shard,
+    /// so an error of another shard that you don't return looks like a conflict, and the transaction is retried.
     ///
     /// ```no_run
     /// # use outbox_mongodb::{Transaction, mongodb::bson::Document, prelude::*};
