@@ -1,7 +1,10 @@
 //! Starts everything that delivers events, in one call.
 
 use crate::store::MongoStore;
-use mongodb::Database;
+use mongodb::{
+    Database,
+    options::{DatabaseOptions, ReadConcern, ReadPreference},
+};
 #[cfg(feature = "testing")]
 use outbox_core::testing::TestRelay;
 use outbox_core::{
@@ -176,13 +179,15 @@ impl StartOptions {
 
     fn assemble(self, store: &MongoStore, is_sharded: bool) -> Result<Assembled<MongoStore>, StartError> {
         self.startup.validate().map_err(RelayError::from)?;
-        let (mut for_relay, mut for_handlers) = self.stores(store).map_err(RelayError::from)?;
+        let (mut for_relay, for_handlers) = self.stores(store).map_err(RelayError::from)?;
         if let Some(archive) = self.startup.archive.clone() {
             for_relay = for_relay.archived_to(archive);
         }
-        if is_sharded {
-            for_handlers = for_handlers.with_linearizable_reads();
-        }
+        // A database with another name may be on another server, which needn't support linearizable reads.
+        let safe_reads = |db: Database| {
+            if is_sharded && db.name() == store.database().name() { with_linearizable_reads(&db) } else { db }
+        };
+        let for_handlers = for_handlers.map_database(safe_reads);
         let handlers_db = for_handlers.database().clone();
         let stores = Stores {
             received: for_relay.received(),
@@ -194,9 +199,11 @@ impl StartOptions {
             router
                 .consumer_state(for_handlers.received())
                 .map_state(|given: Option<MongoStore>| {
-                    given.filter(|given| !given.is_clone_of(store)).unwrap_or(for_handlers)
+                    given
+                        .filter(|given| !given.is_clone_of(store))
+                        .map_or(for_handlers, |given| given.map_database(safe_reads))
                 })
-                .map_state(|given: Option<Database>| given.unwrap_or(handlers_db))
+                .map_state(|given: Option<Database>| given.map_or(handlers_db, safe_reads))
         })?;
         Ok(assembled)
     }
@@ -215,6 +222,16 @@ impl StartOptions {
         }
         Ok((store.clone(), store.clone()))
     }
+}
+
+/// Makes reads wait for a commit that has reached only some shards. With `snapshot` they would wait too, but could still read at
+/// a time before the commit.
+fn with_linearizable_reads(db: &Database) -> Database {
+    let options = DatabaseOptions::builder()
+        .read_concern(ReadConcern::linearizable())
+        .selection_criteria(Some(ReadPreference::Primary.into()))
+        .write_concern(db.write_concern().cloned());
+    db.client().database_with_options(db.name(), options.build())
 }
 
 impl Default for StartOptions {

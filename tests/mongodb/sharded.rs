@@ -15,11 +15,15 @@ use outbox_mongodb::{
     mongodb::{
         Client, Database,
         bson::{DateTime, Document},
+        options::ReadConcern,
     },
     prelude::*,
 };
 use outbox_tests::{own_server::OwnServer, running::fast};
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicBool, Ordering::SeqCst},
+    time::Duration,
+};
 use tokio::{process::Command, sync::mpsc};
 
 const SHARDS: [&str; 2] = ["home", "other"];
@@ -110,6 +114,8 @@ async fn the_promises_hold_through_the_faults_of_a_cluster() {
     the_time_is_that_of_the_shard(&cluster).await;
     Box::pin(a_tx_through_another_router_sees_its_save(&cluster, &mongo)).await;
     Box::pin(a_handler_waits_for_a_late_commit(&cluster, &mongo)).await;
+    Box::pin(given_states_have_linearizable_reads(&mongo)).await;
+    Box::pin(an_ignored_error_of_another_shard_stores_nothing(&mongo)).await;
     Box::pin(a_new_collection_aborts_a_save(&mongo)).await;
     Box::pin(the_doctor_lists_a_transaction_once(&mongo)).await;
     Box::pin(effects_survive_moves_and_a_killed_router(&mut cluster, &mongo)).await;
@@ -167,14 +173,55 @@ async fn a_handler_waits_for_a_late_commit(cluster: &Cluster, mongo: &Mongo) {
     relay.shutdown().await.unwrap();
 }
 
+async fn given_states_have_linearizable_reads(mongo: &Mongo) {
+    type Calls = mpsc::UnboundedSender<[Option<ReadConcern>; 2]>;
+    let (sender, mut calls): (Calls, _) = mpsc::unbounded_channel();
+    let read = async |_: OrderPlaced,
+                      State(db): State<Database>,
+                      State(store): State<MongoStore>,
+                      State(calls): State<Calls>| {
+        calls.send([&db, store.database()].map(|db| db.read_concern().cloned())).unwrap();
+        Ok::<_, HandlerError>(())
+    };
+    let db = mongo.db.clone();
+    let options = StartOptions::new().config(fast()).shared_pool().router(|router| {
+        router.state(MongoStore::new(db.clone())).state(db).state(sender).on("orders.read", read)
+    });
+    let relay = options.start(&mongo.store).await.unwrap();
+    mongo.store.save(|tx| order(tx, 7)).await.unwrap();
+    for concern in calls.recv().await.unwrap() {
+        assert_eq!(concern, Some(ReadConcern::linearizable()));
+    }
+    relay.shutdown().await.unwrap();
+}
+
+async fn an_ignored_error_of_another_shard_stores_nothing(mongo: &Mongo) {
+    let has_run = AtomicBool::new(false);
+    let work = async |tx: Transaction| {
+        // The error can look like a conflict, which would be retried for half a minute.
+        if has_run.swap(true, SeqCst) {
+            return Err(SaveError::Over);
+        }
+        order(tx.clone(), 8).await?;
+        let orders = tx.database().collection::<Document>("orders");
+        tx.with_session(async |session| {
+            Ok(orders.insert_one(doc! { "_id": 1 }).session(session).await.is_ok())
+        })
+        .await
+    };
+    let error = mongo.store.transaction(work).await.unwrap_err();
+    assert!(!error.is_unknown(), "{error}");
+    assert_eq!((mongo.count("orders", doc! {}).await, mongo.count("outbox", doc! {}).await), (7, 7));
+}
+
 async fn a_new_collection_aborts_a_save(mongo: &Mongo) {
     let work = async |tx: Transaction| {
         tx.collection("notes").insert_one(&doc! {}).await?;
-        order(tx, 7).await
+        order(tx, 8).await
     };
     let error = mongo.store.save(work).await.unwrap_err();
     assert!(!error.is_unknown() && error.to_string().contains("create your collections"), "{error}");
-    assert_eq!((mongo.count("orders", doc! {}).await, mongo.count("outbox", doc! {}).await), (6, 6));
+    assert_eq!((mongo.count("orders", doc! {}).await, mongo.count("outbox", doc! {}).await), (7, 7));
 }
 
 async fn the_doctor_lists_a_transaction_once(mongo: &Mongo) {

@@ -3,10 +3,7 @@
 
 use super::{MongoStore, wake::Watcher};
 use crate::db::{Result, store_error};
-use mongodb::{
-    Client, Database,
-    options::{ClientOptions, DatabaseOptions, ReadConcern, ReadPreference},
-};
+use mongodb::{Client, Database, options::ClientOptions};
 use std::{sync::Arc, time::Duration};
 
 /// The maximum size of a relay's connection pool. The change stream occupies one of the connections.
@@ -58,17 +55,9 @@ impl MongoStore {
         Ok(Some((relay, reopen(handler_connections)?)))
     }
 
-    /// Makes reads through [`database`](Self::database) wait for a commit that has reached only some shards. With `snapshot` they
-    /// would wait too, but could still read at a time before the commit.
-    pub(crate) fn with_linearizable_reads(self) -> Self {
-        let options = DatabaseOptions::builder()
-            .read_concern(ReadConcern::linearizable())
-            .selection_criteria(Some(ReadPreference::Primary.into()))
-            .write_concern(self.database.write_concern().cloned());
-        Self {
-            database: self.database.client().database_with_options(self.database.name(), options.build()),
-            ..self
-        }
+    /// Replaces the [`database`](Self::database) for the application's own requests.
+    pub(crate) fn map_database(self, map: impl FnOnce(Database) -> Database) -> Self {
+        Self { database: map(self.database), ..self }
     }
 
     pub(crate) fn is_clone_of(&self, other: &Self) -> bool {
