@@ -128,16 +128,12 @@ impl PendingMark {
         self.retries += 1;
     }
 
-    fn hands_over(&self) -> bool {
-        !self.mark.transition.handed_over().is_empty()
-    }
-
     /// What storing this result makes claimable in `table`.
     fn frees(&self, table: Table) -> Freed {
         // The key stays claimed as long as later rows of the run are claimed.
         let continues = matches!(self.mark.transition.of_row(), Transition::Dispatched | Transition::Deleted)
             && !self.is_last_of_run;
-        if table == Table::Deliveries && self.hands_over() {
+        if table == Table::Deliveries && !self.mark.transition.handed_over().is_empty() {
             if self.is_ordered { Freed::OrderedDeliveries } else { Freed::AnyDeliveries }
         } else if self.is_ordered && !continues && Table::of(self.mark.id) == table {
             Freed::Keys
