@@ -116,7 +116,8 @@ pub async fn a_handler_has_its_own_last_error(subject: &impl Subject) {
     };
     subject.append(&placed_many(1)).await;
     fail(0, &[(MAIL, Transient, "busy")]).await;
-    assert_eq!(shown(&[("handler", SMS)]).await, Some(format!("{MAIL}: busy")));
+    let row = found(subject, &filter(&[("handler", SMS)]), false).await.remove(0);
+    assert_eq!((row.last_error.as_deref(), row.error_owner.as_deref()), (Some("busy"), Some(MAIL)));
     assert_eq!(shown(&[("handler", SMS), ("error", "busy")]).await, None);
 
     // A repeated failure keeps its position in the history.

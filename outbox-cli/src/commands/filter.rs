@@ -135,7 +135,7 @@ pub(super) fn table<'a>(rows: impl IntoIterator<Item = &'a ListedRow>) -> Table 
     let mut table =
         Table::new(&["ID", "EVENT", "HANDLER", "STATUS", "ATTEMPTS", "STORED (UTC)", "KEY", "ERROR"]);
     for row in rows {
-        let error = match (&row.error_class, &row.last_error) {
+        let error = match (&row.error_class, &row.displayed_error()) {
             (Some(class), Some(text)) => short(&format!("{class}: {text}"), 60),
             (class, _) => optional(class.as_deref()),
         };

@@ -285,6 +285,8 @@ pub struct ListedRow {
     pub error_class: Option<String>,
     /// Last error message.
     pub last_error: Option<String>,
+    /// In a search for one handler that hasn't failed on this row: the handler that the error belongs to.
+    pub error_owner: Option<String>,
     /// When the row's current series of failed attempts began (database clock).
     pub failing_since: Option<DateTime<Utc>>,
     /// The replay number: 0 for an original row, 1 for its first replay, and so on.
@@ -351,6 +353,7 @@ impl ListedRow {
             handler_progress: None,
             error_class: None,
             last_error: None,
+            error_owner: None,
             failing_since: None,
             replay: 0,
             replay_of: None,
@@ -372,6 +375,13 @@ impl ListedRow {
     /// Parses [`handler_progress`](Self::handler_progress). The result is empty if this version can't read it.
     pub fn progress(&self) -> Progress {
         self.handler_progress.as_deref().and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default()
+    }
+
+    /// Returns the last error for display, after the id of its [owner](Self::error_owner) if there is one.
+    #[doc(hidden)]
+    pub fn displayed_error(&self) -> Option<String> {
+        let error = self.last_error.as_ref()?;
+        Some(self.error_owner.as_ref().map_or_else(|| error.clone(), |owner| format!("{owner}: {error}")))
     }
 
     /// Combines the row's error with the last failures of its handlers.

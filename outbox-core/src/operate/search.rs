@@ -32,14 +32,13 @@ impl LastFailures {
         row.errors(self.0.get(&row.id).map_or(&[], Vec::as_slice))
     }
 
-    /// Replaces the row's error by the handler's. If only another handler has failed, the text gets that one's id.
+    /// Replaces the row's error by the handler's. If only another handler has failed, the row keeps its error and names that handler.
     fn show_error_of(&self, handler: &str, row: &mut ListedRow) {
         let errors = self.errors_of(row);
-        let own = errors.of(handler).map(|(class, text)| (class.to_owned(), text.to_owned()));
-        let other = errors.stored.zip(errors.owner());
-        let shown = own
-            .or_else(|| other.map(|((class, text), owner)| (class.to_owned(), format!("{owner}: {text}"))));
-        (row.error_class, row.last_error) = shown.unzip();
+        match errors.of(handler).map(|(class, text)| (class.to_owned(), text.to_owned())) {
+            None => row.error_owner = errors.owner().map(str::to_owned),
+            own => (row.error_class, row.last_error) = own.unzip(),
+        }
     }
 }
 

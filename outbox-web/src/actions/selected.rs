@@ -122,7 +122,7 @@ fn row(row: &ListedRow, now: chrono::DateTime<chrono::Utc>) -> Markup {
         tr {
             td { a.id href={ "events/" (row.id) } { (row.id) } span.second { (event_name(&row.event_type, row.event_version)) } (recipient(row)) }
             td { (state(row, now)) }
-            td.error { @if let Some(own) = &row.error_class { (class(own)) " " } (row.last_error.as_deref().unwrap_or_default()) }
+            td.error { @if let Some(own) = &row.error_class { (class(own)) " " } (row.displayed_error().unwrap_or_default()) }
         }
     }
 }

@@ -104,7 +104,7 @@ fn row(snapshot: &Snapshot, filter: &Filter, event: &ListedRow, is_selectable: b
                 @if snapshot.is_unroutable(event) { " " (badge(Tone::Bad, None, "no relay handles it")) }
             }
             td.error { div.two-lines {
-                @if is_skipped { (operator(event)) } @else { (event.last_error.as_deref().unwrap_or_default()) }
+                @if is_skipped { (operator(event)) } @else { (event.displayed_error().unwrap_or_default()) }
             } }
             td.number data-title="Attempts" { (event.attempts) }
             td data-title="Key" {
