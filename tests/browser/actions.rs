@@ -215,7 +215,7 @@ async fn a_purge_that_stops_half_way_is_reported() {
          SELECT randomblob(16), event_type, event_version, occurred_at, status, finished_at, payload
            FROM outbox, n WHERE id = (SELECT MIN(id) FROM outbox)",
         "CREATE TRIGGER fails BEFORE DELETE ON outbox
-            WHEN (SELECT COUNT(*) FROM outbox WHERE status = 'dispatched') <= 3
+            WHEN (SELECT id FROM outbox WHERE status = 'dispatched' LIMIT 1 OFFSET 3) IS NULL
            BEGIN SELECT RAISE(ABORT, 'the disk is full'); END",
     ] {
         database.db.execute_unprepared(sql).await.unwrap();
