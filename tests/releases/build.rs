@@ -123,6 +123,13 @@ impl Program {
         all.push(("StartOptions::new()".to_owned(), only_own));
         // The folder of these tests isn't frozen, because they need this repository's servers.
         all.push(("#[cfg(test)]\nmod tests;".to_owned(), String::new()));
+        // A relay that finds no table when it starts would end the service. The tests of later releases have this wait.
+        if module == "rbcb0571_axum_service" {
+            let drop_table = r#"database.db.execute_unprepared("DROP TABLE outbox")"#;
+            let has_relay = r#"async || database.count("outbox_control WHERE kind = 'relay'").await == 1"#;
+            let wait = format!(r#"until("the relay has started", {has_relay}).await;"#);
+            all.push((drop_table.to_owned(), format!("{wait} {drop_table}")));
+        }
         // The closure of `start_with` gets a router with all handlers, so the copy begins with another one.
         if files.iter().any(|(_, text)| text.contains("start_with(")) {
             let own =
