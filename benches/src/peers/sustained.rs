@@ -24,7 +24,7 @@ const PRODUCERS: usize = 8;
 const MAX_BACKLOG: usize = 1_000;
 /// Time at full speed before the rate is measured, in which the backlog builds up.
 const WARM_UP: Duration = Duration::from_secs(2);
-/// Saves a second at which the latency is measured. Every library sustains it.
+/// Saves a second at which the latency is measured. A program with a lower top rate has no meaningful latency.
 const FIXED_RATE: f64 = 400.0;
 /// Age of an unhandled event at which the run fails.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(90);
