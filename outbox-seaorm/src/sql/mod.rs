@@ -153,7 +153,8 @@ const SHARED_FRAGMENTS: &[(&str, &str)] = &[
          AND r.resolved_at IS NULL AND r.status <> 'dispatched' LIMIT 1",
     ),
     // A delivery that succeeds at its first attempt. In the outbox, the fragment is empty.
-    ("and_without_history", " AND error_class IS NULL AND replay = 0 AND attempts <= 1"),
+    // `replay` is the last column of an index. Without `+ 0`, PostgreSQL reads all of that index if it expects an empty table.
+    ("and_without_history", " AND error_class IS NULL AND replay + 0 = 0 AND attempts <= 1"),
     // A claimed, scheduled event whose `available_at` is still its due time. The argument is empty, or a table's alias with its dot.
     // `headers_with_due` sets `Envelope::DUE_HEADER` of such an event, which may have been moved since it was stored.
     // `catch_up_headers` also marks a traced event, so that its call begins a new trace.

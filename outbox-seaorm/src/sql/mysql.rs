@@ -178,7 +178,7 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("by_message", " /*+ INDEX(@ {name:outbox_message_id}) */"),
         ("deliveries_by_message", " /*+ INDEX(@ {name:outbox_deliveries_message_id}) */"),
         // Reads the left table first. Otherwise MySQL begins with a scan of a table that it believes to be empty.
-        ("ordered_join", "STRAIGHT_JOIN"),
+        ("join_deliveries_of", "STRAIGHT_JOIN {deliveries}"),
         (
             "claimed",
             "id, message_id, event_type, event_version, aggregate_type, aggregate_id, aggregate_version, ordering_key, \

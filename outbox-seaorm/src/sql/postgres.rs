@@ -277,7 +277,8 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("live_key_index", ""),
         ("by_message", ""),
         ("deliveries_by_message", ""),
-        ("ordered_join", "JOIN"),
+        // OFFSET keeps this a lookup for each event. A plain join can begin with a scan of all deliveries.
+        ("join_deliveries_of", "JOIN LATERAL (SELECT * FROM {deliveries} WHERE message_id = @.message_id OFFSET 0)"),
         (
             "claimed",
             "id, message_id, event_type, event_version, aggregate_type, aggregate_id, aggregate_version, ordering_key, \

@@ -145,7 +145,7 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("live_key_index", ""),
         ("by_message", ""),
         ("deliveries_by_message", ""),
-        ("ordered_join", "JOIN"),
+        ("join_deliveries_of", "JOIN {deliveries}"),
         (
             "claimed",
             "id, message_id, event_type, event_version, aggregate_type, aggregate_id, aggregate_version, ordering_key, \

@@ -72,7 +72,7 @@ const MIXED: &str = "SELECT {bigint r.n} AS n, (
 const DELIVERIES: &str = "SELECT{deliveries_by_message d} o.id, d.id AS delivery, d.lease_token IS NOT NULL AS leased, d.error_class,
         d.resolved_at IS NOT NULL AS ended, d.operated_by
       FROM {outbox} AS o{by_id}
-      {ordered_join} {deliveries} AS d ON d.message_id = o.message_id AND d.event_type = {queue_name o.event_type}
+      {join_deliveries_of o} AS d ON d.message_id = o.message_id AND d.event_type = {queue_name o.event_type}
      WHERE o.id {ids} AND d.occurred_at = o.occurred_at ORDER BY d.replay";
 
 const DELETE: &str = "{delete outbox} FROM {with_ids outbox} AND lease_token IS NULL";

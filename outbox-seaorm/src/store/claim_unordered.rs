@@ -9,7 +9,7 @@ use crate::{
 use chrono::{DateTime, Utc};
 use outbox_core::{
     StoreError,
-    spi::{ClaimRequest, Claimed},
+    spi::{ClaimRequest, Claimed, delivery::Table},
 };
 use sea_orm::{ConnectionTrait, DbErr, QueryResult};
 use std::sync::atomic::Ordering;
@@ -42,8 +42,11 @@ const SELECT_CLAIMED: &str = "SELECT {claimed} FROM {outbox} WHERE id {ids}";
 pub(super) async fn claim(store: &SeaOrmStore, request: &ClaimRequest<'_>) -> Result<Claimed, StoreError> {
     let rows = match store.dialect.claim {
         Some(sql) => {
-            let has_backlog = store.claims().has_backlog.load(Ordering::Relaxed);
-            store.query(sql, &store.claim_params(request), has_backlog).await
+            // The unique index of deliveries has the event as its second column. If PostgreSQL may sort, and expects
+            // an empty table, it reads all of that index for each event.
+            let forces_index =
+                store.names.table == Table::Deliveries || store.claims().has_backlog.load(Ordering::Relaxed);
+            store.query(sql, &store.claim_params(request), forces_index).await
         }
         None => claim_in_steps(store, request).await,
     };

@@ -54,7 +54,7 @@ const REUSED: &str = "SELECT o.id, o.message_id, (
 
 /// Selects a handler's deliveries of the listed outbox rows that are kept after their success.
 const DELIVERED: &str = "SELECT{deliveries_by_message d} d.id FROM {outbox} AS o{by_id}
-      {ordered_join} {deliveries} AS d ON d.message_id = o.message_id AND d.event_type = {queue_name o.event_type}
+      {join_deliveries_of o} AS d ON d.message_id = o.message_id AND d.event_type = {queue_name o.event_type}
      WHERE o.id {ids} AND d.replay = 0 AND d.status = 'dispatched'";
 
 const DELETE: &str = "{delete outbox} FROM {with_ids outbox}";

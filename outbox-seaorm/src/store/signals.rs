@@ -131,18 +131,18 @@ const DISPATCHED: &str = "SELECT COUNT(*) AS n, MAX(finished_at) AS latest
              ORDER BY finished_at DESC
              LIMIT :limit) AS recent";
 
-/// Selects the latest failures of handlers, for events that are still unfinished. The subquery forces a lookup by id:
-/// if the statistics show no unfinished rows, PostgreSQL would begin a plain join with a scan for them.
+/// Selects the latest failures of handlers, for events that are still unfinished. The subqueries force lookups by id:
+/// if the statistics show no unfinished rows, PostgreSQL would begin a join with a scan for them.
 const FAILURES: &str =
     "SELECT a.handler_id, a.outbox_id, a.error_class, a.error, a.first_failed_at, a.failed_at,
-        {event_of o.event_type} AS event_type, o.event_version
+        (SELECT {event_of o.event_type} FROM {outbox} AS o WHERE o.id = a.outbox_id) AS event_type,
+        (SELECT o.event_version FROM {outbox} AS o WHERE o.id = a.outbox_id) AS event_version
       FROM (SELECT outbox_id, handler_id, error_class, error, first_failed_at, failed_at
               FROM {attempts}
              WHERE failed_at > :since AND handler_id IS NOT NULL AND error_class <> 'unavailable'
              ORDER BY failed_at DESC
              LIMIT :limit) AS a
-      {ordered_join} {outbox} AS o
-        ON o.id = (SELECT u.id FROM {outbox} AS u WHERE u.id = a.outbox_id AND u.status IN ('pending', 'claimed'))
+     WHERE (SELECT o.status FROM {outbox} AS o WHERE o.id = a.outbox_id) IN ('pending', 'claimed')
      ORDER BY a.failed_at DESC";
 
 /// Returns the number of rows dispatched in the last minute, and the time of the last dispatch. The index of finished

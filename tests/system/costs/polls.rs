@@ -1,5 +1,8 @@
 use super::{Meter, Table};
-use outbox_core::{DueTime, OutboxStore, spi::Transition};
+use outbox_core::{
+    DueTime, EventName, OutboxStore,
+    spi::{ClaimRequest, Transition, delivery::queue_name},
+};
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::statements::rows_read;
 use outbox_tests::{
@@ -26,11 +29,18 @@ const POLLS: usize = 10;
 pub(super) async fn measure(database: &TestDatabase, table: &mut Table) {
     let (meter, db) = Meter::connect(database, 1).await;
     let store = checked(&db).await;
-    poll(&store).await;
-    let before = meter.total();
-    poll(&store).await;
-    db.ping().await.unwrap();
-    table.record("statements of an idle poll", meter.total() - before);
+    let queue = [EventName::stored(queue_name("mail.send", "orders.order-placed"), 1)];
+    for (row, request) in [
+        ("statements of an idle poll", request(100, None)),
+        ("the same for deliveries", ClaimRequest { routes: &queue, ..request(100, None) }),
+    ] {
+        poll(&store, request).await;
+        db.ping().await.unwrap();
+        let before = meter.total();
+        poll(&store, request).await;
+        db.ping().await.unwrap();
+        table.record(row, meter.total() - before);
+    }
     db.close().await.unwrap();
     alone(database, async |db| {
         let keeps_statistics = match database.backend {
@@ -75,8 +85,7 @@ async fn checked(db: &DatabaseConnection) -> SeaOrmStore {
 }
 
 /// Sends the three requests of a poll, and returns the number of claimed rows after dispatching them.
-async fn poll(store: &SeaOrmStore) -> usize {
-    let request = request(100, None);
+async fn poll(store: &SeaOrmStore, request: ClaimRequest<'_>) -> usize {
     let mut rows = store.claim(&request).await.unwrap().rows;
     rows.extend(store.claim_ordered(&request, BESIDE).await.unwrap().rows);
     rows.extend(store.recover(&request, BESIDE).await.unwrap().rows);
@@ -131,7 +140,7 @@ async fn reads_of_a_poll(database: &TestDatabase, due: usize) -> usize {
             let so_far = async || usize::try_from(rows_read(db).await).unwrap() + steps.load(SeqCst);
             let before = so_far().await;
             append(db, &[placed(1), placed(2).with_ordering_key(&format!("due-{round}"))][..due]).await;
-            assert_eq!(poll(&store).await, due);
+            assert_eq!(poll(&store, request(100, None)).await, due);
             reads += so_far().await - before;
         }
         reads

@@ -86,6 +86,8 @@ async fn no_executed_plan_scans_a_table_with_outdated_statistics(database: &Test
         (Analysed::Aged, "force_custom_plan"),
         (Analysed::Aged, "force_generic_plan"),
         (Analysed::Backlog, "force_generic_plan"),
+        (Analysed::Drained, "force_custom_plan"),
+        (Analysed::Drained, "force_generic_plan"),
     ] {
         analysed.prepare(database).await;
         let pool = postgres::connect(&database.url, mode).await;

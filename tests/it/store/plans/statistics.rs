@@ -27,12 +27,16 @@ pub(super) enum Analysed {
     Backlog,
     /// Only scheduled events of one type, without ordering keys.
     Reminders,
+    /// Only the pages of deleted rows. This is the normal state of the deliveries. PostgreSQL then expects one row in a table
+    /// of any size, whereas it estimates the rows of an `Empty` one from its pages.
+    Drained,
 }
 
 impl Analysed {
+    /// The states that are tested on every database. `Drained` is only for PostgreSQL.
     pub(super) const ALL: [Self; 4] = [Self::Empty, Self::Aged, Self::Backlog, Self::Reminders];
 
-    /// Leaves these statistics, and both delivered and waiting rows in the outbox and in the deliveries.
+    /// Leaves these statistics, and waiting rows behind delivered or deleted ones, in the outbox and in the deliveries.
     pub(super) async fn prepare(self, database: &TestDatabase) {
         truncate(database).await;
         if self == Self::Empty {
@@ -51,7 +55,10 @@ impl Analysed {
             let finish = "SET status = 'dispatched', attempts = 1, claims = 1, finished_at = created_at";
             run(database, &format!("UPDATE {table} {finish}")).await;
         }
-        if self == Self::Aged {
+        if self == Self::Drained {
+            empty(database).await;
+        }
+        if matches!(self, Self::Aged | Self::Drained) {
             freeze_statistics(database).await;
         }
         add_waiting_rows(database).await;
@@ -79,7 +86,7 @@ pub(super) async fn freeze_statistics(database: &TestDatabase) {
         let statements = match database.backend {
             Backend::Postgres => vec![
                 format!("ALTER TABLE {table} SET (autovacuum_enabled = false)"),
-                format!("VACUUM ANALYZE {table}"),
+                format!("VACUUM (ANALYZE, TRUNCATE false) {table}"),
             ],
             Backend::MySql => vec![
                 format!("ALTER TABLE {table} STATS_PERSISTENT = 1, STATS_AUTO_RECALC = 0"),
