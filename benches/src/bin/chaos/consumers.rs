@@ -8,7 +8,7 @@ use outbox_benches::{OrderPlaced, connect};
 use outbox_core::{HandlerError, MessageContext, consume::Source};
 use outbox_kafka::Kafka;
 use outbox_nats::Nats;
-use outbox_seaorm::{StartOptions, TableNames, Tx};
+use outbox_seaorm::{RelayHandle, StartOptions, TableNames, Tx};
 use sea_orm::{ConnectionTrait, DatabaseConnection};
 
 /// The prefixes of the tables for each broker.
@@ -19,15 +19,23 @@ pub(crate) async fn run(addresses: &Addresses) {
     let db = connect(&addresses.database).await;
     let nats = Nats::new(&addresses.nats).expect("an address").declare().subscribe("chaos", TOPIC);
     let kafka = Kafka::new(&addresses.kafka).expect("an address").declare().subscribe("chaos", [TOPIC]);
+    let nats = start(&db, nats, PREFIXES[0], FROM_NATS).await;
+    let kafka = start(&db, kafka, PREFIXES[1], FROM_KAFKA).await;
+    // The next fault can follow immediately, and `start` fails without a database.
     println!("started");
     tokio::select! {
-        () = consume(&db, nats, PREFIXES[0], FROM_NATS) => {}
-        () = consume(&db, kafka, PREFIXES[1], FROM_KAFKA) => {}
+        stopped = nats.stopped() => stopped.expect("no panic"),
+        stopped = kafka.stopped() => stopped.expect("no panic"),
         () = input_ends() => {}
     }
 }
 
-async fn consume(db: &DatabaseConnection, source: impl Source, prefix: &'static str, handler: u32) {
+async fn start(
+    db: &DatabaseConnection,
+    source: impl Source,
+    prefix: &'static str,
+    handler: u32,
+) -> RelayHandle {
     let tables = TableNames::new().prefix(prefix);
     let handle = move |order: OrderPlaced, cx: MessageContext, tx: Tx| async move {
         let insert = format!("INSERT INTO chaos_effects VALUES ({handler}, {})", order.order_id);
@@ -37,5 +45,5 @@ async fn consume(db: &DatabaseConnection, source: impl Source, prefix: &'static 
     };
     let options = StartOptions::new().config(config()).router(|router| router.on("chaos.consume", handle));
     let consumer = options.received_tables(tables).consume(source, ["chaos.consume"]).start(db).await;
-    consumer.expect("a consumer").stopped().await.expect("no panic");
+    consumer.expect("a consumer")
 }
