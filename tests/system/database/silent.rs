@@ -115,22 +115,22 @@ async fn the_session_of_a_vanished_handler_holds_up_only_its_key(database: &Test
     append(db, &mixed(0..20)).await;
     until_unfinished(db, 2).await;
     assert_eq!(booked(db).await.len(), 20);
-    let found = RefCell::new(None);
-    // The claims of the other relay lock the next row for a moment, and MySQL's list of transactions can be old.
-    until("the doctor names the session and the row", async || {
-        // An old list can also name sessions of the other relay, which haven't been idle for as long.
-        let finding = findings(db, "rows-locked")
-            .await
-            .into_iter()
-            .next()
-            .filter(|finding| finding.subject.rows.len() == 1);
-        found.replace(finding);
-        found.borrow().is_some()
+    let fixes = RefCell::new(Vec::new());
+    until("the doctor's fix has freed the key", async || {
+        let first = findings(db, "rows-locked").await.into_iter().next();
+        // The claims of the other relay lock the next row for a moment.
+        let fix = first.filter(|finding| finding.subject.rows.len() == 1).map(|finding| finding.fix);
+        if let Some(fix) = fix.filter(|fix| !fixes.borrow().contains(fix)) {
+            execute(db, fix.split('`').nth(1).unwrap()).await;
+            fixes.borrow_mut().push(fix);
+        }
+        database.count("outbox WHERE finished_at IS NULL").await == 0
     })
     .await;
-    let finding = found.take().unwrap();
-    execute(db, finding.fix.split('`').nth(1).unwrap()).await;
-    until_unfinished(db, 0).await;
+    // InnoDB refreshes its list of transactions only after 100 ms without a reader, and other tests poll it. An old list can
+    // name a session whose transaction has ended.
+    let fixes = fixes.into_inner();
+    assert!(fixes.len() == 1 || (database.backend == Backend::MySql && fixes.len() > 1), "{fixes:?}");
     assert_eq!(booked(db).await[20..], ["100", "101"]);
     running.stop().await;
 }
