@@ -38,7 +38,9 @@ struct Servers {
 impl Servers {
     /// They answer once `hold` connections have been open at once. Each is closed without an answer at its request `fatal`.
     fn start(ports: usize, hold: usize, fatal: usize) -> Self {
-        let listeners: Vec<_> = (0..ports).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
+        // On 127.0.0.1, a client of another test can still be dialling a port that has become free, and would be counted.
+        let address = if cfg!(target_os = "linux") { "127.0.0.2:0" } else { "127.0.0.1:0" };
+        let listeners: Vec<_> = (0..ports).map(|_| TcpListener::bind(address).unwrap()).collect();
         let urls =
             listeners.iter().map(|listener| format!("http://{}", listener.local_addr().unwrap())).collect();
         let counts = Arc::default();
