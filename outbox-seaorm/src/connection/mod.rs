@@ -4,6 +4,7 @@
 mod budget;
 mod close;
 mod demand;
+mod depth;
 mod driver;
 #[cfg(feature = "testing")]
 mod memory;

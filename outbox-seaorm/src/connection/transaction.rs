@@ -2,6 +2,7 @@
 
 use super::{
     close::{Closing, breaks_when_dropped, cancel_safe, close},
+    depth::DepthWatch,
     own_pools::Reservation,
     pool::{WatchedPool, is_unresponsive},
     writer::WriteGuard,
@@ -20,7 +21,6 @@ use sea_orm::{
 use sea_orm_migration::async_trait;
 use std::{
     future::Future,
-    panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering::SeqCst},
@@ -74,6 +74,7 @@ struct Session {
     /// Whether the connection must be closed after the transaction although it works, as after a change of session
     /// settings.
     is_retired: AtomicBool,
+    depth: DepthWatch,
 }
 
 /// A guard that flags the session as interrupted if it is dropped before a statement's response arrives.
@@ -178,6 +179,7 @@ impl GuardedTransaction {
             is_unusable: false.into(),
             was_interrupted: false.into(),
             is_retired: false.into(),
+            depth: DepthWatch::default(),
         };
         Self {
             inner: Some(inner),
@@ -191,7 +193,8 @@ impl GuardedTransaction {
 
     /// Creates a savepoint.
     pub(crate) async fn savepoint(&self, options: TransactionOptions) -> Result<Self, DbErr> {
-        let inner = self.unwatched(self.inner().begin_with_options(options)).await?;
+        let inner =
+            self.unwatched(self.session.depth.change(self.inner().begin_with_options(options))).await?;
         Ok(Self {
             inner: Some(inner),
             session: self.session.clone(),
@@ -241,8 +244,13 @@ impl GuardedTransaction {
         self.was_interrupted() && breaks_when_dropped(self.session.backend)
     }
 
+    /// Whether a savepoint was dropped in a way that keeps SeaORM's commit and rollback from ending the right level.
+    pub(crate) fn has_lost_savepoint(&self) -> bool {
+        self.session.depth.is_lost()
+    }
+
     fn is_broken(&self) -> bool {
-        self.is_out_of_sync() || self.session.is_unusable.load(SeqCst)
+        self.is_out_of_sync() || self.has_lost_savepoint() || self.session.is_unusable.load(SeqCst)
     }
 
     /// Returns the number of this transaction's savepoints that haven't been dropped.
@@ -292,7 +300,11 @@ impl GuardedTransaction {
             return self.end_as_text(sql).await;
         }
         let Some(inner) = self.inner.take() else { return Ok(()) };
-        self.watched(sql, Closing::new(inner, breaks_when_dropped(self.session.backend)).end(end)).await
+        let end = Closing::new(inner, breaks_when_dropped(self.session.backend)).end(end);
+        if self.is_savepoint {
+            return self.watched(sql, self.session.depth.change(end)).await;
+        }
+        self.watched(sql, end).await
     }
 
     /// Sends COMMIT or ROLLBACK as raw SQL, because SeaORM's methods would return the connection to the pool
@@ -350,9 +362,20 @@ impl Drop for GuardedTransaction {
             });
             return;
         }
+        // Closing a connection to SQLite could delete a database in memory.
+        if self.has_lost_savepoint() && self.session.backend == DbBackend::Sqlite {
+            if let (0, Ok(runtime)) = (self.savepoints(), Handle::try_current()) {
+                let write_guard = self.write_guard.take();
+                runtime.spawn(async move {
+                    drop(inner.execute_unprepared("ROLLBACK").await);
+                    drop((inner, write_guard));
+                });
+                return;
+            }
+            return self.session.depth.drop_level(|| drop(inner));
+        }
         let closes = self.is_broken() || self.restore.is_some() || self.session.is_retired.load(SeqCst);
-        // SeaORM panics if another task is using a savepoint of this transaction. A second panic would abort the process.
-        drop(catch_unwind(AssertUnwindSafe(|| if closes { close(inner) } else { drop(inner) })));
+        self.session.depth.drop_level(|| if closes { close(inner) } else { drop(inner) });
     }
 }
 

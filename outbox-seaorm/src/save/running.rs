@@ -27,6 +27,11 @@ pub(super) fn address<C>(db: &C) -> usize {
     std::ptr::from_ref(db).addr()
 }
 
+/// Returns whether the current future is a save or an append that sends its statements directly through `db`.
+pub(super) fn is_saving<C>(db: &C) -> bool {
+    LOCKED.try_with(|locked| locked.contains(&address(db))).unwrap_or(false)
+}
+
 /// A reference to the lock that serializes the saves in one transaction. Dropping the last reference removes the lock
 /// from [`SAVE_LOCKS`].
 struct LockRef {

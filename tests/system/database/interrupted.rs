@@ -31,7 +31,7 @@ for_each_server! {
 }
 
 /// A pool of one connection. A server on this machine could answer before the client waits.
-async fn slow_pool(database: &TestDatabase) -> DatabaseConnection {
+pub(super) async fn slow_pool(database: &TestDatabase) -> DatabaseConnection {
     if database.backend == Backend::Sqlite {
         return connect(&database.url, 1).await;
     }
@@ -53,7 +53,7 @@ async fn settings(database: &TestDatabase, db: &DatabaseConnection) -> Vec<Strin
 }
 
 /// The application's next write on a pool of one is stored, and its session is as it was.
-async fn assert_usable(database: &TestDatabase, db: &DatabaseConnection, case: &str) {
+pub(super) async fn assert_usable(database: &TestDatabase, db: &DatabaseConnection, case: &str) {
     let insert = format!("INSERT INTO notes VALUES ('{case}', '')");
     timeout(TIMEOUT, execute(db, &insert)).await.unwrap_or_else(|_| panic!("{case}: the pool is stuck"));
     assert_eq!(database.count(&format!("notes WHERE title = '{case}'")).await, 1, "{case}");

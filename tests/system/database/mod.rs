@@ -6,6 +6,12 @@ mod calls;
 /// Calls that are dropped at each of their waits, or lose their connection at each request.
 mod interrupted;
 
+/// The forms of a save in the caller's transaction.
+mod save_forms;
+
+/// Saves that are cancelled in the caller's transaction, alone and alongside its other statements.
+mod cancelled_saves;
+
 /// Connections that fall silent, and machines that vanish.
 mod silent;
 

@@ -6,12 +6,12 @@ use std::{
     future::Future,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering::SeqCst},
+        atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering::SeqCst},
     },
 };
 
 /// The error message for each reason why a transaction is unusable, indexed by the reason's numeric code minus one.
-const DAMAGE_MESSAGES: [&str; 6] = [
+const DAMAGE_MESSAGES: [&str; 8] = [
     "a save, begin, commit or rollback in this transaction was dropped half-way, so its savepoints are unreliable; roll \
      back and start again",
     "the database rolled back this transaction after an earlier error, such as a deadlock; roll back and start again",
@@ -19,6 +19,8 @@ const DAMAGE_MESSAGES: [&str; 6] = [
     "a savepoint couldn't be created, and SeaORM then rolled back what was around it; roll back and start again",
     "an append, or on MySQL any statement, was dropped half-way in this transaction; roll back and start again",
     "the transaction of this handler has ended, by one of its statements or because its call is over",
+    "a save or a savepoint in this transaction was dropped half-way, or while another statement ran; roll back and start again",
+    "a dropped save or savepoint has undone a write that ran concurrently in this transaction; roll back and start again",
 ];
 const DROPPED: u8 = 1;
 const ROLLED_BACK: u8 = 2;
@@ -26,6 +28,8 @@ const WRONG_ORDER: u8 = 3;
 const NO_SAVEPOINT: u8 = 4;
 const INTERRUPTED: u8 = 5;
 const ENDED: u8 = 6;
+const LOST_SAVEPOINT: u8 = 7;
+const UNDONE_WRITE: u8 = 8;
 
 /// The state that a transaction shares with all its savepoints.
 #[derive(Debug, Default)]
@@ -37,6 +41,8 @@ struct Health {
     changing: tokio::sync::Mutex<()>,
     /// The number of open levels: the transaction plus its open savepoints.
     open: AtomicUsize,
+    /// A bit for each open savepoint that contains a write of an outer level, which its rollback would undo too.
+    outer_writes: AtomicU64,
     /// Whether a statement failed, or may have. PostgreSQL then reports success for a COMMIT that stores nothing.
     has_failed: AtomicBool,
     /// Whether the last statement was a streamed query, whose completion and errors this wrapper can't
@@ -57,6 +63,23 @@ pub(super) struct Level {
     health: Arc<Health>,
     /// The nesting depth: 1 for the transaction itself, and more for savepoints.
     depth: usize,
+    /// The number of writes on this level that have begun, and whose events aren't stored yet.
+    open_writes: AtomicUsize,
+    /// Whether such a write or an append was cancelled. Only the rollback of this level removes its rest.
+    is_half_written: AtomicBool,
+}
+
+/// What a statement belongs to, as far as its transaction can tell.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Step {
+    Append,
+    /// A save that has no savepoint of SeaORM, such as `append_for`.
+    Save,
+    Other,
+}
+
+fn bit_of(depth: usize) -> u64 {
+    1 << depth.min(63)
 }
 
 impl Level {
@@ -66,12 +89,13 @@ impl Level {
 
     /// Creates the level for a new savepoint in this transaction.
     pub(super) fn savepoint(&self) -> Self {
+        self.record_write();
         Self::new(self.health.clone())
     }
 
     fn new(health: Arc<Health>) -> Self {
         let depth = health.open.fetch_add(1, SeqCst) + 1;
-        Self { health, depth }
+        Self { health, depth, open_writes: 0.into(), is_half_written: false.into() }
     }
 
     pub(super) fn is_savepoint(&self) -> bool {
@@ -80,6 +104,9 @@ impl Level {
 
     /// Returns an error if the transaction is unusable.
     pub(super) fn check(&self) -> Result<(), DbErr> {
+        if self.is_half_written.load(SeqCst) {
+            self.health.record_damage(LOST_SAVEPOINT);
+        }
         match self.health.damage.load(SeqCst) {
             0 => Ok(()),
             damage => Err(DbErr::Custom(DAMAGE_MESSAGES[usize::from(damage) - 1].to_owned())),
@@ -111,6 +138,28 @@ impl Level {
         self.health.record_damage(INTERRUPTED);
     }
 
+    /// Marks the transaction as unusable because SeaORM has lost count of its savepoints.
+    pub(super) fn set_lost_savepoint(&self) {
+        self.health.record_damage(LOST_SAVEPOINT);
+    }
+
+    /// Records that this level has written, inside any deeper savepoints that are open.
+    pub(super) fn record_write(&self) {
+        for depth in self.depth + 1..=self.health.open.load(SeqCst) {
+            self.health.outer_writes.fetch_or(bit_of(depth), SeqCst);
+        }
+    }
+
+    /// Forgets the writes of outer levels in this savepoint, and returns whether there are any.
+    fn take_outer_writes(&self) -> bool {
+        self.health.outer_writes.fetch_and(!bit_of(self.depth), SeqCst) & bit_of(self.depth) != 0
+    }
+
+    /// Counts a write that has begun, or with a negative `change` one that has ended.
+    pub(super) fn count_open_writes(&self, change: isize) {
+        let _ = self.open_writes.fetch_update(SeqCst, SeqCst, |open| open.checked_add_signed(change));
+    }
+
     /// Whether the database rolled back the whole transaction.
     pub(super) fn is_rolled_back(&self) -> bool {
         self.health.damage.load(SeqCst) == ROLLED_BACK
@@ -127,7 +176,7 @@ impl Level {
 
     /// Runs an operation that creates or ends a savepoint, or commits. Cancelling it makes the transaction
     /// unusable.
-    pub(super) async fn guarded<T>(&self, work: impl Future<Output = Result<T, DbErr>>) -> Result<T, DbErr> {
+    async fn guarded<T>(&self, work: impl Future<Output = Result<T, DbErr>>) -> Result<T, DbErr> {
         let _changing = self.health.changing.lock().await;
         self.check()?;
         self.health.record_damage(DROPPED);
@@ -136,16 +185,29 @@ impl Level {
         self.track(result)
     }
 
-    /// Runs a statement whose cancellation makes the transaction unusable. Other statements can run
-    /// concurrently.
-    pub(super) async fn uninterrupted<T>(&self, work: impl Future<Output = T>) -> T {
-        struct CancelGuard<'a>(Option<&'a Level>);
+    /// Runs the commit or the rollback of this level. Unlike a drop, it is deliberate, also for the writes of outer levels.
+    pub(super) async fn end(&self, end: impl Future<Output = Result<(), DbErr>>) -> Result<(), DbErr> {
+        let result = self.guarded(end).await;
+        self.take_outer_writes();
+        result
+    }
+
+    /// Runs a statement. Cancelling it makes the transaction unusable if it is an append. If it is another step of a save, or
+    /// lies between a row and its events, only this level can't be committed. Other statements can run concurrently.
+    pub(super) async fn uninterrupted<T>(&self, step: Step, work: impl Future<Output = T>) -> T {
+        struct CancelGuard<'a>(Option<&'a Level>, Step);
         impl Drop for CancelGuard<'_> {
             fn drop(&mut self) {
-                self.0.inspect(|level| level.set_interrupted());
+                match (self.0, self.1) {
+                    (Some(level), Step::Append) => level.set_interrupted(),
+                    (Some(level), step) if step == Step::Save || level.open_writes.load(SeqCst) > 0 => {
+                        level.is_half_written.store(true, SeqCst);
+                    }
+                    _ => {}
+                }
             }
         }
-        let mut guard = CancelGuard(Some(self));
+        let mut guard = CancelGuard(Some(self), step);
         let output = work.await;
         guard.0 = None;
         output
@@ -227,6 +289,9 @@ impl Drop for Level {
     fn drop(&mut self) {
         if self.health.open.fetch_sub(1, SeqCst) != self.depth {
             self.health.record_damage(WRONG_ORDER);
+        }
+        if self.take_outer_writes() {
+            self.health.record_damage(UNDONE_WRITE);
         }
     }
 }

@@ -2,19 +2,21 @@
 
 mod ended;
 mod health;
+mod statement;
 mod witness;
 
 pub(crate) use ended::{check_alive, check_ended};
 pub(super) use ended::{has_ended, restore_savepoints};
+pub(super) use statement::{BEGIN_WRITE, KEEP_WRITE, UNDO_WRITE};
 pub(crate) use witness::Witness;
 
 use crate::{
     connection::GuardedTransaction,
-    save::wake::adopt_insert,
+    save::{running::is_saving, wake::adopt_insert},
     sql::{immediate, may_undo_transaction, risk::Risk, unconfirmed},
 };
 use ended::{is_outside, late_error};
-use health::Level;
+use health::{Level, Step};
 use outbox_core::spi::{OutcomeReader, OutcomeWriter};
 use sea_orm::{
     AccessMode, ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr, ExecResult,
@@ -22,6 +24,7 @@ use sea_orm::{
     TransactionSession, TransactionTrait,
 };
 use sea_orm_migration::async_trait;
+use statement::StatementInfo;
 use std::{cell::Cell, fmt, future::Future, pin::Pin, sync::Arc};
 
 /// A transaction for several saves, or for a save together with other queries.
@@ -58,11 +61,12 @@ use std::{cell::Cell, fmt, future::Future, pin::Pin, sync::Arc};
 ///
 /// # When it becomes unusable
 ///
-/// In three cases every later call returns an error, the commit included:
+/// In four cases every later call returns an error, the commit included:
 ///
 /// * a save, `begin`, `commit` or `rollback` on it was dropped half-way (by a timeout or `select!`), because SeaORM then
 ///   loses count of its savepoints. A plain `DatabaseTransaction` reports nothing and may undo more than that save. The same
 ///   holds for an append, and on MySQL for any statement;
+/// * a save or a savepoint was dropped while another statement ran, or after a concurrent write that its rollback has undone;
 /// * the database rolled back the whole transaction after an error (a deadlock on MySQL, a full disk or `RAISE(ROLLBACK)` on
 ///   SQLite). On a plain `DatabaseTransaction`, later statements would be committed one by one;
 /// * a savepoint couldn't be created, for example because an earlier error was ignored on PostgreSQL. SeaORM then rolls back
@@ -155,7 +159,7 @@ impl OutboxTransaction {
             return Err(error);
         }
         outcome.commit_sent();
-        level.guarded(inner.commit()).await?;
+        level.end(inner.commit()).await?;
         outcome.committed();
         if !level.is_savepoint() {
             level.wake_relays();
@@ -177,7 +181,7 @@ impl OutboxTransaction {
             return inner.rollback().await;
         }
         // The whole transaction can always be rolled back; a savepoint only if SeaORM still counts them correctly.
-        if level.is_savepoint() { level.guarded(inner.rollback()).await } else { inner.rollback().await }
+        if level.is_savepoint() { level.end(inner.rollback()).await } else { inner.rollback().await }
     }
 
     /// Returns the underlying transaction, on which the library's own statements run without being tracked.
@@ -207,32 +211,61 @@ impl OutboxTransaction {
 
     /// Classifies a statement by its SQL, and records whether it may store events.
     fn classify(&self, sql: &str, is_prepared: bool) -> StatementInfo {
-        let is_append = sql.split(['(', ';']).next().is_some_and(|start| start.contains("outbox"));
-        match adopt_insert() {
-            Some(due) => self.level.add_appended(&due),
-            None if is_append => self.level.set_may_have_events(),
-            None => {}
-        }
         let risk =
             self.witness.as_ref().map(|_| Risk::of(self.inner.get_database_backend(), sql, is_prepared));
-        StatementInfo { is_append, risk: risk.unwrap_or_default() }
+        let info = StatementInfo::of(sql, risk.unwrap_or_default());
+        match adopt_insert() {
+            Some(due) => self.level.add_appended(&due),
+            None if info.is_append => self.level.set_may_have_events(),
+            None => {}
+        }
+        info
     }
 
-    fn record_interruption(&self) {
+    /// Returns whether a cancellation has left the connection unreliable, and then marks the transaction as unusable.
+    fn record_interruption(&self) -> bool {
         if self.inner.is_out_of_sync() {
             self.level.set_interrupted();
+        } else if self.inner.has_lost_savepoint() {
+            self.level.set_lost_savepoint();
+        } else {
+            return false;
         }
+        true
     }
 
-    /// Runs a write statement. Cancelling a statement of an append makes the transaction unusable, because
-    /// the change could otherwise be committed without all its events.
-    async fn write<T>(
+    /// Runs a statement. Cancelling a statement of a save or an append prevents the commit, because the change could
+    /// otherwise be committed without all its events.
+    async fn send<T>(
         &self,
         info: StatementInfo,
-        write: impl Future<Output = Result<T, DbErr>>,
+        is_query: bool,
+        statement: impl Future<Output = Result<T, DbErr>>,
     ) -> Result<T, DbErr> {
-        let write = self.track(info, write);
-        if info.is_append { self.level.uninterrupted(write).await } else { write.await }
+        let step = match (info.is_append && !is_query, is_saving(self)) {
+            (true, _) => Step::Append,
+            (false, true) => Step::Save,
+            (false, false) => Step::Other,
+        };
+        let result = self.level.uninterrupted(step, self.track(info, statement)).await;
+        if result.is_ok() && info.may_write {
+            self.level.record_write();
+            self.level.count_open_writes(info.open_writes);
+        }
+        result
+    }
+
+    /// Runs a statement until the connection becomes unreliable. A statement that waits for the connection while a save is
+    /// cancelled could otherwise run outside the transaction.
+    async fn while_reliable<T>(&self, statement: impl Future<Output = Result<T, DbErr>>) -> Result<T, DbErr> {
+        let mut statement = std::pin::pin!(statement);
+        std::future::poll_fn(|cx| {
+            if self.record_interruption() {
+                self.level.check()?;
+            }
+            statement.as_mut().poll(cx)
+        })
+        .await
     }
 
     /// Runs a statement of the application, and records whether it failed or ended the transaction.
@@ -242,7 +275,7 @@ impl OutboxTransaction {
         statement: impl Future<Output = Result<T, DbErr>>,
     ) -> Result<T, DbErr> {
         self.prepare(info).await?;
-        let mut result = self.inner.unwatched(statement).await;
+        let mut result = self.while_reliable(self.inner.unwatched(statement)).await;
         if info.risk.may_end_transaction && result.is_ok() {
             result = late_error(&self.inner).await.and(result);
         }
@@ -305,14 +338,6 @@ impl OutboxTransaction {
     }
 }
 
-/// The classification of a statement's SQL: whether it may append events, and how it may affect the
-/// transaction.
-#[derive(Clone, Copy)]
-struct StatementInfo {
-    is_append: bool,
-    risk: Risk,
-}
-
 thread_local! {
     /// Outcome of the savepoint that was just created on this thread; see [`with_outcome`].
     static NEW_SAVEPOINT: Cell<Option<OutcomeReader>> = const { Cell::new(None) };
@@ -346,19 +371,21 @@ impl ConnectionTrait for OutboxTransaction {
     }
 
     async fn execute_raw(&self, statement: Statement) -> Result<ExecResult, DbErr> {
-        self.write(self.classify(&statement.sql, true), self.inner.inner().execute_raw(statement)).await
+        self.send(self.classify(&statement.sql, true), false, self.inner.inner().execute_raw(statement)).await
     }
 
     async fn execute_unprepared(&self, sql: &str) -> Result<ExecResult, DbErr> {
-        self.write(self.classify(sql, false), self.inner.inner().execute_unprepared(sql)).await
+        self.send(self.classify(sql, false), false, self.inner.inner().execute_unprepared(sql)).await
     }
 
     async fn query_one_raw(&self, statement: Statement) -> Result<Option<QueryResult>, DbErr> {
-        self.track(self.classify(&statement.sql, true), self.inner.inner().query_one_raw(statement)).await
+        self.send(self.classify(&statement.sql, true), true, self.inner.inner().query_one_raw(statement))
+            .await
     }
 
     async fn query_all_raw(&self, statement: Statement) -> Result<Vec<QueryResult>, DbErr> {
-        self.track(self.classify(&statement.sql, true), self.inner.inner().query_all_raw(statement)).await
+        self.send(self.classify(&statement.sql, true), true, self.inner.inner().query_all_raw(statement))
+            .await
     }
 
     fn support_returning(&self) -> bool {
