@@ -56,6 +56,9 @@ fn row(row: &ListedRow) -> Value {
         "operated_by": row.operated_by,
         "operator_reason": row.operator_reason,
     });
+    if !row.uncertain_handlers.is_empty() {
+        value["uncertain_handlers"] = json!(row.uncertain_handlers);
+    }
     if let Some(contents) = &row.contents {
         // Strings, because parsing them could change numbers.
         value["payload"] = json!(contents.payload);

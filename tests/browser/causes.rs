@@ -224,16 +224,16 @@ async fn each_cause_of_each_handler_has_one_row() {
         "billing.charge|terminal card declined|62",
         "billing.charge|uncertain no answer|1",
         "audit.write|terminal no such order *|53",
-        "audit.write|terminal * is locked|10",
+        "audit.write|terminal * is locked|9", // The tenth is uncertain for `billing.charge`.
     ];
     assert_eq!(browser.run(script).await, json!(expected));
     assert!(
         assert_counts(&browser, &["events?newer-than=1h", "events?error=order+1"]).await.contains("cause=")
     );
 
-    let locked = "handler=audit.write&class=terminal&cause=*+is+locked";
-    browser.goto(&service.url(&format!("skip?{locked}"))).await;
-    browser.sees("Skip 10 events?").await;
+    let locked = "handler=audit.write&cause=*+is+locked";
+    browser.goto(&service.url(&format!("skip?{locked}&class=terminal"))).await;
+    browser.sees("Skip 9 events?").await;
     browser.goto(&service.url(&format!("replay?{locked}"))).await;
     browser.sees("Also replay 1 uncertain event").await;
     browser.write("[name=reason]", "unlocked").await;

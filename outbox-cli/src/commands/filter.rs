@@ -9,7 +9,8 @@ use crate::{
 };
 use outbox_core::{
     OutboxOperator, OutboxStore, Status,
-    operate::{ListFilter, ListedRow, TIME_HINT, cause_of},
+    operate::{ListFilter, ListedRow, MaskValues, TIME_HINT, cause_of},
+    spi::shell,
 };
 
 pub(super) fn parse(args: &Filter) -> Result<ListFilter, Failure> {
@@ -75,12 +76,28 @@ pub(super) async fn resolve(context: &Context<'_>, args: &Filter) -> Result<List
     Ok(filter)
 }
 
-/// Prints hints on why a filter matched no rows.
-pub(super) fn explain_empty_result(context: &mut Context<'_>, filter: &ListFilter) {
-    if filter.errors.cause.is_some() {
-        context
-            .console
-            .print_error("--cause must be a whole error; * stands only for a number, an id or an address");
+/// Prints what `--cause` covers in the rows that a filter has selected, or hints on why there are none.
+pub(super) fn explain_result(context: &mut Context<'_>, filter: &ListFilter, rows: &[ListedRow]) {
+    if let Some(cause) = filter.errors.cause.as_ref().filter(|cause| cause.contains('*')) {
+        let mut values = MaskValues::default();
+        rows.iter().flat_map(|row| &row.last_error).for_each(|error| values.add(cause, error));
+        let found =
+            values.fill(cause).map(|filled| format!(", which here means: {filled}")).unwrap_or_default();
+        context.console.print_error(&format!("using --cause {}{found}", shell(cause)));
+    }
+    if rows.is_empty() {
+        explain_empty_result(context, filter);
+    }
+}
+
+fn explain_empty_result(context: &mut Context<'_>, filter: &ListFilter) {
+    if let Some(cause) = &filter.errors.cause {
+        // A text with an asterisk isn't masked, although the asterisk can be a part of the error.
+        let masked = cause_of(cause);
+        let hint = if masked == *cause { String::new() } else { format!("; try --cause {}", shell(&masked)) };
+        context.console.print_error(&format!(
+            "--cause must be a whole error; * stands only for a number, an id or an address{hint}"
+        ));
     }
     if filter.errors.text.is_some() {
         context.console.print_error(
@@ -136,7 +153,10 @@ pub(super) fn table<'a>(rows: impl IntoIterator<Item = &'a ListedRow>) -> Table 
         Table::new(&["ID", "EVENT", "HANDLER", "STATUS", "ATTEMPTS", "STORED (UTC)", "KEY", "ERROR"]);
     for row in rows {
         let error = match (&row.error_class, &row.displayed_error()) {
-            (Some(class), Some(text)) => short(&format!("{class}: {text}"), 60),
+            // No uncertain handler is cut off.
+            (Some(class), Some(text)) => {
+                short(&format!("{class}: {text}"), 60 + row.uncertain_handlers.join(", ").len())
+            }
             (class, _) => optional(class.as_deref()),
         };
         table.add(vec![

@@ -34,9 +34,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &List) -> Result<Exit, 
         ..ListRequest::new(&filter)
     };
     let page = search(&context.target.store, &request).await?;
-    if page.rows.is_empty() {
-        filter::explain_empty_result(context, &filter);
-    }
+    filter::explain_result(context, &filter, &page.rows);
     let table = if args.skipped { skipped(&page.rows) } else { filter::table(&page.rows) };
     context.print(|| text(&page, &table, request.bounded_limit()), || json::page(&page));
     Ok(Exit::Success)

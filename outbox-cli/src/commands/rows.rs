@@ -11,7 +11,10 @@ use crate::{
 };
 use outbox_core::{
     EventName, OutboxOperator, OutboxStore, RowId, Status,
-    operate::{ListFilter, ListedRow, OperateError, RowDetails, RowState, StateFilter},
+    operate::{
+        BlockCause, BlockedKey, ListFilter, ListRequest, ListedRow, OperateError, RowDetails, RowState,
+        StateFilter, as_listed,
+    },
     spi::delivery::queue_name,
 };
 use serde_json::json;
@@ -118,6 +121,10 @@ pub(super) async fn skip(context: &mut Context<'_>, args: &Skip) -> Result<Exit,
         (ids, true) => Some(selection::of_ids(context, ids, RowState::skip).await?),
         (_, false) => None,
     };
+    let ids = selected
+        .as_ref()
+        .map_or_else(|| args.ids.clone(), |selected| selected.rows.iter().map(|row| row.id.0).collect());
+    warn_of_later_rows(context, &ids).await;
     let (ids, listed) = match selected {
         Some(selected) if args.dry_run => return selected.print(context, "be skipped"),
         Some(selected) => (selected.ids(context), selected.rows),
@@ -131,6 +138,22 @@ pub(super) async fn skip(context: &mut Context<'_>, args: &Skip) -> Result<Exit,
     let results =
         for_each_row(&ids, |id| async move { store.skip(id, by, reason).await.map(|()| None) }).await;
     report(context, "skipped", results).await
+}
+
+/// Warns of the rows that wait behind these dead letters, because the skip lets them run. They may be as unwanted, as with
+/// unreadable messages.
+async fn warn_of_later_rows(context: &mut Context<'_>, ids: &[i64]) {
+    // The skip doesn't depend on this query, and reports an unreachable database itself.
+    let keys = context.target.store.blocked_keys(ListRequest::MAX_LIMIT).await.unwrap_or_default();
+    let is_freed = |key: &&BlockedKey| key.cause == BlockCause::Dead && ids.contains(&key.newest.0);
+    let later: u64 = keys.iter().filter(is_freed).map(|key| key.followers).sum();
+    if later > 0 {
+        context.console.print_error(&format!(
+            "{} of the same key will run after this skip, unless you skip them too; for that, first run `skip --live` with \
+             --key or --event",
+            count(later, "later row")
+        ));
+    }
 }
 
 /// The oldest rows that match the filters of `outbox skip`. Skipping a row of the outbox ends it for all its handlers, so
@@ -155,9 +178,12 @@ async fn to_skip(context: &mut Context<'_>, args: &Skip) -> Result<Selection, Fa
         filter.handler_events.clear();
     }
     let selected = selection::of_filter(context, &filter).await?;
-    if selected.rows.is_empty() {
-        filter::explain_empty_result(context, &filter);
-    } else if !args.as_listed && args.filter.cause.is_none() && filter.errors.has_conditions() {
+    filter::explain_result(context, &filter, &selected.rows);
+    if !selected.rows.is_empty()
+        && !args.as_listed
+        && args.filter.cause.is_none()
+        && filter.errors.has_conditions()
+    {
         return by_stored_error(context, filter, &selected).await;
     }
     Ok(selected)
@@ -193,9 +219,7 @@ pub(super) async fn retry_now(context: &mut Context<'_>, args: &RetryNow) -> Res
         filter.state = StateFilter::Retrying;
         filter.narrow_backlog();
         let selected = selection::of_filter(context, &filter).await?;
-        if selected.rows.is_empty() {
-            filter::explain_empty_result(context, &filter);
-        }
+        filter::explain_result(context, &filter, &selected.rows);
         if args.dry_run {
             return selected.print(context, ACTION);
         }
@@ -231,7 +255,7 @@ async fn confirm(
     let mut missing = Vec::new();
     for id in ids.iter().skip(listed.len()).copied().map(RowId) {
         match context.target.store.show(id, false).await {
-            Ok(details) => rows.push(details.row),
+            Ok(details) => rows.push(as_listed(details)),
             Err(OperateError::Store(error)) => return Err(error.into()),
             Err(error) => missing.push(error.to_string()),
         }

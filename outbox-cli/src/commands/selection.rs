@@ -8,7 +8,7 @@ use crate::{
 };
 use outbox_core::{
     OutboxOperator, OutboxTools, RowId,
-    operate::{ListFilter, ListRequest, ListedRow, OperateError, Refusal, RowState, search},
+    operate::{ListFilter, ListRequest, ListedRow, OperateError, Refusal, RowState, as_listed, search},
 };
 use serde_json::json;
 
@@ -39,12 +39,10 @@ pub(super) async fn of_ids(
     let mut selection = Selection::default();
     for id in ids.iter().copied().map(RowId) {
         let allowed = store.show(id, false).await.and_then(|details| match RowState::of(&details.row, now) {
-            Some(state) => allows(state).map(|()| details.row).map_err(|problem| OperateError::State {
-                id,
-                status: state.status,
-                problem,
-            }),
-            None => Ok(details.row),
+            Some(state) => allows(state)
+                .map(|()| as_listed(details))
+                .map_err(|problem| OperateError::State { id, status: state.status, problem }),
+            None => Ok(as_listed(details)),
         });
         match allowed {
             Ok(row) => selection.rows.push(row),

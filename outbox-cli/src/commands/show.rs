@@ -9,7 +9,9 @@ use crate::{
 };
 use outbox_core::{
     MessageId, OutboxOperator, RowId, Status,
-    operate::{HandlerHistory, ListFilter, ListPage, ListRequest, ListedAttempt, ListedRow, RowDetails},
+    operate::{
+        HandlerHistory, ListFilter, ListPage, ListRequest, ListedAttempt, ListedRow, RowDetails, as_listed,
+    },
 };
 
 pub(super) async fn run(context: &mut Context<'_>, args: &Show) -> Result<Exit, Failure> {
@@ -17,7 +19,8 @@ pub(super) async fn run(context: &mut Context<'_>, args: &Show) -> Result<Exit, 
         (Some(id), _) => RowId(id),
         (None, message) => find(context, message.unwrap_or_default()).await?,
     };
-    let details = context.target.store.show(id, args.payload).await?;
+    let mut details = context.target.store.show(id, args.payload).await?;
+    details.row.uncertain_handlers = as_listed(details.clone()).uncertain_handlers;
     let mut deliveries = Vec::new();
     if !id.is_delivery() {
         deliveries = rows_of(context, details.row.message_id).await?.rows;

@@ -4,12 +4,16 @@
 //! even in quotes, where they often name a field or a constraint.
 
 use super::outages::TENANT_TAG_START;
+use std::collections::BTreeSet;
 
 /// The replacement of a variable part.
 pub(super) const MASK: char = '*';
 
 /// The longest cause, which is a part of links.
 const MAX_CAUSE_BYTES: usize = 500;
+
+/// The most values of one mask that operators see. With so few, they are probably statuses, and not ids.
+const MAX_SHOWN_VALUES: usize = 3;
 
 /// The words after which three digits are a status, and not an id.
 const BEFORE_STATUS: [&str; 12] = [
@@ -32,7 +36,7 @@ const BEFORE_NAME: [&str; 6] = ["column", "constraint", "field", "for key", "rel
 
 /// Returns an error on one line, with `*` for each number, id, address and URL: `no such order *`. The result is never empty.
 pub fn cause_of(error: &str) -> String {
-    let mut rest = error.split_once(TENANT_TAG_START).map_or(error, |(error, _)| error);
+    let mut rest = without_tenant(error);
     let mut cause = String::new();
     while let Some(first) = rest.chars().next().filter(|_| cause.len() < MAX_CAUSE_BYTES) {
         let token = first_token(rest);
@@ -56,6 +60,50 @@ pub fn cause_of(error: &str) -> String {
     // An IPv6 address has brackets before its port.
     let cause = cause[..cause.floor_char_boundary(MAX_CAUSE_BYTES)].trim_end().replace("[*]*", "*");
     if cause.is_empty() { MASK.to_string() } else { cause }
+}
+
+fn without_tenant(error: &str) -> &str {
+    error.split_once(TENANT_TAG_START).map_or(error, |(error, _)| error)
+}
+
+/// The values that each mask of one cause stands for, up to one more than are shown.
+#[derive(Clone, Debug, Default)]
+pub struct MaskValues(Vec<BTreeSet<String>>);
+
+impl MaskValues {
+    /// Adds the values in an error that has this cause.
+    pub fn add(&mut self, cause: &str, error: &str) {
+        let words = without_tenant(error).split(|c: char| c.is_whitespace() || c.is_control());
+        let error = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ");
+        let fixed: Vec<_> = cause.split(MASK).collect();
+        self.0.resize_with(fixed.len() - 1, BTreeSet::new);
+        let mut rest = error.strip_prefix(fixed[0]).unwrap_or(&error);
+        for (index, (values, text)) in self.0.iter_mut().zip(&fixed[1..]).enumerate() {
+            let found = if index + 2 == fixed.len() { rest.rsplit_once(text) } else { rest.split_once(text) };
+            let value;
+            (value, rest) = found.unwrap_or((rest, ""));
+            if values.len() <= MAX_SHOWN_VALUES {
+                values.insert(value[..value.floor_char_boundary(MAX_CAUSE_BYTES)].to_owned());
+            }
+        }
+    }
+
+    /// Returns the cause with the values of each mask that has at most three: `webhook * failed: {404, 503}`. Returns `None` if
+    /// no mask has so few.
+    pub fn fill(&self, cause: &str) -> Option<String> {
+        let mut fixed = cause.split(MASK);
+        let mut filled = fixed.next()?.to_owned();
+        for (values, text) in self.0.iter().zip(fixed) {
+            match &values.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+                values if values.len() > MAX_SHOWN_VALUES => filled.push(MASK),
+                // The error has several asterisks of its own, and the last one stands for all.
+                [""] => {}
+                values => filled.extend(["{", &values.join(", "), "}"]),
+            }
+            filled.push_str(text);
+        }
+        self.0.iter().any(|values| values.len() <= MAX_SHOWN_VALUES).then_some(filled)
+    }
 }
 
 /// Returns the word, number, path, address or URL at the start of a text, without the punctuation after it.
@@ -129,5 +177,25 @@ mod tests {
             assert_eq!(cause_of(error), cause);
         }
         assert_eq!(cause_of(&"é".repeat(2_000)).len(), MAX_CAUSE_BYTES);
+    }
+
+    #[test]
+    fn a_mask_with_few_values_shows_them() {
+        for (errors, expected) in [
+            (
+                &["order 1: 404", "order 2: 503", "order 3: 404", "order\n4: 410"][..],
+                Some("order *: {404, 410, 503}"),
+            ),
+            (&["can't reach 192.0.2.7:25."], Some("can't reach {192.0.2.7:25}.")),
+            (&["card **** 4242 declined"], Some("card {**** 4242} declined")),
+            (&["no 1", "no 2", "no 3", "no 4"], None),
+            (&["no stock"], None),
+        ] {
+            let (cause, mut values) = (cause_of(errors[0]), MaskValues::default());
+            for error in errors {
+                values.add(&cause, error);
+            }
+            assert_eq!(values.fill(&cause).as_deref(), expected);
+        }
     }
 }

@@ -2,8 +2,8 @@
 //! same filter and the group's conditions.
 
 use super::{
-    ErrorFilter, ErrorScope, HandlerSignals, ListFilter, ListRequest, ListedRow, OutboxOperator, RowErrors,
-    cause_of, search::LastFailures,
+    ErrorFilter, ErrorScope, HandlerSignals, ListFilter, ListRequest, ListedRow, MaskValues, OutboxOperator,
+    RowErrors, cause_of, search::LastFailures,
 };
 use crate::{row::HandlerState, store::StoreError};
 use std::{cmp::Reverse, collections::BTreeMap};
@@ -28,9 +28,18 @@ pub struct DeadGroups {
     pub is_complete: bool,
     /// The number of dead letters of each handler, whatever their causes.
     pub by_handler: BTreeMap<String, u64>,
-    /// The size of each group, and whether it is shown. A group without a handler counts the rows of all handlers, as
-    /// its filter does, but is shown only for a row that is in no other group.
-    sizes: BTreeMap<DeadGroup, (u64, bool)>,
+    /// The number of dead letters that are in no group, by the handlers for which they are uncertain.
+    pub uncertain_elsewhere: BTreeMap<String, u64>,
+    members: BTreeMap<DeadGroup, GroupMembers>,
+}
+
+#[derive(Debug, Default)]
+struct GroupMembers {
+    count: u64,
+    /// A group without a handler counts the rows of all handlers, as its filter does, but is shown only for a row that is in no
+    /// other group.
+    is_shown: bool,
+    values: MaskValues,
 }
 
 impl DeadGroups {
@@ -76,13 +85,25 @@ impl DeadGroups {
                 class: class.to_owned(),
                 cause: cause_of(text),
             };
-            let (size, is_shown) = self.sizes.entry(group).or_default();
-            *size += 1;
-            *is_shown |= shows;
+            let cause = group.cause.clone();
+            let members = self.members.entry(group).or_default();
+            members.count += 1;
+            members.is_shown |= shows;
+            members.values.add(&cause, text);
         };
-        for &handler in waiting.iter().filter(|handler| filter.accepts(errors.of(handler))) {
+        let matching = waiting.iter().copied().filter(|handler| filter.accepts_handler(errors, handler));
+        let (hidden, grouped): (Vec<_>, Vec<_>) =
+            matching.partition(|handler| errors.hides_class_of(handler));
+        for &handler in hidden.iter().chain(&grouped) {
             *self.by_handler.entry(handler.to_owned()).or_default() += 1;
+        }
+        for &handler in &grouped {
             count(Some(handler), errors.of(handler), true);
+        }
+        for handler in
+            errors.uncertain_handlers().into_iter().filter(|_| grouped.is_empty() && !hidden.is_empty())
+        {
+            *self.uncertain_elsewhere.entry(handler.to_owned()).or_default() += 1;
         }
         if filter.scope == ErrorScope::Any && filter.accepts(errors.stored) {
             count(None, errors.stored, waiting.iter().all(|handler| errors.of(handler).is_none()));
@@ -91,10 +112,15 @@ impl DeadGroups {
 
     /// Returns the groups with their counts, the largest first.
     pub fn largest_first(&self) -> Vec<(&DeadGroup, u64)> {
-        let shown = self.sizes.iter().filter(|(_, (_, is_shown))| *is_shown);
-        let mut groups: Vec<_> = shown.map(|(group, (size, _))| (group, *size)).collect();
+        let shown = self.members.iter().filter(|(_, members)| members.is_shown);
+        let mut groups: Vec<_> = shown.map(|(group, members)| (group, members.count)).collect();
         groups.sort_by_key(|(group, size)| (Reverse(*size), group.handler.is_none()));
         groups
+    }
+
+    /// Returns the cause of a group [with the values of its masks](MaskValues::fill).
+    pub fn filled_cause(&self, group: &DeadGroup) -> Option<String> {
+        self.members.get(group)?.values.fill(&group.cause)
     }
 }
 

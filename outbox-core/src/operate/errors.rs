@@ -104,12 +104,18 @@ impl ErrorFilter {
     pub fn matches(&self, errors: &RowErrors<'_>) -> bool {
         match &self.scope {
             ErrorScope::Row => self.accepts(errors.stored),
-            ErrorScope::Handler(handler) => self.accepts(errors.of(handler)),
+            ErrorScope::Handler(handler) => self.accepts_handler(errors, handler),
             ErrorScope::Any => {
                 self.accepts(errors.stored)
-                    || errors.failures.iter().any(|own| self.accepts(errors.of(&own.handler)))
+                    || errors.failures.iter().any(|own| self.accepts_handler(errors, &own.handler))
             }
         }
+    }
+
+    /// Whether a handler's error matches. A class selects no row that is uncertain only for other handlers, because a repair of
+    /// that row would affect their calls.
+    pub(super) fn accepts_handler(&self, errors: &RowErrors<'_>, handler: &str) -> bool {
+        self.accepts(errors.of(handler)) && !(self.class.is_some() && errors.hides_class_of(handler))
     }
 
     pub(super) fn accepts(&self, error: Option<ClassAndText<'_>>) -> bool {
@@ -135,9 +141,30 @@ impl<'a> RowErrors<'a> {
         own.or(self.stored.filter(|_| self.owner().is_none()))
     }
 
+    /// Returns the handlers whose last call may or may not have had its effect.
+    pub(super) fn uncertain_handlers(&self) -> BTreeSet<&str> {
+        let known = self.progress.keys().chain(self.failures.iter().map(|own| &own.handler));
+        let unfinished = known.filter(|id| self.progress.get(*id) != Some(&HandlerState::Done));
+        unfinished.map(String::as_str).filter(|id| is_uncertain(self.of(id))).collect()
+    }
+
+    /// Whether the row is uncertain for any handler. Early releases stored the class of the first rejection instead.
+    pub(super) fn is_uncertain(&self) -> bool {
+        is_uncertain(self.stored) || !self.uncertain_handlers().is_empty()
+    }
+
+    /// Whether the row is uncertain, but not for this handler.
+    pub(super) fn hides_class_of(&self, handler: &str) -> bool {
+        self.is_uncertain() && !is_uncertain(self.of(handler))
+    }
+
     /// Returns the handler whose error the row stores, if its history has that error.
     pub(super) fn owner(&self) -> Option<&'a str> {
         let is_stored = |own: &&LastFailure| self.stored == Some((&own.class, &own.error));
         self.failures.iter().find(is_stored).map(|own| &*own.handler)
     }
+}
+
+fn is_uncertain(error: Option<ClassAndText<'_>>) -> bool {
+    error.is_some_and(|(class, _)| class == ErrorClass::Uncertain.as_str())
 }

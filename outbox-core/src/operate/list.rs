@@ -285,8 +285,10 @@ pub struct ListedRow {
     pub error_class: Option<String>,
     /// Last error message.
     pub last_error: Option<String>,
-    /// In a search for one handler that hasn't failed on this row: the handler that the error belongs to.
+    /// The handler that the error belongs to, in a search for a handler that hasn't failed on this row, or if the row is uncertain.
     pub error_owner: Option<String>,
+    /// In a search or a [`ReplayPlan`](super::ReplayPlan): the handlers whose last call may or may not have had its effect.
+    pub uncertain_handlers: Vec<String>,
     /// When the row's current series of failed attempts began (database clock).
     pub failing_since: Option<DateTime<Utc>>,
     /// The replay number: 0 for an original row, 1 for its first replay, and so on.
@@ -354,6 +356,7 @@ impl ListedRow {
             error_class: None,
             last_error: None,
             error_owner: None,
+            uncertain_handlers: Vec::new(),
             failing_since: None,
             replay: 0,
             replay_of: None,
@@ -377,11 +380,19 @@ impl ListedRow {
         self.handler_progress.as_deref().and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default()
     }
 
-    /// Returns the last error for display, after the id of its [owner](Self::error_owner) if there is one.
+    /// Returns the last error for display, after the ids of the uncertain handlers of a shared row, and of the error's
+    /// [owner](Self::error_owner).
     #[doc(hidden)]
     pub fn displayed_error(&self) -> Option<String> {
         let error = self.last_error.as_ref()?;
-        Some(self.error_owner.as_ref().map_or_else(|| error.clone(), |owner| format!("{owner}: {error}")))
+        let uncertain = self.uncertain_handlers.join(", ");
+        let owner = self.error_owner.as_ref().filter(|owner| !self.uncertain_handlers.contains(owner));
+        Some(match (owner, uncertain.is_empty() || self.id.is_delivery()) {
+            (None, true) => error.clone(),
+            (None, false) => format!("{uncertain}: {error}"),
+            (Some(owner), true) => format!("{owner}: {error}"),
+            (Some(owner), false) => format!("{uncertain}; {owner}: {error}"),
+        })
     }
 
     /// Combines the row's error with the last failures of its handlers.

@@ -68,10 +68,10 @@ pub use signals::{BlockedSignals, Signals, Throughput};
 pub(crate) use undeclared::{UndeclaredOccurrence, stored_cursors, undeclared_occurrences};
 #[doc(hidden)]
 pub use {
-    cause::cause_of,
+    cause::{MaskValues, cause_of},
     dead_groups::{DeadGroup, DeadGroups},
     errors::{ErrorFilter, ErrorScope, LastFailure, RowErrors},
-    search::search,
+    search::{as_listed, search},
 };
 
 use crate::store::{OutboxStore, StoreError, StoreErrorKind};

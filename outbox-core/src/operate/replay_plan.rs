@@ -1,7 +1,7 @@
 //! Replays many dead letters in two steps: find, then execute.
 
 use super::{ListFilter, ListRequest, ListedRow, OperateError, OutboxOperator, StateFilter, search};
-use crate::row::{ErrorClass, HandlerState, RowId};
+use crate::row::{ErrorClass, RowId};
 use chrono::{DateTime, Utc};
 
 /// Dead letters to replay. Bulk replays need a plan, so that you can review the rows first:
@@ -29,7 +29,7 @@ use chrono::{DateTime, Utc};
 pub struct ReplayPlan {
     rows: Vec<ListedRow>,
     is_complete: bool,
-    uncertain: Vec<RowId>,
+    uncertain: Vec<ListedRow>,
 }
 
 /// The result for one dead letter of a plan.
@@ -93,8 +93,7 @@ impl ReplayPlan {
             let mut page =
                 search(store, &ListRequest { after, limit, now, ..ListRequest::new(&filter) }).await?;
             if filter.not_class == Some(ErrorClass::Uncertain) {
-                let uncertain = uncertain_in_history(store, &page.rows).await?;
-                page.rows.retain(|row| !uncertain.contains(&row.id));
+                let uncertain = page.rows.extract_if(.., |row| !row.uncertain_handlers.is_empty());
                 plan.uncertain.extend(uncertain);
             }
             after = page.next;
@@ -116,7 +115,7 @@ impl ReplayPlan {
 
     /// The dead letters that `not_class` has left out because a handler is uncertain, although they have another class.
     #[doc(hidden)]
-    pub fn uncertain_in_history(&self) -> &[RowId] {
+    pub fn uncertain_in_history(&self) -> &[ListedRow] {
         &self.uncertain
     }
 
@@ -161,20 +160,4 @@ impl ReplayPlan {
         }
         reports
     }
-}
-
-/// Returns the rows that have an uncertain handler in their history. Early releases kept the class of the first rejection.
-async fn uncertain_in_history(
-    store: &impl OutboxOperator,
-    rows: &[ListedRow],
-) -> Result<Vec<RowId>, OperateError> {
-    let rejections =
-        |row: &ListedRow| row.progress().values().filter(|state| **state == HandlerState::Refused).count();
-    let mut ids: Vec<_> = rows.iter().filter(|row| rejections(row) > 1).map(|row| row.id).collect();
-    if !ids.is_empty() {
-        let mut failures = store.last_failures(&ids).await?;
-        failures.retain(|failure| failure.class == ErrorClass::Uncertain.as_str());
-        ids.retain(|id| failures.iter().any(|failure| failure.row == *id));
-    }
-    Ok(ids)
 }

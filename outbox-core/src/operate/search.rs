@@ -1,9 +1,13 @@
 //! Lists rows by their errors as operators see them, on any store.
 
 use super::{
-    ErrorScope, LastFailure, ListPage, ListRequest, ListedRow, OperateError, OutboxOperator, RowErrors,
+    ErrorScope, LastFailure, ListPage, ListRequest, ListedAttempt, ListedRow, OperateError, OutboxOperator,
+    RowDetails, RowErrors,
 };
-use crate::{row::RowId, store::StoreError};
+use crate::{
+    row::{ErrorClass, HandlerState, RowId},
+    store::StoreError,
+};
 use std::collections::BTreeMap;
 
 /// The last failures of the handlers of some rows.
@@ -11,16 +15,21 @@ use std::collections::BTreeMap;
 pub(super) struct LastFailures(BTreeMap<RowId, Vec<LastFailure>>);
 
 impl LastFailures {
-    /// Reads the history of the shared rows that have an error, unless the scope doesn't need it.
+    /// Reads the history of the shared rows that have an error. For the row's own error, that is needed only if a handler may be
+    /// uncertain.
     pub(super) async fn read(
         store: &impl OutboxOperator,
         rows: &[ListedRow],
         scope: &ErrorScope,
     ) -> Result<Self, StoreError> {
-        let failed = rows.iter().filter(|row| !row.id.is_delivery() && row.error_class.is_some());
+        let is_needed = |row: &ListedRow| {
+            *scope != ErrorScope::Row || row.progress().values().any(|state| *state == HandlerState::Refused)
+        };
+        let failed =
+            rows.iter().filter(|row| !row.id.is_delivery() && row.error_class.is_some() && is_needed(row));
         let ids: Vec<_> = failed.map(|row| row.id).collect();
         let mut all = Self::default();
-        if *scope != ErrorScope::Row && !ids.is_empty() {
+        if !ids.is_empty() {
             for failure in store.last_failures(&ids).await? {
                 all.0.entry(failure.row).or_default().push(failure);
             }
@@ -32,14 +41,32 @@ impl LastFailures {
         row.errors(self.0.get(&row.id).map_or(&[], Vec::as_slice))
     }
 
-    /// Replaces the row's error by the handler's. If only another handler has failed, the row keeps its error and names that handler.
-    fn show_error_of(&self, handler: &str, row: &mut ListedRow) {
+    /// Gives a row the error that operators see. With a `handler`, that is this handler's error, or else another handler's with its
+    /// name. A row that is uncertain for any handler has that class, and names these handlers.
+    fn show_error(&self, handler: Option<&str>, row: &mut ListedRow) {
         let errors = self.errors_of(row);
-        match errors.of(handler).map(|(class, text)| (class.to_owned(), text.to_owned())) {
-            None => row.error_owner = errors.owner().map(str::to_owned),
-            own => (row.error_class, row.last_error) = own.unzip(),
+        let own =
+            handler.and_then(|id| errors.of(id)).map(|(class, text)| (class.to_owned(), text.to_owned()));
+        let is_uncertain = errors.is_uncertain();
+        let uncertain: Vec<_> = errors.uncertain_handlers().into_iter().map(str::to_owned).collect();
+        let owner = if own.is_some() { handler } else { errors.owner() };
+        let names_owner = !uncertain.is_empty() || (handler.is_some() && own.is_none());
+        row.error_owner = owner.filter(|_| names_owner).map(str::to_owned);
+        row.uncertain_handlers = uncertain;
+        if own.is_some() {
+            (row.error_class, row.last_error) = own.unzip();
+        }
+        if is_uncertain {
+            row.error_class = Some(ErrorClass::Uncertain.as_str().to_owned());
         }
     }
+}
+
+/// Returns the row of `details` as [`search`] lists it, for a confirmation.
+pub fn as_listed(details: RowDetails) -> ListedRow {
+    let RowDetails { mut row, attempts, .. } = details;
+    LastFailures([(row.id, last_of(row.id, attempts))].into()).show_error(None, &mut row);
+    row
 }
 
 /// Lists a page like [`OutboxOperator::list`], and also applies the filter's [`errors`](super::ListFilter::errors). If their
@@ -50,6 +77,7 @@ impl LastFailures {
 /// The store's error.
 pub async fn search(store: &impl OutboxOperator, request: &ListRequest<'_>) -> Result<ListPage, StoreError> {
     let filter = &request.filter.errors;
+    let handler = if let ErrorScope::Handler(handler) = &filter.scope { Some(&**handler) } else { None };
     let limit = request.bounded_limit() as usize;
     let mut step = *request;
     let mut found = ListPage::default();
@@ -62,9 +90,7 @@ pub async fn search(store: &impl OutboxOperator, request: &ListRequest<'_>) -> R
         found.next = page.next;
         for mut row in page.rows {
             if filter.matches(&failures.errors_of(&row)) {
-                if let ErrorScope::Handler(handler) = &filter.scope {
-                    failures.show_error_of(handler, &mut row);
-                }
+                failures.show_error(handler, &mut row);
                 found.rows.push(row);
             }
         }
@@ -105,21 +131,22 @@ pub(super) async fn shown_failures(
     store: &(impl OutboxOperator + ?Sized),
     rows: &[RowId],
 ) -> Result<Vec<LastFailure>, StoreError> {
-    let mut last = BTreeMap::new();
+    let mut last = Vec::new();
     for &row in rows {
-        let mut attempts = match store.show(row, false).await {
-            Ok(details) => details.attempts,
+        match store.show(row, false).await {
+            Ok(details) => last.extend(last_of(row, details.attempts)),
             Err(OperateError::Store(error)) => return Err(error),
             // The row was purged meanwhile.
-            Err(_) => continue,
-        };
-        attempts.sort_by_key(|attempt| (attempt.failed_at, attempt.attempt));
-        last.extend(
-            attempts.into_iter().filter_map(|own| Some(((row, own.handler?), (own.class, own.error)))),
-        );
+            Err(_) => {}
+        }
     }
-    Ok(last
-        .into_iter()
-        .map(|((row, handler), (class, error))| LastFailure { row, handler, class, error })
-        .collect())
+    Ok(last)
+}
+
+/// Returns the last failure of each handler in the history of a row.
+fn last_of(row: RowId, mut attempts: Vec<ListedAttempt>) -> Vec<LastFailure> {
+    attempts.sort_by_key(|attempt| (attempt.failed_at, attempt.attempt));
+    let last: BTreeMap<_, _> =
+        attempts.into_iter().filter_map(|own| Some((own.handler?, (own.class, own.error)))).collect();
+    last.into_iter().map(|(handler, (class, error))| LastFailure { row, handler, class, error }).collect()
 }

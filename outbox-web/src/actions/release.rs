@@ -14,7 +14,7 @@ pub(crate) async fn check(Extension(cx): Cx) -> Result<Response, Failure> {
     let events = selected::read(&cx, &cx.params.ids()?).await?;
     let now = cx.snapshot()?.now();
     let claims =
-        events.iter().filter_map(|event| Some((event.row.claimed_by.as_ref()?, event.row.lease_expires_at?)));
+        events.iter().filter_map(|event| Some((event.claimed_by.as_ref()?, event.lease_expires_at?)));
     let facts = html! {
         section.card { dl { @for (relay, expired) in claims {
             dt { "Relay" } dd { code { (relay) } " left it. The lease expired " (when(expired, now)) }

@@ -12,7 +12,7 @@ use crate::{
 };
 use axum::{Extension, Form, response::Response};
 use maud::html;
-use outbox_core::{ErrorClass, RowId, operate::ListedRow};
+use outbox_core::{ErrorClass, RowId};
 use std::collections::BTreeSet;
 
 pub(crate) async fn check(Extension(cx): Cx) -> Result<Response, Failure> {
@@ -52,8 +52,7 @@ async fn confirmation_page(
     problem: Option<&str>,
 ) -> Result<Response, Failure> {
     let events = selected::read(cx, ids).await?;
-    let rows: Vec<&ListedRow> = events.iter().map(|event| &event.row).collect();
-    let has = |class: ErrorClass| rows.iter().any(|row| row.error_class.as_deref() == Some(class.as_str()));
+    let has = |class: ErrorClass| events.iter().any(|row| row.error_class.as_deref() == Some(class.as_str()));
     let note = if has(ErrorClass::Uncertain) {
         "The effect may have happened already. Check the other system first."
     } else if has(ErrorClass::Terminal) {
@@ -61,7 +60,7 @@ async fn confirmation_page(
     } else {
         "Handlers that have succeeded don’t run again."
     };
-    let facts = html! { section.card { dl { (selected::handlers(cx, &rows)?) } } };
+    let facts = html! { section.card { dl { (selected::handlers(cx, &events)?) } } };
     let reason = Some(ids.len() > 1);
     selected::check(
         cx,

@@ -79,10 +79,11 @@ pub(super) async fn check(cx: &Context, problem: Option<&str>) -> Result<Respons
     let mut list = matching(&filter, now);
     let left_out = list.exclude_uncertain();
     let plan = find(cx, list, None, MAX_COUNTED).await?;
-    let mut uncertain = plan.uncertain_in_history().len() as u64;
+    let mut uncertain = plan.uncertain_in_history().to_vec();
     if let Some(left_out) = left_out {
-        uncertain += find(cx, left_out, None, MAX_COUNTED).await?.rows().len() as u64;
+        uncertain.extend_from_slice(find(cx, left_out, None, MAX_COUNTED).await?.rows());
     }
+    let (repeated, uncertain) = (selected::uncertain_handlers(&uncertain), uncertain.len() as u64);
     let n = plan.rows().len() as u64;
     let some = if plan.is_complete() { number(n) } else { format!("more than {}", number(n)) };
     let title = format!("Replay {some} dead letter{}?", if n == 1 { "" } else { "s" });
@@ -102,7 +103,9 @@ pub(super) async fn check(cx: &Context, problem: Option<&str>) -> Result<Respons
                     @if uncertain > 0 {
                         label.check {
                             input type="checkbox" name="uncertain" value=(uncertain);
-                            " Also replay " (plural(uncertain, "uncertain event")) ". The effect may have happened: check the other system first."
+                            " Also replay " (plural(uncertain, "uncertain event"))
+                            @if !repeated.is_empty() { ", which calls " (repeated) " again" }
+                            ". The effect may have happened: check the other system first."
                         }
                     }
                     div.buttons {
@@ -120,20 +123,19 @@ pub(super) async fn check(cx: &Context, problem: Option<&str>) -> Result<Respons
 
 fn facts(cx: &Context, filter: &Filter, rows: &[ListedRow], now: DateTime<Utc>) -> Result<Markup, Failure> {
     let died = || rows.iter().filter_map(|row| row.finished_at);
-    let causes = rows.iter().filter_map(|row| Some((row.error_class.as_deref()?, row.last_error.as_deref())));
-    let causes: BTreeMap<_, _> = causes.collect();
+    let classes = rows.iter().filter_map(|row| Some((row.error_class.as_deref()?, row.displayed_error())));
+    let classes: BTreeMap<_, _> = classes.collect();
     let mut events: Vec<_> = rows.iter().map(ListedRow::event_name).collect();
     events.sort_unstable();
     events.dedup();
-    let rows: Vec<_> = rows.iter().collect();
     Ok(html! {
         section.card {
             dl {
                 dt { "Event" } dd { @if events.is_empty() { "none" } @for event in &events { div { (event) } } }
-                @if !causes.is_empty() {
-                    dt { "Cause" }
-                    dd { @for (own, example) in causes {
-                        div.cause {
+                @if !classes.is_empty() {
+                    dt { "Error class" }
+                    dd { @for (own, example) in classes {
+                        div.class {
                             (class(own)) @if let Some(example) = example { " for example: " (example) }
                             @if own == ErrorClass::Terminal.as_str() {
                                 strong.second { "A handler rejected these events. They will fail again unless the cause is fixed." }
@@ -147,7 +149,7 @@ fn facts(cx: &Context, filter: &Filter, rows: &[ListedRow], now: DateTime<Utc>) 
                 @if let Some((first, last)) = died().min().zip(died().max()) {
                     dt { "Failed" } dd { (clock(first, now)) " to " (clock(last, now)) }
                 }
-                (selected::handlers(cx, &rows)?)
+                (selected::handlers(cx, rows)?)
             }
         }
     })

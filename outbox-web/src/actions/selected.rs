@@ -15,7 +15,7 @@ use axum::{
 use maud::{Markup, html};
 use outbox_core::{
     OutboxOperator, RowId,
-    operate::{ListRequest, ListedRow, RowDetails},
+    operate::{ListRequest, ListedRow, RowDetails, as_listed},
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -34,11 +34,11 @@ pub(super) struct Confirmation<'a> {
 }
 
 /// Loads the selected events. If several are selected, events that don't exist are left out.
-pub(super) async fn read(cx: &Context, ids: &BTreeSet<RowId>) -> Result<Vec<RowDetails>, Failure> {
+pub(super) async fn read(cx: &Context, ids: &BTreeSet<RowId>) -> Result<Vec<ListedRow>, Failure> {
     let mut found = Vec::new();
     for id in ids {
         match show(cx, *id).await {
-            Ok(details) => found.push(details),
+            Ok(details) => found.push(as_listed(details)),
             Err(failure) if failure.status == StatusCode::NOT_FOUND && ids.len() > 1 => {}
             Err(failure) => return Err(failure),
         }
@@ -65,7 +65,7 @@ pub(super) fn filter(cx: &Context) -> Result<Filter, Failure> {
 
 /// Loads the oldest events that match a filter, with a notice if there may be more. The confirmation page holds their
 /// ids, so the action leaves out events that arrive later.
-pub(super) async fn matches(cx: &Context, filter: &Filter) -> Result<(Vec<RowDetails>, Markup), Failure> {
+pub(super) async fn matches(cx: &Context, filter: &Filter) -> Result<(Vec<ListedRow>, Markup), Failure> {
     let request = ListRequest { limit: ListRequest::MAX_LIMIT, ..ListRequest::new(&filter.list) };
     let page = cx.shared.list(&request).await?;
     if page.rows.is_empty() {
@@ -73,34 +73,34 @@ pub(super) async fn matches(cx: &Context, filter: &Filter) -> Result<(Vec<RowDet
     }
     let more =
         html! { @if page.next.is_some() { p.problem { "More events may match. Repeat this for them." } } };
-    Ok((page.rows.into_iter().map(|row| RowDetails::new(row, Vec::new(), Vec::new())).collect(), more))
+    Ok((page.rows, more))
 }
 
 /// Renders the confirmation page for an action on `events`. `problem` is a validation error for the reason field.
 pub(super) fn check(
     cx: &Context,
-    events: &[RowDetails],
+    events: &[ListedRow],
     confirmation: &Confirmation<'_>,
     problem: Option<&str>,
 ) -> Result<Response, Failure> {
     let now = cx.snapshot()?.now();
     let n = events.len() as u64;
     let what = match events {
-        [only] => format!("event {}", only.row.id),
+        [only] => format!("event {}", only.id),
         _ => plural(n, "event"),
     };
     let title = format!("{} {what}?", confirmation.verb);
-    let ids: Vec<_> = events.iter().map(|event| event.row.id.to_string()).collect();
+    let ids: Vec<_> = events.iter().map(|event| event.id.to_string()).collect();
     let is_final = confirmation.path == "skip";
     let main = html! {
-        p.path { @if let [first, ..] = events { (breadcrumb(&first.row, now, "")) } }
+        p.path { @if let [first, ..] = events { (breadcrumb(first, now, "")) } }
         h1 { (title) }
         p.lead { "Nothing has been changed yet. " (confirmation.note) }
         div.narrow {
             (confirmation.facts)
             section.card { table.cards {
                 thead { tr { th { "Event" } th { "State" } th { "Error" } } }
-                tbody { @for event in events { (row(&event.row, now)) } }
+                tbody { @for event in events { (row(event, now)) } }
             } }
             form.act method="post" action=(confirmation.path) {
                 (hidden(ids.iter().map(|id| ("id", &**id))))
@@ -128,7 +128,7 @@ fn row(row: &ListedRow, now: chrono::DateTime<chrono::Utc>) -> Markup {
 }
 
 /// Renders which handlers a replay will run, and which have already succeeded.
-pub(super) fn handlers(cx: &Context, events: &[&ListedRow]) -> Result<Markup, Failure> {
+pub(super) fn handlers(cx: &Context, events: &[ListedRow]) -> Result<Markup, Failure> {
     let relays = &cx.snapshot()?.signals.relays;
     let mut run = BTreeSet::new();
     let mut done = BTreeSet::new();
@@ -142,6 +142,7 @@ pub(super) fn handlers(cx: &Context, events: &[&ListedRow]) -> Result<Markup, Fa
             if has_succeeded { &mut done } else { &mut run }.insert(id.as_str());
         }
     }
+    let uncertain = uncertain_handlers(events);
     let is_split = done.intersection(&run).next().is_some();
     Ok(html! {
         dt { "Will run" }
@@ -150,11 +151,22 @@ pub(super) fn handlers(cx: &Context, events: &[&ListedRow]) -> Result<Markup, Fa
             @for id in &run { div { code { (id) } } }
             @if is_split { span.muted { "unless it already succeeded" } }
         }
+        @if !uncertain.is_empty() {
+            dt { "Uncertain" }
+            dd { code { (uncertain) } span.second { "The replay repeats a call whose effect may have happened." } }
+        }
         @if done.difference(&run).next().is_some() {
             dt { "Won’t run" }
             dd { @for id in done.difference(&run) { div { code { (id) } } } span.muted { "already succeeded" } }
         }
     })
+}
+
+/// Lists the handlers for which any of the events is uncertain.
+pub(super) fn uncertain_handlers(events: &[ListedRow]) -> String {
+    let ids: BTreeSet<_> =
+        events.iter().flat_map(|row| &row.uncertain_handlers).map(String::as_str).collect();
+    Vec::from_iter(ids).join(", ")
 }
 
 async fn show(cx: &Context, id: RowId) -> Result<RowDetails, Failure> {

@@ -13,7 +13,7 @@ use crate::{
 };
 use axum::{Extension, Form, response::Response};
 use maud::{Markup, html};
-use outbox_core::{OutboxOperator, RowId, operate::RowDetails};
+use outbox_core::{OutboxOperator, RowId, operate::ListedRow};
 use std::sync::Arc;
 
 pub(crate) async fn check(Extension(cx): Cx) -> Result<Response, Failure> {
@@ -33,7 +33,7 @@ async fn confirm_matches(cx: &Context) -> Result<Response, Failure> {
         ));
     }
     let (mut events, more) = selected::matches(cx, &filter).await?;
-    let is_shared = |event: &RowDetails| filter.list.handler.is_some() && !event.row.id.is_delivery();
+    let is_shared = |event: &ListedRow| filter.list.handler.is_some() && !event.id.is_delivery();
     let shared = events.iter().filter(|event| is_shared(event)).count();
     // Skipping a shared row ends it for all its handlers, so that needs a confirmation of its own.
     let leaves_out = shared < events.len();
@@ -71,7 +71,7 @@ pub(crate) async fn run(Extension(cx): Cx, Form(fields): Fields) -> Result<Respo
 
 fn confirmation_page(
     cx: &Context,
-    events: &[RowDetails],
+    events: &[ListedRow],
     facts: Markup,
     problem: Option<&str>,
 ) -> Result<Response, Failure> {

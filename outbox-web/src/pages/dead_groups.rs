@@ -33,7 +33,7 @@ pub(super) async fn card(cx: &Context, snapshot: &Snapshot, filter: &Filter) -> 
                 th scope="row" {
                     @if let Some(id) = handler { code { (snapshot.name_of(id)) } } @else { span.muted { "any" } }
                 }
-                td.error { div.two-lines { (error) } }
+                td.error { (error) }
                 td.number data-title="Dead letters" {
                     @if let Some(count) = count { a href=(filter.list_link(DEAD.name, &conditions)) { (at_least(count, found.is_complete)) } }
                 }
@@ -42,18 +42,19 @@ pub(super) async fn card(cx: &Context, snapshot: &Snapshot, filter: &Filter) -> 
     };
     let by_handler = by_handler(&found);
     Ok(html! {
-        @if !by_handler.is_empty() { section.card #groups {
+        @if !by_handler.is_empty() || !found.uncertain_elsewhere.is_empty() { section.card #groups {
             div.head {
-                h2 { "By handler and error" }
+                h2 { "By handler and cause" }
                 @if !found.is_complete { span.muted { "among the newest " (number(found.read)) } }
             }
             table.cards {
-                thead { tr { th { "Handler" } th { "Error" } th.number { "Dead letters" } } }
-                tbody { @for groups in by_handler {
+                thead { tr { th { "Handler" } th { "Cause" } th.number { "Dead letters" } } }
+                tbody { (uncertain_elsewhere(snapshot, filter, &found)) @for groups in by_handler {
                     @let handler = groups[0].0.handler.as_deref();
                     @for (group, count) in groups.iter().take(MAX_CAUSES) {
                         @let conditions = [("class", &*group.class), ("cause", &*group.cause)];
-                        (row(handler, html! { (class(&group.class)) " " (group.cause) }, &conditions, Some(*count)))
+                        @let values = html! { @if let Some(filled) = found.filled_cause(group) { span.second { (filled) } } };
+                        (row(handler, html! { div.two-lines { (class(&group.class)) " " (group.cause) } (values) }, &conditions, Some(*count)))
                     }
                     @if groups.len() > MAX_CAUSES {
                         @let all = html! { "All " (number(groups.len() as u64)) " causes. Filter by a part of their errors, under “More”." };
@@ -63,6 +64,19 @@ pub(super) async fn card(cx: &Context, snapshot: &Snapshot, filter: &Filter) -> 
             }
         } }
     })
+}
+
+/// Renders a row for each other handler for which listed events are uncertain. The number has no link, because that handler can
+/// have further dead letters.
+fn uncertain_elsewhere(snapshot: &Snapshot, filter: &Filter, found: &DeadGroups) -> Markup {
+    html! { @for (id, count) in &found.uncertain_elsewhere {
+        @let conditions = [("handler", &**id), ("class", "uncertain"), ("error", ""), ("cause", "")];
+        tr {
+            th scope="row" { code { (snapshot.name_of(id)) } }
+            td.error { (class("uncertain")) " " a href=(filter.list_link(DEAD.name, &conditions)) { "Check these calls first" } }
+            td.number data-title="Dead letters" { (at_least(*count, found.is_complete)) }
+        }
+    } }
 }
 
 /// Splits the groups by handler, so that one handler's many causes hide no other handler.

@@ -55,7 +55,7 @@ pub(crate) async fn show(Extension(cx): Cx, Path(id): Path<String>) -> Result<Ma
                 }
                 div {
                     (facts(row, &relatives))
-                    (same_cause(row, snapshot))
+                    (same_class(row, snapshot))
                     (on_the_command_line(&cx, row, snapshot.now()))
                 }
             }
@@ -207,7 +207,7 @@ fn facts(row: &ListedRow, relatives: &[ListedRow]) -> Markup {
 }
 
 /// Renders a link to the dead letters with the same event and error class, if there are others.
-fn same_cause(row: &ListedRow, snapshot: &Snapshot) -> Markup {
+fn same_class(row: &ListedRow, snapshot: &Snapshot) -> Markup {
     let is_open =
         row.known_status() == Some(Status::Dead) && row.resolved_at.is_none() && row.replayed_as.is_none();
     if !is_open {
@@ -221,7 +221,7 @@ fn same_cause(row: &ListedRow, snapshot: &Snapshot) -> Markup {
     html! {
         @if n > 1 {
             section.card.text {
-                h2 { "Same cause" }
+                h2 { "Same error class" }
                 p {
                     a href=(link("../events", [("event", &*name), ("class", class)])) { (counted(n, snapshot.has_all_dead(), "event")) }
                     " failed with class " (class) ", including this one. Replay them together once the cause is fixed."

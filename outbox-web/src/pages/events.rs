@@ -269,13 +269,13 @@ fn toolbar(cx: &Context, snapshot: &Snapshot, filter: &Filter) -> Markup {
     if filter.state != &DEAD {
         return waiting(filter);
     }
-    let mut causes = BTreeMap::new();
+    let mut classes = BTreeMap::new();
     for (class, n) in events_of(snapshot, filter).flat_map(|event| &event.dead) {
-        *causes.entry(class.as_str()).or_insert(0) += n;
+        *classes.entry(class.as_str()).or_insert(0) += n;
     }
-    let all: u64 = causes.values().sum();
+    let all: u64 = classes.values().sum();
     let chosen = filter.get("class");
-    let matching = chosen.map_or(all, |class| causes.get(class).copied().unwrap_or(0));
+    let matching = chosen.map_or(all, |class| classes.get(class).copied().unwrap_or(0));
     let is_counted = filter.is_counted();
     let count = |n| at_least(n, snapshot.has_all_dead());
     let chip = |class: &str, text: String| {
@@ -287,9 +287,9 @@ fn toolbar(cx: &Context, snapshot: &Snapshot, filter: &Filter) -> Markup {
     html! {
         div.toolbar {
             @if is_counted && all > 0 {
-                span.muted { "By cause" }
+                span.muted { "By class" }
                 (chip("", format!("All {}", count(all))))
-                @for (class, n) in &causes { (chip(class, format!("{class} {}", count(*n)))) }
+                @for (class, n) in &classes { (chip(class, format!("{class} {}", count(*n)))) }
             }
             @if cx.may(Permission::Act) && (matching > 0 || !is_counted) {
                 a.button.end href=(link("replay", filter.with(&[]))) {

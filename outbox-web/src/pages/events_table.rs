@@ -27,7 +27,7 @@ pub(super) fn table(cx: &Context, snapshot: &Snapshot, filter: &Filter, page: &L
                         th.check { label { input.script type="checkbox" data-all aria-label="Select all events on this page"; } }
                     }
                     th { "Event" }
-                    th { @if is_dead { "Cause" } @else { "State" } }
+                    th { @if is_dead { "Error class" } @else { "State" } }
                     th { @if is_skipped { "Skipped by" } @else { "Error" } }
                     th.number { "Attempts" }
                     th { "Key" }

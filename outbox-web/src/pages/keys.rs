@@ -151,7 +151,7 @@ fn table(
         section.card {
             table.cards.keys {
                 thead { tr {
-                    th { "Key" } th { "Cause" } th { "Blocking event" } th.number { "Waiting events" } th { "Since" }
+                    th { "Key" } th { "Reason" } th { "Blocking event" } th.number { "Waiting events" } th { "Since" }
                     th { span.unseen { "Actions" } }
                 } }
                 tbody { @for key in keys {
@@ -185,7 +185,7 @@ fn row(cx: &Context, snapshot: &Snapshot, key: &BlockedKey, most: u64, is_open: 
     html! {
         tr.open[is_open] {
             th scope="row" { a.id href=(link("keys", [("key", &*key.key)])) { (key.key) } }
-            td data-title="Cause" {
+            td data-title="Reason" {
                 (cause(key.cause))
                 @if let BlockCause::Backoff { until } = key.cause { span.second { "next attempt " (ago(until, now)) } }
                 @if key.cause == BlockCause::Unroutable { span.second { "Deploy a relay that handles this event. Then the key continues." } }

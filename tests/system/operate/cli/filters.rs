@@ -139,7 +139,7 @@ async fn each_handler_has_its_own_error_and_skip_needs_a_flag_for_it(database: &
     let billing = |flag, value| vec!["--handler", "billing.charge", flag, value];
     for (filter, listed, replayed, skipped) in [
         (billing("--error", "card declined"), "1 2 3", "1 2", ""),
-        (billing("--class", "terminal"), "1 2 3", "1 2", "1 2"),
+        (billing("--class", "terminal"), "1 2", "1 2", "1 2"),
         (billing("--error", "log full"), "", "", ""),
         (billing("--cause", "card declined for order 77"), "1 2 3", "1 2", "1 2 3"),
         (vec!["--error", copied], "1 2", "1 2", ""),
@@ -153,7 +153,8 @@ async fn each_handler_has_its_own_error_and_skip_needs_a_flag_for_it(database: &
     };
     assert!(run(&["skip", "--shared", "--yes"]).await.err.contains("3 rows left out"));
     assert!(run(&["replay", "--dry-run"]).await.err.contains("1 uncertain dead letter left out"));
-    run(&["skip", "--shared", "--as-listed"]).await.failed(1, "terminal: card declined for order 3");
+    let shown = "uncertain: audit.write; billing.charge: card declined for order 3";
+    run(&["skip", "--shared", "--as-listed"]).await.failed(1, shown);
     assert_eq!(run(&["skip", "--shared", "--as-listed", "--yes"]).await.success().out.lines().count(), 3);
 }
 

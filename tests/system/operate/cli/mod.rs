@@ -11,8 +11,10 @@ mod inspect;
 mod large_ids;
 mod replay;
 mod rights;
+mod skip_hints;
 mod transcript;
 mod typed;
+mod uncertain;
 
 use outbox_core::{
     Envelope, ErrorClass, OutboxStore, RowId,
