@@ -30,6 +30,7 @@ for_each_server! {
     a_fleet_drains_a_backlog_without_a_repeat_or_a_failed_request,
     a_state_that_keeps_its_pool_through_a_deploy_is_reported,
     sessions_of_another_application_count_and_those_of_busy_replicas_do_not,
+    a_few_idle_sessions_cost_no_replica_its_pools,
     two_outboxes_share_the_permits_of_one_handler_id,
 }
 
@@ -199,6 +200,25 @@ async fn sessions_of_another_application_count_and_those_of_busy_replicas_do_not
     drop(sessions);
     stop(replicas.into_iter().chain([busy])).await;
     login.drop().await;
+}
+
+async fn a_few_idle_sessions_cost_no_replica_its_pools(database: &TestDatabase) {
+    let log = Log::of_all_threads();
+    for (limit, count, idle) in [(40, 2, 4), (97, 5, 6)] {
+        let login = LimitedLogin::create(database, limit).await;
+        let monitoring = connect(&login.url, 10).await;
+        let sessions = hold(&monitoring, idle).await;
+        let mut replicas = Vec::new();
+        for _ in 0..count {
+            replicas.push(start(&login.url, options()).await);
+        }
+        assert!(!log.text().contains("share"), "{}", log.text());
+        assert_eq!(finding(database, "connection-limit").await, None);
+        drop(sessions);
+        monitoring.close().await.unwrap();
+        stop(replicas).await;
+        login.drop().await;
+    }
 }
 
 async fn two_outboxes_share_the_permits_of_one_handler_id(database: &TestDatabase) {

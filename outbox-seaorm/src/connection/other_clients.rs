@@ -46,9 +46,13 @@ impl OtherClients {
         };
         let at_most = most(|sample| sample.open.saturating_sub(sample.reported)).min(sample.open);
         let estimate = *self.estimate.insert(self.estimate.unwrap_or(of_peers).min(at_most).max(at_least));
-        // A few sessions of operators and monitoring don't justify that a whole fleet gives up its pools.
-        if estimate > (allowed / 20).max(2) { estimate } else { certain }
+        if estimate > tolerance(allowed) { estimate } else { certain }
     }
+}
+
+/// Returns the number of sessions, as of operators and monitoring, for which no fleet gives up its pools.
+fn tolerance(allowed: u32) -> u32 {
+    (allowed / 10).clamp(2, 10).max(allowed / 20)
 }
 
 #[cfg(test)]
@@ -72,7 +76,18 @@ mod tests {
     fn another_application_counts_while_it_stays() {
         assert_eq!(counted(0, [(48, 8); 4]), [0, 0, 0, 40]);
         assert_eq!(counted(40, [(48, 8), (90, 8), (48, 50), (48, 8)]), [40; 4]);
-        assert_eq!(counted(40, [(48, 8), (8, 8), (8, 8), (8, 8), (8, 8)]), [40, 8, 8, 8, 0]);
+        assert_eq!(counted(40, [(48, 8), (8, 8), (8, 8), (8, 8), (8, 8)]), [40, 0, 0, 0, 0]);
+    }
+
+    #[test]
+    fn the_tolerance_is_a_tenth_of_a_small_limit_and_a_twentieth_of_a_large_one() {
+        for (allowed, tolerated) in [(10, 2), (22, 2), (40, 4), (97, 9), (151, 10), (500, 25)] {
+            let count = |sessions| {
+                let sample = SessionSample { open: 8 + sessions, reported: 8, possible: 76 };
+                OtherClients::default().update(sample, sessions, allowed)
+            };
+            assert_eq!([count(tolerated), count(tolerated + 1)], [0, tolerated + 1], "{allowed}");
+        }
     }
 
     #[test]
