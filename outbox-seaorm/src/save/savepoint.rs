@@ -4,7 +4,10 @@
 //! MySQL a new savepoint replaces the previous one. So no application code may run inside one. Such code
 //! could also write concurrently, and have those writes rolled back.
 
-use super::{is_outbox_transaction, transaction::check_ended};
+use super::{
+    is_outbox_transaction,
+    transaction::{BEGIN_WRITE, KEEP_WRITE, UNDO_WRITE, check_ended},
+};
 use crate::sql::rejects_values;
 use sea_orm::{ConnectionTrait, DbBackend, DbErr};
 use std::future::Future;
@@ -13,7 +16,7 @@ use std::future::Future;
 /// harmless, and disappears with its transaction.
 pub(super) async fn begin(tx: &impl ConnectionTrait) -> Result<(), DbErr> {
     require_open(tx).await?;
-    tx.execute_unprepared("SAVEPOINT outbox_append").await.map(drop)
+    tx.execute_unprepared(BEGIN_WRITE).await.map(drop)
 }
 
 /// Ends the savepoint from [`begin`]: keeps its writes if `result` is `Ok`, and rolls them back otherwise.
@@ -24,16 +27,14 @@ pub(super) async fn end<T, E: From<DbErr>>(tx: &impl ConnectionTrait, result: Re
     } else if tx.get_database_backend() != DbBackend::MySql {
         // MySQL skips the release: SeaORM begins the savepoints of several links before it ends the first,
         // and MySQL keeps only one per name.
-        tx.execute_unprepared("RELEASE SAVEPOINT outbox_append").await?;
+        tx.execute_unprepared(KEEP_WRITE).await?;
     }
     result
 }
 
 /// Rolls back to the savepoint from [`begin`], and releases it.
 pub(super) async fn roll_back(tx: &impl ConnectionTrait) -> Result<(), DbErr> {
-    tx.execute_unprepared("ROLLBACK TO SAVEPOINT outbox_append; RELEASE SAVEPOINT outbox_append")
-        .await
-        .map(drop)
+    tx.execute_unprepared(UNDO_WRITE).await.map(drop)
 }
 
 /// Runs `write` in a savepoint, which is rolled back if `write` fails.
@@ -61,6 +62,20 @@ pub(super) async fn unless_rejected<T>(
         }
         Err(error) => Err(error),
     }
+}
+
+/// Runs `write` and undoes it, whatever its result. `write` can't use [`unless_rejected`].
+pub(super) async fn undone<T>(
+    tx: &impl ConnectionTrait,
+    write: impl Future<Output = Result<T, DbErr>>,
+) -> Result<Result<T, DbErr>, DbErr> {
+    tx.execute_unprepared("SAVEPOINT outbox_attempt").await?;
+    let result = write.await;
+    // MySQL undoes a failed statement by itself, and after a deadlock the savepoint is gone.
+    if result.is_ok() {
+        tx.execute_unprepared("ROLLBACK TO SAVEPOINT outbox_attempt").await?;
+    }
+    Ok(result)
 }
 
 /// Rejects a transaction that the database has rolled back: the event would be stored without its change. An

@@ -120,6 +120,11 @@ pub(crate) fn lacks_default(error: &DbErr) -> bool {
     matches!(driver::code(error), Some(Code::MySql(1364)))
 }
 
+/// Whether MySQL has rejected a NULL in a required column.
+pub(crate) fn rejects_null(error: &DbErr) -> bool {
+    matches!(driver::code(error), Some(Code::MySql(1048)))
+}
+
 /// Whether PostgreSQL has rejected a NULL in this column.
 pub(crate) fn is_null_in(error: &DbErr, column: &str) -> bool {
     #[cfg(feature = "postgres")]

@@ -26,7 +26,7 @@ pub(crate) use error_codes::{
     Fault, RejectedText, fails_check, fails_count, fault, has_no_savepoint, is_invalid_on_sqlite,
     is_lock_conflict, is_null_in, is_out_of_range, is_read_only, is_stored_already, is_unconfirmed,
     is_unknown_session, is_unknown_variable, lacks_default, lacks_named_locks, may_undo_transaction,
-    refuses_lock, rejected_text, rejects_values, unconfirmed, undoes_transaction,
+    refuses_lock, rejected_text, rejects_null, rejects_values, unconfirmed, undoes_transaction,
 };
 #[cfg(feature = "postgres")]
 pub(crate) use session::own_session;

@@ -4,12 +4,12 @@ use super::{
 };
 use outbox_seaorm::WithEvents;
 use outbox_tests::{
-    database::{Backend, TestDatabase, connect},
+    database::{Backend, TestDatabase, connect, count},
     for_each_database,
     logins::LimitedLogin,
     statements::Statements,
 };
-use sea_orm::{DbErr, NotSet, TransactionTrait, sea_query::OnConflict};
+use sea_orm::{DatabaseConnection, DbErr, NotSet, Set, TransactionTrait, sea_query::OnConflict};
 
 for_each_database! {
     a_default_selects_the_tenant,
@@ -21,6 +21,8 @@ for_each_database! {
     an_unrelated_trigger_does_not_hide_the_only_tenant on [postgres, mysql],
     a_default_keeps_an_upsert_in_sets on [sqlite, postgres], // MySQL can hide a table's triggers.
     row_level_security_keeps_working on [postgres],
+    without_strict_mode_a_required_tenant_that_nothing_sets_can_be_any on [mysql],
+    without_strict_mode_a_trigger_or_an_enum_selects_the_tenant on [mysql],
 }
 
 async fn upsert(db: &impl TransactionTrait, models: &[ActiveModel]) -> Result<Vec<Model>, DbErr> {
@@ -207,5 +209,77 @@ async fn row_level_security_keeps_working(database: &TestDatabase) {
         assert_eq!(take_events(database).await, ["+1", "0>2", "1>3"]);
         db.close().await.unwrap();
         login.drop().await;
+    }
+}
+
+/// Opens a session without strict mode, in which an INSERT gives a required column the zero of its type.
+async fn lax_session(database: &TestDatabase) -> DatabaseConnection {
+    let db = connect(&database.url, 1).await;
+    execute(&db, "SET sql_mode = 'NO_ENGINE_SUBSTITUTION'").await;
+    db
+}
+
+async fn without_strict_mode_a_required_tenant_that_nothing_sets_can_be_any(database: &TestDatabase) {
+    let conditional =
+        "tenant INT NOT NULL, live INT AS (IF(price < 0, NULL, tenant)) STORED, UNIQUE (live, sku)";
+    for (column, definition, trigger) in [
+        ("tenant", "tenant INT NOT NULL, UNIQUE (sku, tenant)", None),
+        ("tenant", "tenant INT NOT NULL, UNIQUE (sku, tenant)", Some("name = lower(NEW.name)")),
+        ("shop", "tenant INT, shop VARCHAR(9) NOT NULL, UNIQUE (shop, sku)", None),
+        ("tenant", conditional, None),
+    ] {
+        create_wares(database, definition).await;
+        add_rows_of_tenant_one(database, column).await;
+        if let Some(trigger) = trigger {
+            add_trigger(database, trigger).await;
+        }
+        let db = &lax_session(database).await;
+        upsert(db, &[ware("a", 1)]).await.expect(definition);
+        upsert(db, &[partial("a", 2), ware("b", 3)]).await.expect(definition);
+        let tx = db.begin().await.unwrap();
+        upsert(&tx, &[ActiveModel { name: Set("too long ".repeat(9)), ..ware("c", 4) }])
+            .await
+            .expect(definition);
+        tx.commit().await.unwrap();
+        // Strict mode would reject a new model, but SeaORM's INSERT stores it here.
+        upsert(db, &[ware("new", 5), ware("new", 6)]).await.expect(definition);
+        execute(db, &format!("INSERT INTO wares ({column}, sku, name, price) VALUES (2, 'a', 'x', 0)")).await;
+        assert!(upsert(db, &[ware("a", 7)]).await.unwrap_err().to_string().contains("several rows"));
+        assert_eq!(take_events(database).await, ["0>1", "1>2", "0>3", "0>4", "+5", "5>6"], "{definition}");
+        assert_eq!(count(db, "wares WHERE @@sql_mode = 'NO_ENGINE_SUBSTITUTION'").await, Ok(5));
+        db.close_by_ref().await.unwrap();
+    }
+}
+
+async fn without_strict_mode_a_trigger_or_an_enum_selects_the_tenant(database: &TestDatabase) {
+    for (shop, trigger, expected) in [
+        ("INT", Some("shop = 0"), Some("0")),
+        ("INT", Some("shop = COALESCE(NEW.shop, 2)"), Some("2")),
+        ("ENUM('first', 'other')", None, Some("first")),
+        // The session has no tenant.
+        ("INT", Some("shop = COALESCE(NEW.shop, @shop)"), None),
+        // The trigger sets only one of two columns.
+        ("INT NOT NULL, aisle INT", Some("shop = 2"), None),
+    ] {
+        let index = if shop.contains("aisle") { "shop, aisle, sku" } else { "shop, sku" };
+        create_wares(database, &format!("tenant INT, shop {shop} NOT NULL, UNIQUE ({index})")).await;
+        let db = &lax_session(database).await;
+        let other = if trigger.is_some() { "1" } else { "'other'" };
+        execute(db, &format!("INSERT INTO wares (shop, sku, name, price) VALUES ({other}, 'a', 'x', 0)"))
+            .await;
+        if let Some(trigger) = trigger {
+            add_trigger(database, trigger).await;
+        }
+        for price in [1, 2] {
+            assert_eq!(
+                upsert(db, &[ware("a", price)]).await.is_ok(),
+                expected.is_some(),
+                "{shop} {trigger:?}"
+            );
+        }
+        let own = format!("wares WHERE price = 2 AND shop = '{}'", expected.unwrap_or("9"));
+        let counts = (database.count(&own).await, database.count("wares WHERE price = 0").await);
+        assert_eq!(counts, (i64::from(expected.is_some()), 1), "{shop} {trigger:?}");
+        db.close_by_ref().await.unwrap();
     }
 }

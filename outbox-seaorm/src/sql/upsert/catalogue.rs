@@ -26,6 +26,9 @@ pub(crate) struct Catalogue {
     pub(crate) columns: Vec<TableColumn>,
     /// Whether a trigger may change a new row. MySQL hides triggers from a login that may not create them.
     pub(crate) may_have_trigger: bool,
+    /// Whether MySQL gives a required column the zero of its type, instead of rejecting an INSERT without it. It is `false`
+    /// until [`read_mode`](Self::read_mode).
+    pub(crate) has_implicit_defaults: bool,
 }
 
 #[derive(Debug)]
@@ -35,6 +38,8 @@ pub(crate) struct TableColumn {
     pub(crate) default: Option<String>,
     /// Whether an INSERT or its trigger has to set the column.
     pub(crate) is_required: bool,
+    /// Whether it is an `ENUM` of MySQL, whose first value is a default even in strict mode.
+    pub(crate) is_enum: bool,
 }
 
 #[derive(Debug, Default)]
@@ -174,8 +179,17 @@ impl Catalogue {
                 name: row.try_get("", "name")?,
                 default: text(&row, "value")?,
                 is_required: row.try_get("", "is_required")?,
+                is_enum: false,
             });
         }
+        Ok(())
+    }
+
+    /// Reads whether the session of MySQL lacks strict mode, with one statement.
+    pub(crate) async fn read_mode(&mut self, tx: &impl ConnectionTrait) -> Result<(), DbErr> {
+        let sql = "SELECT 1 FROM DUAL WHERE @@SESSION.sql_mode NOT LIKE '%STRICT%'";
+        self.has_implicit_defaults =
+            !tx.query_all_raw(Statement::from_string(DbBackend::MySql, sql)).await?.is_empty();
         Ok(())
     }
 
@@ -265,6 +279,7 @@ impl Catalogue {
                         is_required: !is_nullable
                             && after("DEFAULT").is_none()
                             && !words.contains(&"AUTO_INCREMENT"),
+                        is_enum: words.get(1) == Some(&"enum"),
                     });
                 }
                 _ => {}

@@ -12,8 +12,8 @@ use crate::{
         savepoint,
     },
     sql::{
-        is_null_in, is_out_of_range, lacks_default, rejects_values,
-        upsert::{TableColumn, note_new_values, noted_value},
+        is_null_in, is_out_of_range, lacks_default, rejects_null, rejects_values,
+        upsert::{TableColumn, note_new_values, noted_value, stop_at_conflict},
     },
 };
 use sea_orm::{
@@ -158,7 +158,18 @@ impl<E: OnSaveEntity> Search<'_, E> {
             (&self.missing(model)[..], &self.assigned[..]),
             ([missing], [assigned]) if missing.name == assigned.name
         );
-        let condition = match self.snapshot.insert::<E>(tx, model, Some(clause)).await {
+        let mut nulls = self.assigned.clone();
+        nulls.retain(|column| {
+            self.target.catalogue.has_implicit_defaults && column.is_required && !column.is_enum
+        });
+        let inserted = match nulls[..] {
+            [] => self.snapshot.insert::<E>(tx, model, Some(clause)).await,
+            _ => self.snapshot.insert_with_nulls::<E>(tx, model, &nulls, clause).await,
+        };
+        let condition = match inserted {
+            Err(error) if !nulls.is_empty() && rejects_null(&error) => {
+                return Box::pin(self.without_assigned_value(tx, model, error)).await;
+            }
             Ok(result) => return inserted_row::<E>(tx, model, &result).await.map(Trial::Inserted),
             Err(error) if is_out_of_range(&error) => {
                 let row = self.target.condition_with(model, &|column| self.position(column).map(noted_value));
@@ -170,5 +181,27 @@ impl<E: OnSaveEntity> Search<'_, E> {
             Err(error) => return Err(error),
         };
         Ok(self.snapshot.lock_where::<E>(tx, condition).await?.map_or(Trial::New, Trial::Met))
+    }
+
+    /// Finds the row of a model whose assigned column has stayed NULL without strict mode. As in strict mode, the model means a row
+    /// with any value if no trigger sets the column. A trigger that sets it to NULL, as in a session without a tenant, selects none.
+    async fn without_assigned_value(
+        &self,
+        tx: &impl ConnectionTrait,
+        model: &E::ActiveModel,
+        error: DbErr,
+    ) -> Result<Trial<E::Model>, DbErr> {
+        let Some(row) = self.snapshot.lock_where::<E>(tx, Some(self.candidates.clone())).await? else {
+            return Ok(Trial::New);
+        };
+        if self.assigned.len() > 1 {
+            return Err(error);
+        }
+        let insert = self.snapshot.insert::<E>(tx, model, Some(stop_at_conflict::<E>()));
+        match savepoint::undone(tx, insert).await? {
+            Err(error) if rejects_null(&error) => Ok(Trial::Rejected),
+            Err(error) if !is_out_of_range(&error) => Err(error),
+            _ => Ok(Trial::Met(row)),
+        }
     }
 }

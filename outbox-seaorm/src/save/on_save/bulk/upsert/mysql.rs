@@ -16,13 +16,13 @@ use crate::{
     },
     sql::{
         Dialect, Fault, fault, is_out_of_range, rejects_values,
-        upsert::{ClauseText, note_conflict, stop_at_conflict, violated_index},
+        upsert::{ClauseText, TableColumn, note_conflict, stop_at_conflict, violated_index},
     },
 };
 use sea_orm::{
-    ActiveModelTrait, ConnectionTrait, DbBackend, DbErr, ExecResult, Iterable, ModelTrait,
-    PrimaryKeyToColumn, QueryFilter, QuerySelect, QueryTrait, Select, Statement,
-    sea_query::{Expr, OnConflict},
+    ActiveModelTrait, ColumnTrait, ConnectionTrait, DbBackend, DbErr, ExecResult, IdenStatic, Iterable,
+    ModelTrait, PrimaryKeyToColumn, QueryFilter, QuerySelect, QueryTrait, Select, Statement,
+    sea_query::{Expr, OnConflict, Query},
 };
 
 /// Whether MariaDB's snapshot isolation applies to a statement.
@@ -53,6 +53,25 @@ impl Snapshot {
     ) -> Result<ExecResult, DbErr> {
         let insert = clause.into_iter().fold(E::insert(model.clone()), sea_orm::Insert::on_conflict);
         self.run(insert.build(DbBackend::MySql), |insert| tx.execute_raw(insert)).await
+    }
+
+    /// Inserts a model with NULL in further columns. In a required column, that is an error in any `sql_mode`, unless a trigger
+    /// replaces it.
+    pub(super) async fn insert_with_nulls<E: OnSaveEntity>(
+        self,
+        tx: &impl ConnectionTrait,
+        model: &E::ActiveModel,
+        nulls: &[&TableColumn],
+        clause: OnConflict,
+    ) -> Result<ExecResult, DbErr> {
+        let given = |column: E::Column| {
+            Some((column.as_str().to_owned(), column.save_as(Expr::val(model.get(column).into_value()?))))
+        };
+        let nulls = nulls.iter().map(|column| (column.name.clone(), Expr::null()));
+        let (columns, values): (Vec<_>, Vec<_>) = E::Column::iter().filter_map(given).chain(nulls).unzip();
+        let mut insert = Query::insert();
+        insert.into_table(E::default().table_ref()).columns(columns).values_panic(values).on_conflict(clause);
+        self.run(DbBackend::MySql.build(&insert), |insert| tx.execute_raw(insert)).await
     }
 
     async fn lock<E: OnSaveEntity>(

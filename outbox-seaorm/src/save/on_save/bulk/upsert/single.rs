@@ -66,9 +66,9 @@ async fn on_mysql<E: OnSaveEntity>(
     mut found: Option<E::Model>,
     snapshot: Snapshot,
 ) -> Outcome<E::Model> {
-    // Without an index, the INSERT wouldn't notice the row.
+    // Without an index, or with an implicit default in it, the INSERT wouldn't notice the row.
     if found.is_none()
-        && (snapshot == Snapshot::Ignored || !target.has_index())
+        && (snapshot == Snapshot::Ignored || !target.has_index() || target.catalogue.has_implicit_defaults)
         && let Found::Rows(mut rows) = lookup(tx, target, model).await?
     {
         found = rows.pop().flatten();

@@ -53,8 +53,13 @@ impl<E: OnSaveEntity> Target<E> {
             Self::new(tx.get_database_backend(), Catalogue::read(tx, &table).await?, unique, update);
         let is_unset =
             |name| !target.names(name) && models.iter().any(|model| target.given(model, name).is_none());
-        if target.backend != DbBackend::MySql && target.identifying().flat_map(Formula::names).any(is_unset) {
+        let is_required = |name| target.table_column(name).is_some_and(|column| column.is_required);
+        let unset: Vec<_> =
+            target.identifying().flat_map(Formula::names).filter(|name| is_unset(name)).collect();
+        if target.backend != DbBackend::MySql && !unset.is_empty() {
             target.catalogue.read_columns(tx, &table).await?;
+        } else if unset.into_iter().any(is_required) {
+            target.catalogue.read_mode(tx).await?;
         }
         Ok(target)
     }
