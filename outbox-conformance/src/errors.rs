@@ -159,4 +159,12 @@ pub async fn a_row_that_is_uncertain_for_any_handler_is_left_out_of_a_plan(subje
         let plan = ReplayPlan::find(subject.store(), &filter, 9).await.unwrap();
         assert_eq!(plan.rows().iter().map(|row| row.id).collect::<Vec<_>>(), expected, "{conditions:?}");
     }
+    let terminal = found(subject, &filter(&[("handler", MAIL), ("class", "terminal")]), false).await;
+    assert_eq!(terminal.iter().map(|row| row.id).collect::<Vec<_>>(), ids[..1]);
+    for conditions in [&[][..], &[("handler", MAIL)], &[("handler", SMS)]] {
+        for row in &found(subject, &filter(conditions), false).await[1..] {
+            assert_eq!(row.error_class.as_deref(), Some("uncertain"), "{conditions:?}");
+            assert!(row.displayed_error().unwrap().starts_with(SMS), "{conditions:?}: {row:?}");
+        }
+    }
 }

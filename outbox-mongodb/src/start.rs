@@ -106,7 +106,10 @@ impl StartOptions {
     ) -> impl Future<Output = Result<RelayHandle, StartError>> + Send + use<> {
         let store = store.clone();
         // Boxed, because it would make the future of each `main` large.
-        Box::pin(self.startup.origin().scope(async move { Ok(self.prepare(&store).await?.spawn().await?) }))
+        Box::pin(self.startup.origin().scope(async move {
+            let assembled = self.prepare(&store).await?;
+            Ok(assembled.check_archive(MongoStore::requires_archive).await.spawn().await?)
+        }))
     }
 
     /// Returns the warnings about the set-up that [`start`](Self::start) would log. It starts nothing, and changes no data.
@@ -255,7 +258,7 @@ pub enum StartError {
     Router(#[from] RouterErrors),
     /// The collections couldn't be created.
     #[error("the outbox collections can't be migrated: {0}")]
-    Migration(StoreError),
+    Migration(#[source] StoreError),
     /// The relay failed to start.
     #[error(transparent)]
     Relay(#[from] RelayError),

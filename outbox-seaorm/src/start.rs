@@ -148,7 +148,10 @@ impl StartOptions {
     ) -> impl Future<Output = Result<RelayHandle, StartError>> + Send + use<> {
         let db = db.clone();
         // Boxed, because it would make the future of each `main` large.
-        Box::pin(self.startup.origin().scope(async move { Ok(self.prepare(&db).await?.spawn().await?) }))
+        Box::pin(self.startup.origin().scope(async move {
+            let assembled = self.prepare(&db).await?;
+            Ok(assembled.check_archive(SeaOrmStore::requires_archive).await.spawn().await?)
+        }))
     }
 
     /// Returns the warnings about the set-up that [`start`](Self::start) would log. It starts nothing, and changes no data.
@@ -328,7 +331,7 @@ pub enum StartError {
     Router(#[from] RouterErrors),
     /// The tables couldn't be created or updated.
     #[error("the outbox tables can't be migrated: {0}")]
-    Migration(DbErr),
+    Migration(#[source] DbErr),
     /// The relay has refused to start.
     #[error(transparent)]
     Relay(#[from] RelayError),

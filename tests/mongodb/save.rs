@@ -9,10 +9,18 @@ use outbox_conformance::{
     subject::Subject,
     wait::{polls, until},
 };
-use outbox_mongodb::{Envelope, Transaction, mongodb::bson::Document, prelude::*};
-use std::sync::{
-    Mutex,
-    atomic::{AtomicU32, Ordering::SeqCst},
+use outbox_core::{StoreError, StoreErrorKind};
+use outbox_mongodb::{
+    Envelope, StartError, Transaction,
+    mongodb::{self, bson::Document},
+    prelude::*,
+};
+use std::{
+    error::Error,
+    sync::{
+        Mutex,
+        atomic::{AtomicU32, Ordering::SeqCst},
+    },
 };
 use tokio::task::JoinSet;
 
@@ -23,6 +31,19 @@ async fn order(tx: &Transaction, id: i32) -> Result<(), SaveError> {
 
 async fn stored(mongo: &Mongo) -> (u64, u64) {
     (mongo.count("orders", doc! {}).await, mongo.count("outbox", doc! {}).await)
+}
+
+#[tokio::test]
+async fn a_duplicate_key_is_the_source_of_its_error() {
+    let mongo = Mongo::new().await;
+    mongo.store.transaction(async |tx| order(&tx, 1).await).await.unwrap();
+    let error = mongo.store.transaction(async |tx| order(&tx, 1).await).await.unwrap_err();
+    let source = error.source().and_then(|source| source.downcast_ref::<mongodb::error::Error>());
+    assert!(source.is_some_and(|source| source.to_string().contains("E11000")), "{error:?}");
+    let failed = || StoreError::new(StoreErrorKind::Other, "the cause");
+    assert!(SaveError::Store(failed()).source().is_some_and(<dyn Error>::is::<StoreError>));
+    assert!(StartError::Migration(failed()).source().is_some_and(<dyn Error>::is::<StoreError>));
+    mongo.drop().await;
 }
 
 #[tokio::test]

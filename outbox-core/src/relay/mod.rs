@@ -115,7 +115,7 @@ pub enum RelayError {
     /// The database can't be reached, its tables are missing or older than this version, or its setup would hide or
     /// reorder events.
     #[error("the relay's store failed: {0}")]
-    Store(StoreError),
+    Store(#[from] StoreError),
     /// Publications have destinations that are missing or could lose messages.
     #[error(transparent)]
     Destinations(#[from] DestinationErrors),
@@ -136,13 +136,6 @@ pub enum RelayError {
     /// The task of a [spawned](Relay::spawn) relay has ended without a graceful stop.
     #[error("the relay's task has panicked or was cancelled, so it delivers nothing; restart the service")]
     Aborted,
-}
-
-// Not `#[from]`: the message has the cause, and reports would print a source again.
-impl From<StoreError> for RelayError {
-    fn from(error: StoreError) -> Self {
-        Self::Store(error)
-    }
 }
 
 /// Prints the `Display` text, because `main` prints a returned error with `Debug`.

@@ -35,11 +35,17 @@ impl Router {
     /// [`build`](super::RouterBuilder::build) logs these warnings, and
     /// [`allow_reordering`](super::RouterBuilder::allow_reordering) acknowledges them.
     pub fn order_warnings(&self) -> Vec<String> {
+        self.order_warnings_with(&self.elsewhere)
+    }
+
+    /// Returns the [warnings](Self::order_warnings) if only these handlers run in other processes.
+    pub(crate) fn order_warnings_with(&self, elsewhere: &[Entry]) -> Vec<String> {
         let mut groups = BTreeMap::<_, Vec<_>>::new();
-        for (index, entry) in self.of_build().enumerate().filter(|(_, entry)| !entry.allows_reordering) {
+        let entries = self.entries.iter().chain(elsewhere).enumerate();
+        for (index, entry) in entries.filter(|(_, entry)| !entry.allows_reordering) {
             // How the remaining handlers are spread over processes is unknown here.
             let shares_with =
-                self.elsewhere.iter().find(|other| index < self.entries.len() && hands_over(other, entry));
+                elsewhere.iter().find(|other| index < self.entries.len() && hands_over(other, entry));
             let destinations = event_types_by_destination(entry);
             let has_known_destinations = !destinations.is_empty();
             let feeder = |includes: &dyn Fn(&str) -> bool| Feeder {

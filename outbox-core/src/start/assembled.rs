@@ -7,7 +7,7 @@ use crate::{
     origin::log,
     relay::{Relay, RelayError, RelayHandle, Task, spawn_all},
     router::SetupWarning,
-    store::{LOCK_TIMEOUT, OutboxStore, with_time_limit},
+    store::{LOCK_TIMEOUT, OutboxStore, StoreError, with_time_limit},
 };
 #[cfg(feature = "testing")]
 use crate::{
@@ -46,6 +46,23 @@ impl<S: OutboxStore + OutboxOperator> Assembled<S> {
             }
             migrated => migrated,
         }
+    }
+
+    /// Warns if this process has an archive but no relay, and no relay has stored that purges need one. Storing that here would
+    /// stop the purges of relays without an archive.
+    pub async fn check_archive(self, is_required: impl AsyncFnOnce(&S) -> Result<bool, StoreError>) -> Self {
+        let store = self.relay.store();
+        if store.has_archive()
+            && !self.runs_relay
+            && matches!(with_time_limit(LOCK_TIMEOUT, is_required(store)).await, Ok(false))
+        {
+            log!(
+                warn,
+                "this process has an archive, but runs no relay for the service's own events, and no relay with an archive has \
+                 started yet; the process with the relay needs `.archive`, or it purges events without archiving them"
+            );
+        }
+        self
     }
 
     /// Adds work that runs in a task of its own until the shutdown.

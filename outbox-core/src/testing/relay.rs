@@ -266,7 +266,8 @@ impl<S: Inspect> TestRelay<S> {
 
     #[allow(clippy::print_stderr)] // Most tests have no subscriber for the log.
     fn print_warnings(&self) -> Vec<String> {
-        let mut warnings = self.router.order_warnings();
+        // A test chooses handlers in order to leave the others out, which then run nowhere.
+        let mut warnings = self.router.order_warnings_with(&[]);
         warnings.extend(self.router.routes().iter().filter_map(round_trip_warning));
         for warning in &warnings {
             eprintln!("warning: {warning}");

@@ -12,10 +12,10 @@ pub enum SaveError {
     Event(#[from] EventError),
     /// One of your own requests has failed, for example with a duplicate key or a document that is too large.
     #[error("{}, so nothing is stored: {}", what_failed(.0), .0.kind)]
-    Database(mongodb::error::Error),
+    Database(#[from] mongodb::error::Error),
     /// A request of the outbox has failed.
     #[error("nothing is stored: {0}")]
-    Store(StoreError),
+    Store(#[from] StoreError),
     /// An event with this id is stored already.
     #[error("nothing is stored, because the outbox already has the message {0}")]
     AlreadyStored(MessageId),
@@ -47,19 +47,6 @@ pub enum SaveError {
         /// The error of the last attempt to commit.
         error: StoreError,
     },
-}
-
-// Not `#[from]`: the messages have their causes, and reports would print a source again.
-impl From<mongodb::error::Error> for SaveError {
-    fn from(error: mongodb::error::Error) -> Self {
-        Self::Database(error)
-    }
-}
-
-impl From<StoreError> for SaveError {
-    fn from(error: StoreError) -> Self {
-        Self::Store(error)
-    }
 }
 
 impl SaveError {

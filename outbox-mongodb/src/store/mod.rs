@@ -167,6 +167,10 @@ impl MongoStore {
         save::run(&self.outbox(), work).await
     }
 
+    pub(crate) async fn requires_archive(&self) -> Result<bool> {
+        purge::needs_archive(&self.db).await
+    }
+
     pub(crate) fn db(&self) -> &Db {
         &self.db
     }

@@ -214,7 +214,7 @@ async fn has_catch_up(db: &Db) -> Result<bool> {
     db.query(Name::Control, of_kind(CATCH_UP)).exists().await
 }
 
-async fn needs_archive(db: &Db) -> Result<bool> {
+pub(super) async fn needs_archive(db: &Db) -> Result<bool> {
     Ok(db.by_id(Name::Control, ARCHIVE_ID).await?.is_some())
 }
 

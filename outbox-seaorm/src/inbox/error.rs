@@ -25,7 +25,7 @@ pub enum InboxError {
     #[error(
         "the inbox table is missing or outdated; run the migrations (`outbox_seaorm::migrate`, or `outbox_seaorm::migrations()`). Nothing was recorded: {0}"
     )]
-    Schema(DbErr),
+    Schema(#[source] DbErr),
 }
 
 impl InboxError {

@@ -20,7 +20,7 @@ pub enum SaveError {
     #[error(
         "the outbox tables are missing or outdated; run the migrations (`outbox_seaorm::migrate`, or `outbox_seaorm::migrations()`). Nothing was saved: {0}"
     )]
-    Schema(DbErr),
+    Schema(#[source] DbErr),
     /// The events are already stored: an earlier save committed, but its answer was lost. The aggregate in memory is
     /// stale; reload it.
     #[error(

@@ -47,6 +47,11 @@ impl SeaOrmStore {
             .map(drop)
             .map_err(|error| store_error("end the archive", error))
     }
+
+    /// Returns whether a store with an archive has recorded that purges need one.
+    pub(crate) async fn requires_archive(&self) -> Result<bool, StoreError> {
+        is_required(self, &self.db).await.map_err(|error| store_error("check the archive", error))
+    }
 }
 
 /// Records that purges require an archive (a callback that saves rows before their deletion), if this store has one.

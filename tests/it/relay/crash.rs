@@ -11,10 +11,15 @@ use outbox_tests::{
 use sea_orm::ConnectionTrait;
 
 for_each_database! {
-    a_relay_that_was_stopped_past_its_lease_changes_nothing_when_it_resumes,
     a_handler_that_kills_its_process_dies_alone,
-    a_relay_that_is_killed_loses_nothing,
     a_relay_that_is_killed_at_any_step_of_a_pass_loses_nothing,
+}
+
+// They send signals.
+#[cfg(unix)]
+for_each_database! {
+    a_relay_that_was_stopped_past_its_lease_changes_nothing_when_it_resumes,
+    a_relay_that_is_killed_loses_nothing,
 }
 
 fn order(order_id: i32, total_cents: i64) -> Envelope {
@@ -27,6 +32,7 @@ async fn create_tables(database: &TestDatabase) {
     }
 }
 
+#[cfg(unix)]
 async fn a_relay_that_was_stopped_past_its_lease_changes_nothing_when_it_resumes(database: &TestDatabase) {
     create_tables(database).await;
     let subject = Sql::new(database);
@@ -80,6 +86,7 @@ async fn a_handler_that_kills_its_process_dies_alone(database: &TestDatabase) {
     assert_eq!(database.count("(SELECT DISTINCT order_id FROM handled) AS seen").await, 20);
 }
 
+#[cfg(unix)]
 async fn a_relay_that_is_killed_loses_nothing(database: &TestDatabase) {
     create_tables(database).await;
     let subject = Sql::new(database);

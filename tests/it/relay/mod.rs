@@ -34,6 +34,7 @@ mod outage;
 mod crash;
 
 /// Handlers with their own transaction, in relay processes that are killed.
+#[cfg(unix)] // It sends signals.
 mod kill;
 
 /// Claims and marks of a backlog.

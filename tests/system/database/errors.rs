@@ -36,7 +36,7 @@ async fn an_error_is_classified_by_its_code_in_any_language(database: &TestDatab
 }
 
 #[test]
-fn a_report_of_an_error_has_its_cause_once() {
+fn an_error_has_its_cause_in_its_message_and_as_its_source() {
     let cause = || DbErr::Custom("the cause".to_owned());
     let errors: [anyhow::Error; 4] = [
         StartError::Migration(cause()).into(),
@@ -44,7 +44,9 @@ fn a_report_of_an_error_has_its_cause_once() {
         SaveError::Schema(cause()).into(),
         InboxError::Schema(cause()).into(),
     ];
-    for report in errors.iter().flat_map(|error| [format!("{error}"), format!("{error:#}")]) {
-        assert_eq!(report.matches("the cause").count(), 1, "{report}");
+    for error in errors {
+        assert_eq!(error.to_string().matches("the cause").count(), 1, "{error}");
+        let source = error.source().unwrap_or_else(|| panic!("no source: {error}"));
+        assert!(source.is::<DbErr>() || source.is::<StoreError>(), "{error}");
     }
 }

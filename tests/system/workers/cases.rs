@@ -46,6 +46,7 @@ macro_rules! with_cases {
             a_received_dead_letter_names_its_tables,
             a_web_process_migrates_the_tables_of_its_consumer,
             the_archive_of_the_options_gets_events_before_their_purge,
+            an_archive_that_no_relay_has_is_logged,
         }
     };
 }
@@ -302,6 +303,8 @@ pub(super) async fn handlers_that_another_worker_can_reorder_are_reported(site: 
     for quiet in [options(), accepted, search().router(|router| router.independent(MAIL))] {
         assert_eq!(warnings(site, quiet).await, "");
     }
+    // A test chooses handlers to leave others out, and has no second process.
+    search().test_relay(connection(site)).await.unwrap().drain().await.assert_no_warnings();
 }
 
 pub(super) async fn a_schedule_that_waits_for_a_missing_handler_is_reported(site: &Site) {
@@ -432,4 +435,22 @@ pub(super) async fn the_archive_of_the_options_gets_events_before_their_purge(si
     assert_names(&own(site).purge(&PURGE).await.unwrap_err().to_string(), &["archived first"]);
     assert_eq!(store.recv().await.unwrap().purge(&PURGE).await.unwrap().rows, 3);
     assert_eq!(archived.recv().await, Some(3));
+}
+
+pub(super) async fn an_archive_that_no_relay_has_is_logged(site: &Site) {
+    let (log, broker) = (Log::of_all_threads(), broker_with(&[placed(1)]).await);
+    let archived = || Calls::default().build(&[MAIL]).archive(async |_| Ok::<_, String>(()));
+    let consumer = || archived().consume(broker.subscribe("shop", "orders"), [MAIL]);
+    let is_logged = async |options| {
+        log.clear();
+        stop([start(site, options).await]).await;
+        log.text().contains("the process with the relay needs `.archive`")
+    };
+    assert!(is_logged(archived().without_relay()).await && is_logged(consumer()).await);
+    assert!(!is_logged(Calls::default().build(&[MAIL]).without_relay()).await);
+    assert_eq!(warnings(site, archived().without_relay()).await, "");
+    own(site).purge(&PURGE).await.expect("no requirement is stored");
+    for options in [archived(), archived().without_relay(), consumer()] {
+        assert!(!is_logged(options).await);
+    }
 }
