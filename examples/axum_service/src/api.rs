@@ -12,7 +12,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::{get, post},
 };
-use outbox_seaorm::TableNames;
+use outbox_seaorm::{EventMetadata, TableNames};
 use outbox_web::{Console, Operator};
 use sea_orm::{DbConn, EntityTrait, SqlErr};
 use serde::Deserialize;
@@ -108,7 +108,7 @@ async fn sign_in(State(operator): State<Option<String>>, mut request: Request, n
 /// Lets a request finish when its client hangs up. Otherwise, this could break a connection to MySQL. A panic becomes an
 /// ordinary error response.
 pub async fn finish(request: Request, next: Next) -> Result<Response, ApiError> {
-    Ok(tokio::spawn(next.run(request)).await?)
+    Ok(tokio::spawn(EventMetadata::current().scope(next.run(request))).await?)
 }
 
 /// Status and message of an error response.

@@ -26,12 +26,30 @@ use std::{future::Future, sync::Arc};
 /// # }
 /// ```
 ///
-/// Events of a handler also keep what they inherit from the handled message. Scopes can be nested. Spawned tasks don't
-/// inherit the metadata. If a value is too long, the save fails.
+/// Events of a handler also keep what they inherit from the handled message. Scopes can be nested. Spawned tasks
+/// inherit the metadata only through [`current`](Self::current). If a value is too long, the save fails.
 #[derive(Clone, Debug, Default)]
 pub struct EventMetadata(Cause);
 
 impl EventMetadata {
+    /// Returns the metadata that events raised by this task get now, from its request or from the message that it handles. Use
+    /// it to pass them on to a spawned task.
+    ///
+    /// ```
+    /// # use outbox_core as outbox_seaorm;
+    /// use outbox_seaorm::EventMetadata;
+    ///
+    /// # async fn import_prices() {}
+    /// # async fn request() -> Result<(), tokio::task::JoinError> {
+    /// tokio::spawn(EventMetadata::current().scope(import_prices())).await
+    /// # }
+    /// ```
+    ///
+    /// Call it before the task is spawned. Inside the task, there is no metadata to return.
+    pub fn current() -> Self {
+        Self(cause::current().as_deref().cloned().unwrap_or_default())
+    }
+
     /// Sets the correlation id, for example the id of the request.
     pub fn with_correlation_id(mut self, id: impl Into<String>) -> Self {
         self.0.correlation_id = Some(id.into());
@@ -54,9 +72,11 @@ impl EventMetadata {
         cause::scope_sync(&self.into_cause(), work)
     }
 
-    /// Returns the metadata that this task's events already inherit, overlaid with this correlation id and headers.
+    /// Returns the metadata that this task's events already inherit, overlaid with this metadata.
     fn into_cause(self) -> Arc<Cause> {
         let mut cause = cause::current().as_deref().cloned().unwrap_or_default();
+        cause.message_id = self.0.message_id.or(cause.message_id);
+        cause.trace = self.0.trace.or(cause.trace);
         cause.correlation_id = self.0.correlation_id.or(cause.correlation_id);
         cause.headers.extend(self.0.headers);
         Arc::new(cause)

@@ -183,6 +183,35 @@ async fn a_spawned_task_has_no_cause_unless_it_uses_the_scope() {
 }
 
 #[outbox_tests::test]
+async fn the_current_metadata_gives_a_spawned_task_the_origin_of_its_parent() {
+    let spawn = async || {
+        let scoped = tokio::spawn(EventMetadata::current().scope(async { note("scoped") }));
+        let too_late = tokio::spawn(async { EventMetadata::current().scope(async { note("late") }).await });
+        [note("parent"), scoped.await.unwrap(), too_late.await.unwrap()]
+    };
+    let request = EventMetadata::default().with_correlation_id("request-1").with_header("user", "ann");
+    let [parent, scoped, too_late] = request.scope(spawn()).await;
+    assert_eq!((origin(&scoped), &scoped.headers), (origin(&parent), &parent.headers));
+    assert_eq!((&*scoped.headers["user"], too_late.headers.get("user")), ("ann", None));
+
+    let first = cause();
+    let id = first.message_id;
+    let all = handled(vec![first], |created| {
+        move |_: OrderPlaced| {
+            let created = created.clone();
+            async move {
+                let all = spawn().await;
+                created.lock().unwrap().extend(all);
+                Ok::<(), HandlerError>(())
+            }
+        }
+    });
+    let all = all.await;
+    assert_eq!((origin(&all[1]), all[1].causation_id), (origin(&all[0]), Some(id)));
+    assert_eq!(origin(&all[2]), (None, None, None));
+}
+
+#[outbox_tests::test]
 async fn the_cause_is_set_when_an_event_is_raised_and_not_when_it_is_saved() {
     let kept: Arc<Mutex<Option<Order>>> = Arc::default();
     let first = cause();
