@@ -2,7 +2,7 @@
 
 use crate::{
     canonical::canonicalize,
-    compare::{differences, round_trip},
+    compare::{differences, renamed_fields, round_trip},
     difference::{Compatibility, Difference},
     errors::ContractError,
     lock::{Lock, LockedEvent, State},
@@ -67,6 +67,13 @@ impl LockComparison {
             return self.errors.push(ContractError::Unreadable { event, declared, differences });
         }
         let Some(index) = self.lock.events.iter().position(|locked| is_same(locked, event)) else {
+            if let Some(former) = self.former_entry(event) {
+                let differences = renames(former, &state);
+                if !differences.is_empty() && stored_row_differences(former, &state).is_empty() {
+                    let (declared, event) = (event.declared_at(), former.event_name());
+                    return self.errors.push(ContractError::Breaking { event, declared, differences });
+                }
+            }
             self.unrecorded.push((event.event_name(), "new event"));
             return self.lock.events.push(LockedEvent {
                 name: event.event_type.to_owned(),
@@ -86,6 +93,15 @@ impl LockComparison {
         }
         self.compare_names(event, &mut locked);
         self.lock.events.insert(index, locked);
+    }
+
+    /// Returns the entry that the previous build had for a released event that has a new name.
+    fn former_entry(&self, event: Event) -> Option<&LockedEvent> {
+        let events = || self.lock.events.iter().filter(|locked| locked.version == event.event_version);
+        let is_last_name = |name: &String| events().all(|other| !other.aliases.contains(name));
+        let former =
+            events().find(|locked| event.aliases.contains(&&*locked.name) && is_last_name(&locked.name));
+        former.filter(|former| !former.draft && !former.retired && !event.is_draft)
     }
 
     fn compare_draft(&mut self, event: Event, locked: &mut LockedEvent, state: State) {
@@ -112,6 +128,10 @@ impl LockComparison {
         // The last state is that of the previous build.
         if let Some(previous) = locked.states.last() {
             found.extend(differences(&state.written, &previous.readable, Compatibility::Forward));
+        }
+        // A renamed field that is required has been reported already.
+        if found.is_empty() {
+            found = renames(locked, &state);
         }
         if !found.is_empty() {
             found.sort();
@@ -183,5 +203,15 @@ fn stored_row_differences(locked: &LockedEvent, state: &State) -> Vec<Difference
         .collect();
     found.sort();
     found.dedup();
+    found
+}
+
+/// Returns the fields that seem to be renamed. Only the last state counts, so that two updates can exchange unrelated fields.
+fn renames(locked: &LockedEvent, state: &State) -> Vec<Difference> {
+    let Some(last) = locked.states.last() else { return Vec::new() };
+    let mut found = renamed_fields(&last.written, &state.written);
+    found.extend(renamed_fields(&last.readable, &state.readable));
+    found.sort();
+    found.dedup_by(|one, other| one.path == other.path);
     found
 }

@@ -21,6 +21,9 @@ pub enum Compatibility {
 /// The rule id that is reported for an event field that is serialized, but ignored during deserialization.
 pub(crate) const IGNORED: &str = "field-ignored";
 
+/// The rule id that is reported for an object that has lost one field and gained another.
+pub(crate) const RENAMED: &str = "field-renamed";
+
 /// The cause of an incompatibility between the writer's and the reader's schema of a payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -32,6 +35,8 @@ pub(crate) enum Kind {
     Rejected,
     /// The reader drops a field that is written.
     Ignored,
+    /// An object has lost one field and gained another.
+    Renamed,
     /// A variant is written that the reader doesn't know.
     Variant,
     /// Null is written, but the reader doesn't accept it.
@@ -67,6 +72,7 @@ impl Kind {
             (Self::Rejected, Forward) => "field-added",
             (Self::Rejected, _) => "field-not-read",
             (Self::Ignored, _) => IGNORED,
+            (Self::Renamed, _) => RENAMED,
             (Self::Variant, Backward) => "variant-removed",
             (Self::Variant, Forward) => "variant-added",
             (Self::Variant, _) => "variant-not-read",
@@ -107,7 +113,9 @@ impl Difference {
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = if self.path.is_empty() { "the payload" } else { &self.path };
-        write!(f, "[{}] {path}: {}; {}", self.rule, self.text, self.breaks)
+        write!(f, "[{}] {path}: {}", self.rule, self.text)?;
+        // Both builds read such a payload, but without its value.
+        if self.rule == RENAMED { Ok(()) } else { write!(f, "; {}", self.breaks) }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Errors of the contract check.
 
-use crate::difference::{Difference, IGNORED};
+use crate::difference::{Difference, IGNORED, RENAMED};
 use outbox_core::EventName;
 use std::{fmt, io, path::Path};
 
@@ -255,6 +255,11 @@ impl ContractError {
                     f,
                     "\n      Undo the change; or keep this type, and add a new one for the next version:\n      #[outbox(name = {name:?}, version = {next}, upcast_from = …)]"
                 )?;
+                if self.differences().iter().any(|found| found.rule == RENAMED) {
+                    f.write_str(
+                        "\n      An `alias` isn't enough, because the previous build would miss the new name. If the fields are unrelated, update the lock file twice: first remove one, then add the other",
+                    )?;
+                }
                 let is_published = matches!(self, Self::BreaksConsumers { .. });
                 let or_delete = "\n      If no consumer needs these messages, delete them from their operation in the document";
                 if is_published { f.write_str(or_delete) } else { Ok(()) }

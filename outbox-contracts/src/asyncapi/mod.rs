@@ -109,7 +109,7 @@ impl AsyncApi {
         if !errors.is_empty() {
             return Err(ContractErrors(errors));
         }
-        if known == document {
+        if published::without_computed_defaults(&known) == published::without_computed_defaults(&document) {
             return Ok(());
         }
         if self.update {

@@ -55,6 +55,29 @@ pub(super) fn keep_old_payloads(known: &Value, document: &mut Value) {
     }
 }
 
+/// Returns a document without the values of defaults that may differ in each run, such as `Utc::now()` or a random id. schemars
+/// evaluates them, and doesn't mark them, so they are recognised as long values with a digit.
+pub(super) fn without_computed_defaults(document: &Value) -> Value {
+    /// In `properties`, "default" is the name of a field.
+    fn clear(value: &mut Value, has_fields: bool) {
+        if let Value::Array(items) = value {
+            items.iter_mut().for_each(|item| clear(item, false));
+        }
+        for (key, member) in value.as_object_mut().into_iter().flatten() {
+            let may_be_computed =
+                |text: String| text.len() >= 10 && text.contains(|c: char| c.is_ascii_digit());
+            if !has_fields && key == "default" && may_be_computed(member.to_string()) {
+                *member = "computed".into();
+            } else {
+                clear(member, !has_fields && key == "properties");
+            }
+        }
+    }
+    let mut document = document.clone();
+    clear(&mut document, false);
+    document
+}
+
 /// Returns the changes in `document` that break consumers of the earlier document `known`.
 pub(super) fn compare(known: &Value, document: &Value) -> Vec<ContractError> {
     let current = readable(document);

@@ -12,7 +12,7 @@ mod object;
 mod scalar;
 
 use crate::{
-    difference::{Compatibility, Difference, Kind},
+    difference::{Compatibility, Difference, Kind, RENAMED},
     schema::SEALED,
 };
 use branch::{Branch, branches};
@@ -22,23 +22,41 @@ use std::{collections::HashSet, rc::Rc};
 /// Returns every reason why a payload serialized with the schema `written` may fail to deserialize with the schema
 /// `readable`. Both schemas must have been normalized by `canonicalize`.
 pub(crate) fn differences(written: &Value, readable: &Value, breaks: Compatibility) -> Vec<Difference> {
-    compare(written, readable, breaks, false)
+    compare(written, readable, breaks, UnknownFields::Accepted)
 }
 
 /// Returns every reason why a type may be unable to read its own output. With `needs_all_fields`, a field that is
 /// written but ignored when reading is also reported.
 pub(crate) fn round_trip(written: &Value, readable: &Value, needs_all_fields: bool) -> Vec<Difference> {
-    compare(written, readable, Compatibility::RoundTrip, needs_all_fields)
+    let unknown_fields = if needs_all_fields { UnknownFields::Reported } else { UnknownFields::Accepted };
+    compare(written, readable, Compatibility::RoundTrip, unknown_fields)
+}
+
+/// Returns each field that an object has lost while it has gained another. Both schemas are of the same kind: for writing, or for
+/// reading.
+pub(crate) fn renamed_fields(before: &Value, after: &Value) -> Vec<Difference> {
+    let mut found = compare(before, after, Compatibility::Backward, UnknownFields::ReportedIfReplaced);
+    found.retain(|difference| difference.rule == RENAMED);
+    found
+}
+
+/// How a comparison treats a field that is written, and that the reader ignores.
+#[derive(Clone, Copy, PartialEq)]
+enum UnknownFields {
+    Accepted,
+    Reported,
+    /// Reported if the reader has a field that isn't written.
+    ReportedIfReplaced,
 }
 
 fn compare(
     written: &Value,
     readable: &Value,
     breaks: Compatibility,
-    needs_all_fields: bool,
+    unknown_fields: UnknownFields,
 ) -> Vec<Difference> {
     let mut comparison = Comparison {
-        needs_all_fields,
+        unknown_fields,
         written,
         readable,
         breaks,
@@ -68,7 +86,7 @@ pub(super) struct Comparison<'a> {
     written: &'a Value,
     readable: &'a Value,
     breaks: Compatibility,
-    needs_all_fields: bool,
+    unknown_fields: UnknownFields,
     /// The schema pairs that were compared or are being compared. Skipping these pairs ends the recursion for recursive
     /// types.
     seen: HashSet<Rc<Pair>>,

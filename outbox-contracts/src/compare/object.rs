@@ -1,6 +1,6 @@
 //! Objects: structs, variants and maps.
 
-use super::{Branch, Comparison, Kind};
+use super::{Branch, Comparison, Kind, UnknownFields};
 use crate::schema::field_path;
 use serde_json::Value;
 
@@ -10,6 +10,9 @@ impl Comparison<'_> {
             return self.report(Kind::Unsupported, path, "this check doesn't support constant objects");
         }
         self.compare_required(written, readable, path);
+        if self.unknown_fields == UnknownFields::ReportedIfReplaced {
+            self.report_replaced(written, readable, path);
+        }
         let rest = readable.get("additionalProperties");
         for (name, schema) in written.members("properties") {
             let path = field_path(path, name);
@@ -22,6 +25,20 @@ impl Comparison<'_> {
             }
         }
         self.compare_open_keys(written, readable, path);
+    }
+
+    fn report_replaced(&mut self, before: &Branch, after: &Branch, path: &str) {
+        let only_in = |own: &Branch, other: &Branch| -> Vec<String> {
+            let names = own.members("properties").map(|(name, _)| name);
+            names.filter(|name| other.member("properties", name).is_none()).map(str::to_owned).collect()
+        };
+        let gained = only_in(after, before).join("`, `");
+        for lost in only_in(before, after).iter().filter(|_| !gained.is_empty()) {
+            let text = format!(
+                "the object has lost this field and gained `{gained}`. To rename it, write #[serde(rename = {lost:?})], or its value is lost"
+            );
+            self.report(Kind::Renamed, &field_path(path, lost), text);
+        }
     }
 
     fn compare_required(&mut self, written: &Branch, readable: &Branch, path: &str) {
@@ -52,7 +69,7 @@ impl Comparison<'_> {
             }
             Some(reader) => self.compare(written, reader, path),
             // Only a round trip reports this. Between two builds or services, ignoring a new field is compatible.
-            None if self.needs_all_fields => {
+            None if self.unknown_fields == UnknownFields::Reported => {
                 self.report(
                     Kind::Ignored,
                     path,

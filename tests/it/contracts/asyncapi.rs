@@ -73,6 +73,50 @@ fn a_document_is_written_only_on_request() {
     assert!(error.contains("outdated") && error.contains("OUTBOX_LOCK=update"), "{error}");
 }
 
+#[derive(Debug, serde::Serialize, serde::Deserialize, schemars::JsonSchema, outbox_core::OutboxEvent)]
+#[outbox(name = "computed-defaults.parcel-scanned", version = 1, ordering = none)]
+struct ParcelScanned {
+    #[serde(default = "chrono::Utc::now")]
+    at: chrono::DateTime<chrono::Utc>,
+    #[serde(default = "uuid::Uuid::now_v7")]
+    id: uuid::Uuid,
+    #[serde(default = "seconds")]
+    seconds: i64,
+    /// A field of this name is no keyword.
+    #[serde(default)]
+    default: u8,
+}
+
+fn seconds() -> i64 {
+    chrono::Utc::now().timestamp()
+}
+
+#[test]
+fn a_default_that_is_computed_does_not_outdate_the_document() {
+    let document = || {
+        let scans =
+            Publication::new("tests.scans", MemoryBroker::default()).event::<ParcelScanned>().to("scans");
+        let router = Router::builder().publish(scans).build().unwrap();
+        AsyncApi::new("Shop", Broker::Nats, "nats.example.com:4222").publishes(&router).update(false)
+    };
+    let path = file("computed-defaults");
+    document().update(true).check(&path).unwrap();
+    let written: Value = serde_json::from_str(&fs::read_to_string(&path).unwrap()).unwrap();
+    let check_with = |field: &str, keyword: &str, value: Value| {
+        let mut known = written.clone();
+        let message = &mut known["components"]["messages"]["computed-defaults.parcel-scanned.v1"];
+        message["payload"]["properties"][field][keyword] = value;
+        fs::write(&path, known.to_string()).unwrap();
+        document().check(&path)
+    };
+    only_error(check_with("default", "default", json!(3)));
+    only_error(check_with("default", "description", json!("Since 2020-01-01.")));
+    check_with("seconds", "default", json!(1_700_000_000)).unwrap();
+    let text = fs::read_to_string(&path).unwrap();
+    document().update(true).check(&path).unwrap();
+    assert_eq!(fs::read_to_string(&path).unwrap(), text, "an update changes nothing");
+}
+
 #[test]
 fn a_change_that_breaks_consumers_fails_even_on_update() {
     // Consumers rely on a field that this build doesn't write.

@@ -19,6 +19,7 @@ payloads! {
     First { id: u32, note: Option<u32> }
     WithoutNote { id: u32 }
     WithOtherNote { id: u32, note: Option<String> }
+    WithRemark { id: u32, remark: Option<u32> }
     WithMore { id: u32, note: Option<u32>, #[serde(default)] more: u8 }
     Unreadable { id: u32, #[serde(skip_serializing)] secret: String }
     Ignored { id: u32, #[serde(skip_deserializing)] total: u32 }
@@ -59,6 +60,10 @@ by_hand! {
     OtherDraft = "contract-tests.order-placed" v 1 of WithoutNote, const IS_DRAFT: bool = true;
     Renamed = "contract-tests.order-taken" v 1 of WithMore, const ALIASES: &'static [&'static str] = &["contract-tests.order-placed"];
     RenamedAndBroken = "contract-tests.order-taken" v 1 of WithOtherNote, const ALIASES: &'static [&'static str] = &["contract-tests.order-placed"];
+    DraftWithRemark = "contract-tests.order-placed" v 1 of WithRemark, const IS_DRAFT: bool = true;
+    RenamedWithRemark = "contract-tests.order-taken" v 1 of WithRemark, const ALIASES: &'static [&'static str] = &["contract-tests.order-placed"];
+    RenamedWithoutNote = "contract-tests.order-taken" v 1 of WithoutNote, const ALIASES: &'static [&'static str] = &["contract-tests.order-placed"];
+    RenamedAgain = "contract-tests.order-made" v 1 of WithRemark, const ALIASES: &'static [&'static str] = &["contract-tests.order-placed", "contract-tests.order-taken"];
     NotRenamed = "contract-tests.order-taken" v 1 of WithMore;
     Second = "contract-tests.order-placed" v 2 of WithOtherNote, fn 1 => outbox_core::spi::PayloadReader::itself::<Placed<First>>();
     SecondByJson = "contract-tests.order-placed" v 2 of WithOtherNote, fn 1 => outbox_core::spi::PayloadReader::functions::<Self>();
@@ -204,6 +209,42 @@ fn a_draft_may_change_until_it_is_released() {
     let error = lock.update(&[event::<Draft>()]).unwrap_err();
     assert!(matches!(only_error(&error), ContractError::DraftAgain { .. }), "{error}");
     assert_eq!(differences(&lock.update(&[payload::<WithOtherNote>()]).unwrap_err()).len(), 2);
+}
+
+#[test]
+fn a_renamed_optional_field_is_refused_with_both_names_and_the_ways_out() {
+    let lock = LockFile::new("lock::renamed_field");
+    lock.update(&[payload::<First>()]).unwrap();
+    for renamed in [payload::<WithRemark>(), event::<RenamedWithRemark>()] {
+        let error = only_error(&lock.update(&[renamed]).unwrap_err()).to_string();
+        for part in
+            ["[field-renamed] note", "`remark`", "#[serde(rename = \"note\")]", "version = 2", "twice"]
+        {
+            assert!(error.contains(part), "{error}");
+        }
+    }
+}
+
+#[test]
+fn unrelated_fields_are_exchanged_in_two_updates_and_a_draft_in_one() {
+    let builds = [
+        vec![payload::<First>(), payload::<WithoutNote>(), payload::<WithRemark>()],
+        vec![event::<Draft>(), event::<DraftWithRemark>()],
+        vec![event::<Draft>(), payload::<WithRemark>()],
+        vec![
+            payload::<First>(),
+            event::<RenamedWithoutNote>(),
+            event::<RenamedWithRemark>(),
+            event::<RenamedAgain>(),
+        ],
+    ];
+    for builds in builds {
+        let lock = LockFile::new("lock::exchanged_fields");
+        for build in builds {
+            lock.update(&[build]).unwrap();
+            lock.check(&[build]).unwrap();
+        }
+    }
 }
 
 #[test]

@@ -9,6 +9,9 @@ use std::{fs, path::PathBuf};
 /// Which changes are compatible, and which are not.
 mod rules;
 
+/// Everyday edits that silently change a value.
+mod edits;
+
 /// Schemas that the check doesn't support.
 mod limits;
 

@@ -270,6 +270,10 @@ changes! {
         { pub(super) struct Payload { a: outbox_core::sensitive::Sealed<String> } }
         => { pub(super) struct Payload { a: Plain } pub(super) struct Plain { alg: String, key: String, sealed: String } }
         breaks ["< seal-changed a", "> seal-changed a", "> format-changed a.sealed"];
+    a_field_of_a_sealed_type_cannot_be_renamed:
+        { pub(super) struct Payload { a: outbox_core::sensitive::Sealed<B> } pub(super) struct B { b: Option<u8> } }
+        => { pub(super) struct Payload { a: outbox_core::sensitive::Sealed<B> } pub(super) struct B { c: Option<u8> } }
+        breaks ["< field-renamed a.b"];
     sealed_types_are_compared:
         { pub(super) struct Payload { a: outbox_core::sensitive::Sealed<u8> } }
         => { pub(super) struct Payload { a: outbox_core::sensitive::Sealed<u16> } }
