@@ -79,13 +79,16 @@ fn why_unreadable(payload: &str, error: &DecodeError) -> String {
             "it is nested {levels} levels deep, but only {MAX_PAYLOAD_DEPTH} levels can be read back"
         );
     }
-    let position = match error {
-        DecodeError::Shape { column, .. } | DecodeError::Syntax { column, .. } => {
-            format!(" at column {column}")
-        }
-        _ => String::new(),
+    let (position, problem) = match error {
+        DecodeError::Shape { column, problem, .. } => (format!(" at column {column}"), problem.as_deref()),
+        DecodeError::Syntax { column, .. } => (format!(" at column {column}"), None),
+        _ => (String::new(), None),
     };
-    format!(
-        "its own `Deserialize` rejects the JSON{position}. In a type with `flatten`, `tag` or `untagged`, serde reads neither 128-bit integers nor maps with numbers as keys"
-    )
+    let reason = problem.map(|problem| format!(": {problem}")).unwrap_or_default();
+    let hint = if reason.starts_with(": missing field") {
+        "A field that isn't always written needs #[serde(default)]"
+    } else {
+        "Check its `try_from`, `deserialize_with` and skipped variants. In a type with `flatten`, `tag` or `untagged`, serde reads neither 128-bit integers nor maps with numbers as keys"
+    };
+    format!("its own `Deserialize` rejects the JSON{position}{reason}. {hint}")
 }

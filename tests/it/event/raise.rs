@@ -227,6 +227,32 @@ fn a_value_that_serde_writes_but_cannot_read_is_rejected_when_it_is_raised() {
     }
 }
 
+/// It has no derive, which would register it for the contract check of this binary.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+struct PostTagged {
+    title: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    tags: Vec<String>,
+}
+
+impl OutboxEvent for PostTagged {
+    const EVENT_TYPE: &'static str = "raise-tests.post-tagged";
+    const EVENT_VERSION: u16 = 1;
+    const ORDERING: outbox_core::OrderingPolicy = outbox_core::OrderingPolicy::None;
+
+    fn decode(_: u16, payload: &str) -> Result<Self, outbox_core::DecodeError> {
+        outbox_core::spi::decode_json(payload)
+    }
+}
+
+#[test]
+fn the_error_for_a_field_that_was_left_out_names_that_field_and_no_value() {
+    let error =
+        Envelope::new(&PostTagged { title: "secret".into(), tags: Vec::new() }).unwrap_err().to_string();
+    assert!(error.contains("missing field `tags`") && error.contains("#[serde(default)]"), "{error}");
+    assert!(!error.contains("128-bit") && !error.contains("secret"), "{error}");
+}
+
 #[test]
 fn an_unsupported_version_is_rejected() {
     let payload = r#"{"streetName":"Elm"}"#;
