@@ -3,8 +3,11 @@
 #[cfg(feature = "testing")]
 use crate::{connection::MemoryDatabaseGuard, testing::TestRelay};
 use crate::{
-    connection::is_same_pool, handler_pool::HandlerPool, save::on_save::cascade_warning,
-    sql::names::TableNames, store::SeaOrmStore,
+    connection::is_same_pool,
+    handler_pool::HandlerPool,
+    save::on_save::{cascade_warning, log_shared_names},
+    sql::names::TableNames,
+    store::SeaOrmStore,
 };
 use outbox_core::{
     Relay, RelayError, RelayHandle, RouterBuilder, RouterErrors, SetupWarning, StoreError, StoreErrorKind,
@@ -271,6 +274,7 @@ impl StartOptions {
             let result = received_tables.migrate(db).await;
             assembled.check_received_migration(result).map_err(StartError::Migration)?;
         }
+        log_shared_names(tables);
         assembled.warnings.extend(cascade_warning(db).await.map(|text| SetupWarning::new("cascades", text)));
         Ok(assembled)
     }

@@ -1,5 +1,6 @@
 //! Helpers for tests of aggregates (feature `testing`). They extend [`outbox_core::testing`].
 
+pub use crate::save::on_save::watch::{WriteWatch, watch_writes};
 use crate::{
     save::{
         Aggregate,

@@ -9,6 +9,9 @@ mod cascades;
 /// What consumers log.
 mod consumer;
 
+/// Entities with the same name.
+mod names;
+
 /// How the outage of a broker is logged, and how soon it ends.
 mod outage;
 

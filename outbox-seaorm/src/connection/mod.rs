@@ -12,6 +12,8 @@ mod other_clients;
 mod own_pools;
 mod permits;
 mod pool;
+#[cfg(feature = "testing")]
+pub(crate) mod server_rows;
 mod shrink;
 mod statements;
 mod transaction;

@@ -19,6 +19,9 @@ use sea_orm::{EntityTrait, IntoActiveModel, ModelTrait, QueryFilter, sea_query::
 /// Only the primary key of the model is used. The call counts as a save: it locks the row until the transaction ends, so the
 /// event is in order with the row's others, and it increments the version column.
 ///
+/// Don't use it to announce rows that you have only read, as for a new search index. Their values can change before the lock, so
+/// the event would be older than the one before it. The manual's recipe "Keep a search index current" scans rows safely.
+///
 /// # Errors
 ///
 /// [`SaveError::Gone`] if there is no such row, and those of [`append`](crate::Outbox::append). Roll back then: the caller's
@@ -41,15 +44,22 @@ async fn append_to_row<E: OutboxEntity>(
     let root = model.clone().into_active_model();
     let message_id = envelope.message_id;
     require_open(tx).await?;
+    let locker = tx;
+    #[cfg(feature = "testing")]
+    let locker = &crate::connection::server_rows::ServerRows::of(locker);
     let (version, locks) = match version_column::<Raising<E>>()? {
         Some(column) => {
-            let next = stored_version(&locked_model::<E>(tx, &root).await?, column)? + 1;
+            let next = stored_version(&locked_model::<E>(locker, &root).await?, column)? + 1;
             let update = E::update_many().col_expr(column, Expr::value(typed_version(column, next)));
             update.filter(by_key(&root)?).exec(tx).await?;
             (Some(next), KeyLocks::ExceptAggregates)
         }
-        None => (None, require_root::<Raising<E>>(tx, &root, Operation::Update, true).await?),
+        None => (None, require_root::<Raising<E>>(locker, &root, Operation::Update, true).await?),
     };
+    #[cfg(feature = "testing")]
+    if locker.were_seen() {
+        super::on_save::journal::record_appended::<E>(tx, by_key(&root)?).await?;
+    }
     scope::store(tx, E::TABLES, &[envelope.with_aggregate_version(version).numbered_if(E::NUMBERED)], locks)
         .await?;
     Ok(message_id)

@@ -1,12 +1,13 @@
 //! The names of an application's tables, for queries of the database's catalogue.
 
 use sea_orm::{DbBackend, EntityTrait};
+use std::fmt;
 
 /// The table of an entity.
 #[derive(Debug)]
 pub(crate) struct EntityTable {
     pub(super) schema: Option<String>,
-    pub(super) name: &'static str,
+    pub(crate) name: &'static str,
 }
 
 impl EntityTable {
@@ -22,6 +23,34 @@ impl EntityTable {
 
     pub(super) fn quoted(&self, backend: DbBackend) -> String {
         self.prefix(backend) + &quoted(backend, self.name)
+    }
+}
+
+impl fmt::Display for EntityTable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.schema.iter().try_for_each(|schema| write!(f, "{schema}."))?;
+        f.write_str(self.name)
+    }
+}
+
+/// Returns whether a table exists. It neither fails a transaction of PostgreSQL, nor takes the snapshot of one on MySQL, as a query
+/// of its catalogue can.
+#[cfg(feature = "testing")]
+pub(crate) async fn exists(
+    tx: &impl sea_orm::ConnectionTrait,
+    table: &'static str,
+) -> Result<bool, sea_orm::DbErr> {
+    use super::{Fault, fault};
+    let backend = tx.get_database_backend();
+    let sql = match backend {
+        DbBackend::Postgres => format!("SELECT 1 WHERE to_regclass('{table}') IS NOT NULL"),
+        DbBackend::MySql => format!("SELECT 1 FROM {table} WHERE FALSE"),
+        _ => format!("SELECT 1 FROM sqlite_master WHERE name = '{table}'"),
+    };
+    match tx.query_all_raw(sea_orm::Statement::from_string(backend, sql)).await {
+        Ok(rows) => Ok(backend == DbBackend::MySql || !rows.is_empty()),
+        Err(error) if matches!(fault(&error), Fault::Schema | Fault::Denied) => Ok(false),
+        Err(error) => Err(error),
     }
 }
 

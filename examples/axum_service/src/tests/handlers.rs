@@ -7,7 +7,7 @@ use crate::{
     settings::Settings,
     users,
 };
-use outbox_seaorm::testing::{FaultPoint, Inspect, TestRelay};
+use outbox_seaorm::testing::{FaultPoint, Inspect, TestRelay, watch_writes};
 use sea_orm::{DbConn, EntityTrait, PaginatorTrait};
 use std::{
     sync::mpsc::{Receiver, channel},
@@ -54,6 +54,20 @@ async fn each_order_is_invoiced_and_counted_once_despite_a_crash() {
         sales.iter().map(|sales| (&*sales.item, sales.orders)).collect::<Vec<_>>(),
         [("book", 2), ("pen", 1)]
     );
+}
+
+#[tokio::test]
+async fn no_request_or_handler_writes_without_events() {
+    let (db, mut relay, mails) = shop().await;
+    let watch = watch_writes(&db).await.unwrap();
+
+    users::sign_up(&db, "ann@example.com".to_owned()).await.unwrap();
+    orders::place(&db, vec!["book".to_owned()]).await.unwrap();
+    relay.drain().await.assert_all_dispatched();
+    let mail = mails.try_iter().find(|mail| mail.to == "ann@example.com").unwrap();
+    assert!(users::verify(&db, mail.text.rsplit_once('/').unwrap().1).await.unwrap());
+
+    watch.assert_all_saved().await;
 }
 
 #[tokio::test]

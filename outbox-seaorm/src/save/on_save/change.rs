@@ -99,7 +99,24 @@ pub(super) async fn store<E: OnSaveEntity>(
     changes: &[Change<'_, E::Model>],
 ) -> Result<(), SaveError> {
     let events = events_of::<E>(changes)?;
+    #[cfg(feature = "testing")]
+    super::journal::record(tx, journal_entries(changes)).await?;
     store_events(tx, E::TABLES, &events).await
+}
+
+/// Describes changes for the journal of a watched database. It returns none in a process that watches nothing.
+#[cfg(feature = "testing")]
+pub(super) fn journal_entries<M: ModelTrait>(changes: &[Change<'_, M>]) -> Vec<super::journal::Entry> {
+    let mut entries = Vec::new();
+    for change in if super::journal::is_used() { changes } else { &[] } {
+        let (before, after) = match *change {
+            Change::Inserted(new) => (None, Some(new)),
+            Change::Updated { before, after } => (Some(before), Some(after)),
+            Change::Deleted(old) => (Some(old), None),
+        };
+        entries.extend(super::journal::Entry::of(before, after));
+    }
+    entries
 }
 
 /// Stores the events of locked rows.

@@ -110,10 +110,15 @@ async fn store_unless_kept<E: OnSaveEntity>(
     model: &E::Model,
 ) -> Result<(), SaveError> {
     let events = events_of::<E>(&[Change::Deleted(model)])?;
-    let must_check = !events.is_empty() && tx.get_database_backend() != DbBackend::MySql;
-    if must_check && E::find().filter(by_key(root)?).one(tx).await?.is_some() {
+    let must_check = !events.is_empty();
+    #[cfg(feature = "testing")]
+    let must_check = must_check || super::journal::is_used();
+    let may_be_kept = must_check && tx.get_database_backend() != DbBackend::MySql;
+    if may_be_kept && E::find().filter(by_key(root)?).one(tx).await?.is_some() {
         return Ok(());
     }
+    #[cfg(feature = "testing")]
+    super::journal::record(tx, super::change::journal_entries(&[Change::Deleted(model)])).await?;
     store_events(tx, E::TABLES, &events).await
 }
 

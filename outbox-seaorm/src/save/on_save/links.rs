@@ -146,6 +146,11 @@ async fn with_events<P: ActiveModelTrait, J: EntityTrait>(
         )));
     }
     let events = (registered.deleted)(&links)?;
+    #[cfg(feature = "testing")]
+    {
+        let changes: Vec<_> = links.iter().map(super::change::Change::Deleted).collect();
+        super::journal::record(tx, super::change::journal_entries(&changes)).await?;
+    }
     store_events(tx, registered.tables, &events).await?;
     Ok(result)
 }

@@ -9,19 +9,23 @@
 //! | `bulk` | the application, for many rows |
 //!
 //! `row` writes a row for them, and `change` stores its events. `notes` carries a row from one hook to the next.
-//! `registered` lists the entities of the process.
+//! `registered` lists the entities of the process. In tests, `journal` records each save, and `watch` finds the other writes.
 
 mod bulk;
 mod change;
 pub mod hooks;
+#[cfg(feature = "testing")]
+pub(super) mod journal;
 pub mod links;
 pub mod methods;
 pub mod mock;
 mod notes;
 mod registered;
 mod row;
+#[cfg(feature = "testing")]
+pub(crate) mod watch;
 
 pub use bulk::{DeleteWithEvents, InsertWithEvents, UpdateWithEvents, WithEvents};
 pub use change::{Change, OnSaveEntity, OwnHooks};
 pub use registered::Registered;
-pub(crate) use registered::cascade_warning;
+pub(crate) use registered::{cascade_warning, log_shared_names};

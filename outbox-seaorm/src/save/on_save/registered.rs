@@ -1,4 +1,4 @@
-//! The `#[on_save]` entities of the process, and the check of their foreign keys.
+//! The `#[on_save]` entities of the process, and the checks of their names and foreign keys.
 
 use super::change::{Change, OnSaveEntity, events_of};
 use crate::{
@@ -10,6 +10,7 @@ use outbox_core::{__private::inventory, Envelope};
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr};
 use std::{
     any::{Any, TypeId},
+    collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
@@ -21,11 +22,16 @@ const CASCADES_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct Registered {
     pub(super) entity: fn() -> TypeId,
-    table: fn() -> EntityTable,
+    pub(super) name: &'static str,
+    pub(super) table: fn() -> EntityTable,
     accepts_cascades: bool,
     pub(super) tables: TableNames,
     /// Builds the events for deleted rows. The argument is a `Vec` of the entity's models.
     pub(super) deleted: fn(&dyn Any) -> Result<Vec<Envelope>, SaveError>,
+    #[cfg(feature = "testing")]
+    pub(super) version_column: Option<&'static str>,
+    #[cfg(feature = "testing")]
+    pub(super) rows: super::journal::Rows,
 }
 
 inventory::collect!(Registered);
@@ -39,11 +45,34 @@ impl Registered {
         };
         Self {
             entity: TypeId::of::<E>,
+            name: E::NAME,
             table: EntityTable::of::<E>,
             accepts_cascades,
             tables: E::TABLES,
             deleted,
+            #[cfg(feature = "testing")]
+            version_column: E::VERSION_COLUMN,
+            #[cfg(feature = "testing")]
+            rows: super::journal::Rows::of::<E>(),
         }
+    }
+}
+
+/// Logs each name that the entities of different tables have in this outbox. It is no `SetupWarning`, which would fail the tests of
+/// a service that has to keep the name for now.
+pub(crate) fn log_shared_names(outbox: TableNames) {
+    let mut by_name = BTreeMap::<_, BTreeSet<_>>::new();
+    for entity in inventory::iter::<Registered>().filter(|entity| entity.tables == outbox) {
+        by_name.entry(entity.name).or_default().insert((entity.table)().to_string());
+    }
+    for (name, tables) in by_name.into_iter().filter(|(_, tables)| tables.len() > 1) {
+        tracing::warn!(
+            entity = name,
+            tables = Vec::from_iter(tables).join(", "),
+            "these tables have the same `name` in `#[on_save]`, so their rows with equal keys block each other, and `erase` \
+             deletes the events of both. Give each table its own name, but let its events finish before that deploy, because \
+             the name is part of their ordering key. Old events keep the old name, so use both names for `erase`"
+        );
     }
 }
 

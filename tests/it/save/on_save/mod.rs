@@ -21,6 +21,9 @@ mod others;
 /// Upserts with events.
 mod upsert;
 
+/// Tests of an application that find writes without a save.
+mod watch;
+
 /// Seeds and imports.
 mod without_events;
 

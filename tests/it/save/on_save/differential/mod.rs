@@ -9,8 +9,8 @@ mod hooked;
 mod plain;
 mod program;
 
-use super::open_session;
-use outbox_seaorm::{OutboxEvent, SaveError};
+use super::{open_session, watch::findings};
+use outbox_seaorm::{OutboxEvent, SaveError, testing::watch_writes};
 use outbox_tests::{
     database::{Backend, TestDatabase},
     for_each_database,
@@ -27,7 +27,10 @@ use sea_orm::{
 use serde::{Deserialize, Serialize};
 use std::{cell::Cell, collections::BTreeSet};
 
-for_each_database!(random_saves_do_the_same_with_events_and_the_events_are_true);
+for_each_database! {
+    random_saves_do_the_same_with_events_and_the_events_are_true,
+    a_watch_accepts_random_saves_and_finds_a_raw_update_after_them,
+}
 
 const SEEDS: u32 = 60;
 
@@ -75,6 +78,36 @@ async fn random_saves_do_the_same_with_events_and_the_events_are_true(database: 
     }
     other.drop().await;
     assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
+
+async fn a_watch_accepts_random_saves_and_finds_a_raw_update_after_them(database: &TestDatabase) {
+    hooked::calls::create_tables(&database.db).await;
+    let mut with_rows = 0;
+    for seed in outbox_tests::seeds::chosen_by("OUTBOX_TEST_SAVE_SEEDS", 0..SEEDS / 2) {
+        let watch = watch_writes(&database.db).await.unwrap();
+        let mut world = World::open(database, true, seed % 3 == 2).await;
+        for (session, step) in &program(seed, database.backend == Backend::Sqlite) {
+            if !world.has_conflict {
+                Box::pin(world.run(*session, step)).await;
+            }
+        }
+        world.close().await;
+        assert_eq!(findings(&watch).await, [""; 0], "seed {seed}");
+
+        let raw = "UPDATE articles SET title = 'raw'; UPDATE comments SET text = 'raw'; UPDATE products SET stock = -1";
+        database.db.execute_unprepared(raw).await.unwrap();
+        let found = findings(&watch).await;
+        for (entity, column) in [("article", "title"), ("comment", "text"), ("product", "stock")] {
+            let is_own =
+                |line: &&String| line.starts_with(entity) && line.ends_with(&format!(": changed {column}"));
+            let count = i64::try_from(found.iter().filter(is_own).count()).unwrap();
+            assert_eq!(count, database.count(&format!("{entity}s")).await, "seed {seed}: {found:?}");
+        }
+        with_rows += u32::from(!found.is_empty());
+        world.clear().await;
+        database.db.execute_unprepared("DELETE FROM outbox_test_journal").await.unwrap();
+    }
+    assert!(with_rows > 0);
 }
 
 async fn compare(
