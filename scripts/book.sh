@@ -25,7 +25,8 @@ copy() (
   find . -name '*.md' -exec perl -pi -e '
     s{(\]\([^):]*\.rs)\)}{$1.md)}g; s{(\]\([^):]*)README\.md}{$1index.md}g; s{(\]\([^):]*)SUMMARY\.md}{$1print.md}g' {} +
   # docs/ becomes the root, together with the pages of the repository's root.
-  find docs -name '*.md' -exec perl -pi -e 's{\]\(\.\./}{](}g' {} +
+  perl -pi -e 's{\]\(\.\./}{](}g' docs/*.md
+  perl -pi -e 's{\]\(\.\./\.\./}{](../}g' docs/*/*.md
   find . -name '*.md' ! -path './docs/*' -exec perl -pi -e 's{\]\(((\.\./)*)docs/}{]($1}g' {} +
   cp -R docs/. .
   rm -r docs

@@ -11,6 +11,7 @@
 #   scripts/test.sh service-bus the scenarios for Azure Service Bus, on OUTBOX_TEST_SERVICE_BUS or on a stand-in
 #   scripts/test.sh mongodb     the store on MongoDB
 #   scripts/test.sh browser     the console
+#   scripts/test.sh recipes     the results of the manual's recipes, on two replicas
 #   scripts/test.sh macros      what the compiler says about mistakes; builds all libraries
 #   scripts/test.sh upgrade     the data of each release, and the relay of the last one beside the current one
 #
@@ -51,6 +52,7 @@ case $area in
   service-bus) servers=none targets=(--test brokers) only=(--test-threads=1 service_bus::scenarios) ;;
   mongodb) servers=mongodb targets=(--test mongodb --test log) ;;
   browser) servers='postgres mysql chromium' targets=(--test browser) ;;
+  recipes) servers='postgres mysql chromium' targets=(--test catalogue) ;;
   macros) servers=none targets=(--test ui) ;;
   upgrade) servers='postgres mysql' targets=(--test upgrade) ;;
   rest)
@@ -97,7 +99,7 @@ leave_out_what_lacks_a_server() {
         ;;
       pgbouncer) leave_out 'the tests behind a pooler' "no $server" 'test(/pooler/)' ;;
       mongodb) leave_out mongodb "no $server" 'binary(mongodb)' ;;
-      chromium) leave_out browser "no $server" 'binary(browser) | package(axum-service) & test(outage::)' ;;
+      chromium) leave_out browser "no $server" 'binary(browser) | package(axum-service) & test(outage::) | package(catalogue) & test(/^page::/)' ;;
       *) leave_out brokers "no $server" 'binary(/^brokers$/)' ;;
     esac
   done

@@ -40,7 +40,7 @@ cp -R examples/*.rs examples/*.json {brokers/*,outbox-*}/examples/* frozen/progr
 for manifest in examples/*/Cargo.toml; do
   package=${manifest%/*}
   mkdir "frozen/programs/${package##*/}"
-  cp "$package"/*.rs "$package"/src/*.rs "frozen/programs/${package##*/}"
+  cp "$package"/*.rs "$package"/src/*.{rs,html,js,css} "frozen/programs/${package##*/}"
 done
 
 # With --workspace, dependencies have the same features as in the tests, and aren't built again.

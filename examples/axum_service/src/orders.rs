@@ -61,6 +61,7 @@ pub struct OrderConfirmed {
 }
 
 /// It has the ordering key of the order's events. By default each row has its own key, so an item could overtake its order.
+/// Code that adds an item to an existing order has to lock that order first; see docs/recipes/order-items.md.
 #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
 #[outbox(name = "shop.item-added", version = 1, ordering = key(order_id))]
 pub struct ItemAdded {

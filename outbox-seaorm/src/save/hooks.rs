@@ -2,7 +2,8 @@
 //!
 //! A hook sees the saved model but not the caller's intent, so its events can say that something was created, changed or
 //! deleted, but not why. There is no event for `Entity::insert`, `insert_many`, `update_many`, `delete_many` and raw SQL,
-//! because SeaORM runs no hook for them, and none from `after_save` for `update_without_returning`.
+//! because SeaORM runs no hook for them, and none from `after_save` for `update_without_returning`. Prefer
+//! [`on_save`](crate::on_save); the manual has a recipe for an event that needs another row.
 //!
 //! ```
 //! use outbox_seaorm::{OutboxEvent, hooks};

@@ -92,8 +92,9 @@ fn code_in_guides_is_compiled_as_it_stands() {
         if blocks.iter().any(|code| code.lines().any(|line| line == "#" || line.starts_with("# "))) {
             broken.push(format!("{}: hidden lines", page.path));
         }
-        // `examples/shop` compares the tutorial with its program.
-        let is_guide = page.path.starts_with("docs/") && page.path != "docs/tutorial.md";
+        // `examples/shop` and `examples/catalogue` compare these pages with their programs.
+        let has_excerpts = page.path == "docs/tutorial.md" || page.path.starts_with("docs/recipes/");
+        let is_guide = page.path.starts_with("docs/") && !has_excerpts;
         if is_guide && !blocks.is_empty() && !doc_tests.contains(&format!("\"{}\"", page.path)) {
             broken.push(format!("{}: not in tests/doc_examples/lib.rs", page.path));
         }
