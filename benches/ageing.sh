@@ -12,7 +12,7 @@ program=$(benches/build.sh current ageing benches/src/bin/ageing/main.rs)
 
 unset OUTBOX_TEST_POSTGRES_URL OUTBOX_TEST_MYSQL_URL
 export OUTBOX_TEST_DURABLE=1 TMPDIR=/tmp
-export OUTBOX_TEST_POSTGRES_SETTINGS='autovacuum_naptime=1s shared_preload_libraries=pg_stat_statements'
+export OUTBOX_TEST_POSTGRES_SETTINGS='autovacuum_naptime=1s'
 for server in "$@"; do
   # shellcheck disable=SC2016 # the inner bash expands them
   OUTBOX_TEST_SERVERS=$server scripts/servers.sh run -- bash -c '"$0" "${OUTBOX_TEST_POSTGRES_URL:-$OUTBOX_TEST_MYSQL_URL}"' "$program"

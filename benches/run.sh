@@ -6,11 +6,12 @@
 #   benches/run.sh [PART…]   all of these parts, or the named ones:
 #
 #   sustained   the highest rate of saving and handling, and its latency, compared with other libraries
+#   light       requests and latency at 0, 1 and 10 events a second, compared with other libraries; one round
 #   usual       the usual workload on PostgreSQL, compared with other libraries
 #   databases   the same on MariaDB and SQLite
 #   others      saves, order, latency and crashes, compared with other libraries
 #   order       ordered and unordered events
-#   growth      ten times the work, large backlogs, and an idle relay
+#   growth      ten times the work, and large backlogs
 #   ageing      a service with the README's set-up, on new and aged tables
 #   brokers     publishing and receiving
 #   webhooks    webhooks, and the requests to SQS
@@ -24,7 +25,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/programs.sh
 
-parts=(sustained usual databases others order growth ageing brokers webhooks mongodb upgrade)
+parts=(sustained light usual databases others order growth ageing brokers webhooks mongodb upgrade)
 programs=${CARGO_TARGET_DIR:-target}/release
 
 # measure PART DATABASE_URL [ARGUMENT]
@@ -49,6 +50,14 @@ order() { with postgres on_postgres order; }
 ageing() { benches/ageing.sh; }
 mongodb() { benches/mongodb/run.sh rates "${ROUNDS:-3}" $((200 * ${PERCENT:-100})); }
 
+light() {
+  ROUNDS=1 with postgres on_postgres compare light@0
+  echo MariaDB
+  ROUNDS=1 with mysql light_on_mariadb
+}
+
+light_on_mariadb() { measure compare "$OUTBOX_TEST_MYSQL_URL" light@0; }
+
 databases() {
   with mysql usual_on_mariadb
   echo SQLite
@@ -59,7 +68,7 @@ usual_on_mariadb() { PERCENT=$((${PERCENT:-100} / 2)) measure compare "$OUTBOX_T
 
 growth() {
   local part
-  for part in scale backlog idle; do with postgres on_postgres "$part"; done
+  for part in scale backlog; do with postgres on_postgres "$part"; done
 }
 
 brokers() {

@@ -127,6 +127,7 @@ async fn save(db: Db, outbox: Arc<Outbox>, number: u64, command: Command) {
 async fn start_sustained(db: &Db, sink: Arc<Sink>, command: Command) -> anyhow::Result<OutboxHandle> {
     let builder = Outbox::builder(db.clone()).profile(OutboxProfile::high_throughput());
     let builder = match std::env::args().next_back().as_deref() {
+        _ if command.has_default_settings() => Outbox::builder(db.clone()),
         Some("batches") => builder,
         // A processor otherwise pauses between two full batches.
         Some("single") => builder.processor_tuning(

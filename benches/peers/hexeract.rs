@@ -90,6 +90,7 @@ fn work(pool: &PgPool, workers: usize, sink: &Arc<Sink>) -> anyhow::Result<()> {
             dispatch_timeout,
             ..defaults
         };
+        let config = if task().has_default_settings() { OutboxWorkerConfig::default() } else { config };
         let store =
             PgOutboxStore::new(pool.clone(), "hx_outbox")?.with_dead_letter("hx_outbox_dead_letter")?;
         tokio::spawn(OutboxWorker::new(store, handlers, config).run(CancellationToken::new()));
@@ -140,7 +141,7 @@ async fn main() -> anyhow::Result<()> {
         Command::Enqueue(..) => cannot("this program saves one event with each row"),
         Command::Sustained(size) => {
             sqlx::query(EFFECTS).execute(&pool).await?;
-            work(&pool, SUSTAINED_WORKERS, &sink)?;
+            work(&pool, if command.has_default_settings() { 1 } else { SUSTAINED_WORKERS }, &sink)?;
             sustained::run(size, save).await;
         }
         Command::Fill(n) => backlog(&pool, n).await?,

@@ -43,12 +43,15 @@ async fn write(pool: PgPool, context: WorkContext, order_id: u64) -> Result<Work
     Ok(WorkOutcome::Complete)
 }
 
-fn working_client(pool: PgPool) -> anyhow::Result<Client> {
-    let builder = Client::builder(pool.clone()).fetch_cooldown(FETCH_COOLDOWN);
+fn working_client(pool: PgPool, command: Command) -> anyhow::Result<Client> {
+    let (mut builder, mut queue) = (Client::builder(pool.clone()), QueueConfig::new(WORKERS));
+    if !command.has_default_settings() {
+        builder = builder.fetch_cooldown(FETCH_COOLDOWN);
+        // A job whose notification was suppressed waits for the next poll, by default for a second.
+        queue = queue.with_fetch_poll_interval(FETCH_COOLDOWN);
+    }
     let mut workers = Workers::new();
     workers.add_fn(move |context, job: Job<OrderPlaced>| write(pool.clone(), context, job.args.order_id))?;
-    // A job whose notification was suppressed waits for the next poll, by default for a second.
-    let queue = QueueConfig::new(WORKERS).with_fetch_poll_interval(FETCH_COOLDOWN);
     Ok(builder.workers(workers).queue("default", queue).build()?)
 }
 
@@ -70,7 +73,7 @@ async fn main() -> anyhow::Result<()> {
             measure_saves(saves, save_with(Client::builder(pool.clone()).build()?)).await
         }
         Command::Sustained(size) => {
-            let client = working_client(pool.clone())?;
+            let client = working_client(pool.clone(), command)?;
             let mut running = client.start()?;
             sustained::run(size, save_with(client)).await;
             running.stop().await?;

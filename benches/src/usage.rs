@@ -9,7 +9,7 @@ pub fn cpu() -> f64 {
 }
 
 /// CPU seconds of a process or thread by its directory, as the scheduler counts them.
-pub fn cpu_of(directory: &Path) -> f64 {
+fn cpu_of(directory: &Path) -> f64 {
     let text = fs::read_to_string(directory.join("schedstat")).unwrap_or_default();
     let nanoseconds: u64 = text.split(' ').next().and_then(|text| text.parse().ok()).unwrap_or(0);
     Duration::from_nanos(nanoseconds).as_secs_f64()

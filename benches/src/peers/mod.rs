@@ -11,6 +11,7 @@
 //! | `usual N KEYS CALLS` | handle a backlog of ordered events of 1 kB, and write a row for each. CALLS is `single`, `loop` or `batch` | `rate start steady` |
 //! | `latency RATE SECONDS TROUBLE` | save at a constant rate while handling | `p50 p99 dead` |
 //! | `sustained N SECONDS [CALLS]` | age the tables with N events, then save and handle concurrently. CALLS is `batches` or `single`, for cf-gears | `rate p50 p99` |
+//! | `light RATE SECONDS` | save RATE events a second while handling, with default settings | `p50 p99` |
 //! | `fill N` | store a backlog and exit | |
 //! | `work N` | handle the backlog and print the number of each event, until killed | |
 //!
@@ -178,6 +179,11 @@ impl Command {
         if matches!(self, Self::Usual(_) | Self::Sustained(_)) { KILOBYTE } else { NOTE }
     }
 
+    /// Whether a library keeps its default settings, instead of those for throughput.
+    pub fn has_default_settings(self) -> bool {
+        matches!(self, Self::Sustained(Sustained { light_rate: Some(_), .. }))
+    }
+
     /// Size of the connection pool.
     pub fn connections(self) -> u32 {
         if matches!(self, Self::Sustained(_)) { sustained::CONNECTIONS } else { POOL }
@@ -204,6 +210,12 @@ pub fn command(arguments: &[String]) -> Command {
         "sustained" => Command::Sustained(Sustained {
             ageing_events: number(1),
             duration: Duration::from_secs(number(2)),
+            light_rate: None,
+        }),
+        "light" => Command::Sustained(Sustained {
+            ageing_events: 20,
+            duration: Duration::from_secs(number(2)),
+            light_rate: Some(arguments[1].parse().expect("a rate")),
         }),
         "fill" => Command::Fill(number(1)),
         "work" => Command::Work(number(1)),

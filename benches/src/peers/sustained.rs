@@ -4,6 +4,8 @@
 //! 2. It saves as fast as the backlog limit allows, and measures the rate.
 //! 3. It saves on a fixed schedule, the same for all libraries, and measures the latency. The latency counts from the scheduled
 //!    start of a save, so that a stalled producer can't hide a delay.
+//!
+//! The task `light` replaces steps 2 and 3 with a few saves a second, while the parent process counts requests.
 
 use super::{answer, ready};
 use std::{
@@ -30,6 +32,8 @@ const FIXED_RATE: f64 = 400.0;
 const EVENT_TIMEOUT: Duration = Duration::from_secs(90);
 /// Time for the last handlers to commit.
 const COMMIT_GRACE_PERIOD: Duration = Duration::from_millis(500);
+/// Time after the first events, in which polls slow down.
+const SETTLING: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The size of a run.
@@ -39,6 +43,8 @@ pub struct Sustained {
     pub ageing_events: u64,
     /// Duration of the measurement of the rate. The latency is measured for a third of that time.
     pub duration: Duration,
+    /// Saves a second of the task `light`, in which all libraries have their default settings.
+    pub light_rate: Option<u32>,
 }
 
 struct Progress {
@@ -70,6 +76,9 @@ pub async fn run<F: Future<Output = ()> + Send>(
     save: impl Fn(u64) -> F + Clone + Send + 'static,
 ) {
     produce(&save, MAX_BACKLOG, move |index| (index < size.ageing_events).then(Instant::now)).await;
+    if let Some(rate) = size.light_rate {
+        return run_lightly(rate, size.duration, save).await;
+    }
     ready();
 
     let end = Instant::now() + WARM_UP + size.duration;
@@ -85,6 +94,27 @@ pub async fn run<F: Future<Output = ()> + Send>(
     latencies.sort_unstable();
     let percentile = |percent: usize| latencies[latencies.len() * percent / 100].as_secs_f64() * 1e3;
     answer(&[("rate", rate), ("p50", percentile(50)), ("p99", percentile(99))]);
+}
+
+/// Saves at a low rate, and prints the latencies.
+async fn run_lightly<F: Future<Output = ()>>(rate: u32, duration: Duration, save: impl Fn(u64) -> F) {
+    sleep(SETTLING).await;
+    // The relay has to run while the parent starts its count.
+    tokio::task::spawn_blocking(ready).await.expect("no panic");
+    let (start, first) = (Instant::now(), progress().begun);
+    for index in 0..duration.as_secs() * u64::from(rate) {
+        sleep_until(start + Duration::from_secs_f64(index as f64 / f64::from(rate))).await;
+        progress().backlog.insert(first + index, Instant::now());
+        save(first + index).await;
+    }
+    sleep_until(start + duration).await;
+    until_backlog_below(1).await;
+    let mut latencies = std::mem::take(&mut progress().latencies);
+    latencies.sort_unstable();
+    let percentile = |percent: usize| {
+        latencies.get(latencies.len() * percent / 100).map_or(f64::NAN, |time| time.as_secs_f64() * 1e3)
+    };
+    answer(&[("p50", percentile(50)), ("p99", percentile(99))]);
 }
 
 /// Returns the lower of two rates after the warm-up: saves a second, and handled events a second.

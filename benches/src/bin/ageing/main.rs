@@ -10,7 +10,6 @@ mod server;
 mod service;
 
 use clients::requests_per_second;
-use outbox_seaorm::RelayConfig;
 use server::Server;
 use service::{EVENTS, Relay, Service};
 use std::{
@@ -67,15 +66,9 @@ async fn main() {
         aged.push(rates);
     }
     service.stop().await;
-    let config = RelayConfig { poll_max: Duration::from_secs(10), ..RelayConfig::default() };
-    let service = Service::start(&url, Relay::StartWith(Box::new(config))).await;
-    idle_rows.push(format!("| `poll_max` of 10 s {}", idle(&server).await));
-    service.stop().await;
 
     print_rates(&new, &aged, requests_with_second_pool);
-    println!(
-        "\n| idle | statements a second | log lines | connections of the service |\n| --- | ---: | ---: | ---: |"
-    );
+    println!("\n| idle | log lines | connections of the service |\n| --- | ---: | ---: |");
     println!("{}", idle_rows.join("\n"));
 }
 
@@ -109,11 +102,9 @@ async fn age(server: &Server, service: Service) -> (Service, Rates) {
 /// Returns the cells of a row.
 async fn idle(server: &Server) -> String {
     sleep(SETTLING).await;
-    let statements = server.statements().await;
     let lines = LOG_LINES.load(SeqCst);
     sleep(IDLE).await;
-    let rate = (server.statements().await - statements) as f64 / IDLE.as_secs_f64();
-    format!("| {rate:.1} | {} | {} |", LOG_LINES.load(SeqCst) - lines, server.connections().await)
+    format!("| {} | {} |", LOG_LINES.load(SeqCst) - lines, server.connections().await)
 }
 
 /// The rate counts from the handler's first success, because its circuit stays open for a random time.

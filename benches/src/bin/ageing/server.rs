@@ -31,11 +31,7 @@ async fn number(db: &DatabaseConnection, sql: &str) -> i64 {
 impl Server {
     pub(crate) async fn connect(url: &str) -> Self {
         let (server, _) = url.rsplit_once('/').expect("a URL that ends with a database");
-        let server = Self { admin: connect(url).await, url: format!("{server}/{DATABASE}") };
-        if server.is_postgres() {
-            query(&server.admin, "CREATE EXTENSION IF NOT EXISTS pg_stat_statements").await;
-        }
-        server
+        Self { admin: connect(url).await, url: format!("{server}/{DATABASE}") }
     }
 
     fn is_postgres(&self) -> bool {
@@ -52,15 +48,6 @@ impl Server {
             self.admin.execute_unprepared(&sql).await.expect("a new database");
         }
         self.url.clone()
-    }
-
-    /// The statements that the server has run. BEGIN, COMMIT and each statement of a request count.
-    pub(crate) async fn statements(&self) -> i64 {
-        if self.is_postgres() {
-            return number(&self.admin, "SELECT CAST(SUM(calls) AS bigint) FROM pg_stat_statements").await;
-        }
-        let row = query(&self.admin, "SHOW GLOBAL STATUS LIKE 'Questions'").await.expect("a row");
-        row.try_get_by_index::<String>(1).expect("a text").parse().expect("a number")
     }
 
     pub(crate) async fn connections(&self) -> i64 {

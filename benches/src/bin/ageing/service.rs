@@ -6,8 +6,7 @@ use axum::{
     routing,
 };
 use outbox_seaorm::{
-    HandlerPool, Outbox, OutboxTransaction, RelayConfig, RelayHandle, Router, SeaOrmStore, StartOptions,
-    State, prelude::*,
+    HandlerPool, Outbox, OutboxTransaction, RelayHandle, Router, SeaOrmStore, StartOptions, State, prelude::*,
 };
 use sea_orm::{
     ActiveValue::Unchanged, ConnectionTrait, Database, DatabaseConnection, EntityTrait, Set, Statement,
@@ -105,7 +104,6 @@ async fn change(extract::State(db): extract::State<DatabaseConnection>, Path(id)
 /// How the relay is started.
 pub(crate) enum Relay {
     Start,
-    StartWith(Box<RelayConfig>),
     /// The long form, with a second pool for the relay and its handlers.
     OnSecondPool,
 }
@@ -127,7 +125,6 @@ impl Service {
         let options = StartOptions::new().router(|router| router.state(handler.clone()));
         let relay = match relay {
             Relay::Start => options.start(&db).await.expect("a relay"),
-            Relay::StartWith(config) => options.config(*config).start(&db).await.expect("a relay"),
             Relay::OnSecondPool => {
                 let second = Database::connect(url).await.expect("a database");
                 outbox_seaorm::migrate(&second).await.expect("tables");

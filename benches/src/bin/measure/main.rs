@@ -11,7 +11,6 @@
 mod backlog;
 mod compare;
 mod consume;
-mod idle;
 mod order;
 mod publish;
 mod scale;
@@ -51,7 +50,6 @@ async fn main() {
         "backlog" => Box::pin(backlog::run(url, size)).await,
         "compare" => compare::run(url, argument(), size).await,
         "consume" => Box::pin(consume::run(url, argument(), size)).await,
-        "idle" => idle::run(url, size).await,
         "order" => order::run(url, size).await,
         "publish" => Box::pin(publish::run(url, argument(), size)).await,
         "scale" => scale::run(url, size).await,

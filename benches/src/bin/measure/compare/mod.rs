@@ -10,6 +10,7 @@
 //! | `save` | four producers save a row with its events, while nothing is delivered |
 //! | `insert` | the same for a plain `insert` and for `#[on_save]`, with the time of one call |
 //! | `sustained` | the highest rate at which rows are saved and their events handled, and the latency at 400 a second; PostgreSQL only |
+//! | `light` | requests and latency at 0, 1 and 10 events a second, with default settings; write `light@0` to count requests |
 //! | `order` | two workers drain a backlog with a hundred ordering keys; counts events out of order |
 //! | `latency` | the time from commit to handler at 200 events a second |
 //! | `failing` | the same for healthy events, while one event in a hundred fails or hangs |

@@ -93,10 +93,12 @@ impl Subject {
 
     /// Subjects of a scenario.
     pub(crate) fn of(scenario: &str, peers: &[Self], size: Size) -> Vec<Self> {
-        let takes_part = |peer: &&Self| peer.name != RIVER || ["save", "sustained"].contains(&scenario);
+        let takes_part =
+            |peer: &&Self| peer.name != RIVER || ["save", "sustained", "light"].contains(&scenario);
         let peers: &[Self] = &peers.iter().filter(takes_part).cloned().collect::<Vec<_>>();
         match scenario {
             "sustained" => Self::sustained(peers, size.of(10_000), size.of(15)),
+            "light" => Self::light(peers, size.of(180)),
             "usual" => Self::usual(peers, size.of(24_000), 1_000),
             "one" => Self::usual(peers, size.of(6_000), 1),
             "save" => Self::saving(peers, size.of(8_000)),
@@ -186,6 +188,22 @@ impl Subject {
             peer(GEARS, "single", ", a commit for each event"),
         ];
         all.into_iter().flatten().collect()
+    }
+
+    /// The seconds stand for the events, so that requests are counted for each second.
+    fn light(peers: &[Self], seconds: usize) -> Vec<Self> {
+        let own = [("this library, independent", "independent-pool"), ("this library, ordinary", "pool")];
+        let own = own.map(|(name, subject)| Self::own(name, subject, &[], 0));
+        let at_rates = |subject: &Self| {
+            [0, 1, 10].map(|rate| {
+                subject.with_arguments(
+                    &words("light", &[rate, seconds]),
+                    seconds,
+                    &format!(", {rate} a second"),
+                )
+            })
+        };
+        own.iter().chain(peers).flat_map(at_rates).collect()
     }
 
     fn saving(peers: &[Self], rows: usize) -> Vec<Self> {

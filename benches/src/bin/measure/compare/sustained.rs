@@ -1,4 +1,4 @@
-//! This library in the scenario `sustained`, with the README's set-up: a default pool, `#[on_save]` and a default relay.
+//! This library in the scenarios `sustained` and `light`, with the README's set-up: a default pool, `#[on_save]` and a default relay.
 
 use outbox_benches::peers::{
     BATCH, EFFECTS, KILOBYTE, NOTE, effects,
@@ -53,7 +53,9 @@ pub(crate) async fn save(db: DatabaseConnection, number: u64) {
 
 /// Sends one INSERT for each event, as the handlers of the other libraries do.
 async fn insert(db: &impl ConnectionTrait, number: i64) -> Result<(), HandlerError> {
-    db.execute_raw(Statement::from_sql_and_values(DbBackend::Postgres, effects(1), [number.into()])).await?;
+    let backend = db.get_database_backend();
+    let sql = if backend == DbBackend::MySql { effects(1).replace("$1", "?") } else { effects(1) };
+    db.execute_raw(Statement::from_sql_and_values(backend, sql, [number.into()])).await?;
     Ok(())
 }
 
@@ -93,7 +95,10 @@ pub(crate) async fn run(url: &str, size: Sustained, subject: &str) {
     const ID: &str = "bench.write";
     PADDING.store(KILOBYTE, Relaxed);
     let db = Database::connect(url).await.expect("a database");
-    db.execute_unprepared(EFFECTS).await.expect("a table");
+    let is_mysql = db.get_database_backend() == DbBackend::MySql;
+    db.execute_unprepared(&EFFECTS.replace("bigserial", if is_mysql { "serial" } else { "bigserial" }))
+        .await
+        .expect("a table");
     let add_handler = |router: RouterBuilder| match subject {
         "batches" => router.on_batch(ID, BATCH as usize, write_batch),
         "three-independent" => (0..3).fold(router, |router, handler| {

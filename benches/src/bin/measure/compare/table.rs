@@ -13,6 +13,7 @@ const WAL: Column = ("WAL bytes for each event", "wal", 0);
 fn columns(scenario: &str) -> &'static [Column] {
     match scenario {
         "latency" | "failing" => &[("p50 ms", "p50", 1), ("p99 ms", "p99", 1)],
+        "light" => &[("requests/s", "requests", 0), ("p50 ms", "p50", 1), ("p99 ms", "p99", 1)],
         "crash" => &[
             ("seconds from the kill until all are handled", "settled", 2),
             ("handled twice", "twice", 0),
