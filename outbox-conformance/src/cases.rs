@@ -28,6 +28,7 @@ macro_rules! each_case {
             deliveries::operators_see_and_page_through_both_tables,
             deliveries::a_delivery_of_a_crashed_relay_is_recovered,
             deliveries::a_dead_delivery_that_may_proceed_blocks_nothing,
+            due::the_check_reports_each_row_that_a_poll_finds,
             registry::a_queue_closes_only_when_it_is_empty_and_unused,
             registry::retiring_deletes_only_what_has_ended,
             catch_up::a_catch_up_keeps_the_order_and_what_was_skipped,

@@ -34,6 +34,7 @@ pub mod catch_up;
 pub mod claim;
 pub mod control;
 pub mod deliveries;
+pub mod due;
 pub mod erase;
 pub mod errors;
 pub mod headers;

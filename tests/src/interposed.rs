@@ -4,9 +4,9 @@ use crate::conformance::Time;
 use outbox_core::{
     EventName, MessageId, OutboxRow, OutboxStore, RowId, StoreError,
     spi::{
-        Announcement, ClaimRequest, Claimed, Control, Mark, MarkReport, PermitRequest, Permits, Purge,
-        PurgeReport, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
-        ScheduleAdvance, ScheduleCursors, StoreErrorKind,
+        Announcement, ClaimRequest, Claimed, Control, Mark, MarkReport, Origin, OutboxName, PermitRequest,
+        Permits, Purge, PurgeReport, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
+        RetryReport, ScheduleAdvance, ScheduleCursors, States, StoreErrorKind,
     },
 };
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
@@ -25,6 +25,8 @@ pub enum Asked<'a> {
     Recover,
     /// Rows of crashed relays were claimed.
     Recovered,
+    /// The check of an idle relay for due rows.
+    Due,
     Mark(&'a [Mark]),
     /// The marks were written.
     Marked(&'a [Mark]),
@@ -48,6 +50,7 @@ impl Asked<'_> {
             Self::ClaimedOrdered => "claimed-ordered",
             Self::Recover => "recover",
             Self::Recovered => "recovered",
+            Self::Due => "due",
             Self::Mark(_) => "mark",
             Self::Marked(_) => "marked",
             Self::Renew => "renew",
@@ -69,6 +72,7 @@ pub struct Interposed<S> {
     loses: Arc<dyn Fn(Asked<'_>) -> bool + Send + Sync>,
     claims_take: Duration,
     announcements_take: Duration,
+    always_has_rows: bool,
 }
 
 impl<S> Interposed<S> {
@@ -83,6 +87,7 @@ impl<S> Interposed<S> {
             loses: Arc::new(|_| false),
             claims_take: Duration::ZERO,
             announcements_take: Duration::ZERO,
+            always_has_rows: false,
         }
     }
 
@@ -101,6 +106,12 @@ impl<S> Interposed<S> {
         Self { announcements_take, ..Self::new(store, |_| None) }
     }
 
+    /// Lets each check for due rows report some, as for rows that no claim takes.
+    #[must_use]
+    pub fn with_wrong_yes(self) -> Self {
+        Self { always_has_rows: true, ..self }
+    }
+
     async fn ask(&self, asked: Asked<'_>) -> Result<&S, StoreError> {
         if (self.loses)(asked) {
             std::future::pending::<()>().await;
@@ -115,6 +126,7 @@ impl<S> fmt::Debug for Interposed<S> {
     }
 }
 
+#[warn(clippy::missing_trait_methods)]
 impl<S: OutboxStore> OutboxStore for Interposed<S> {
     async fn check(&self) -> Result<(), StoreError> {
         self.ask(Asked::Check).await?.check().await
@@ -223,6 +235,38 @@ impl<S: OutboxStore> OutboxStore for Interposed<S> {
 
     async fn age_of(&self, id: RowId, now: Option<Time>) -> Result<Option<Duration>, StoreError> {
         self.store.age_of(id, now).await
+    }
+
+    async fn may_have_due_rows(&self, routes: &[EventName], now: Option<Time>) -> Result<bool, StoreError> {
+        Ok(self.ask(Asked::Due).await?.may_have_due_rows(routes, now).await? || self.always_has_rows)
+    }
+
+    async fn check_setup(&self) -> Result<(), StoreError> {
+        self.store.check_setup().await
+    }
+
+    async fn warn_of_setup(&self) {
+        self.store.warn_of_setup().await;
+    }
+
+    async fn check_states(&self, states: &States) -> Result<(), StoreError> {
+        self.store.check_states(states).await
+    }
+
+    fn origin(&self) -> Origin {
+        self.store.origin()
+    }
+
+    fn outbox_name(&self) -> Option<OutboxName> {
+        self.store.outbox_name()
+    }
+
+    fn has_archive(&self) -> bool {
+        self.store.has_archive()
+    }
+
+    async fn unfinished_rows(&self, message: MessageId) -> Result<Vec<(RowId, EventName)>, StoreError> {
+        self.store.unfinished_rows(message).await
     }
 
     async fn find(&self, id: MessageId) -> Result<Option<OutboxRow>, StoreError> {

@@ -22,6 +22,7 @@ mod destinations;
 mod first_try;
 mod gate;
 mod health;
+mod idle_check;
 mod in_flight;
 mod leases;
 mod log;
@@ -146,7 +147,8 @@ impl fmt::Debug for RelayError {
 }
 
 impl<S: OutboxStore> Relay<S> {
-    /// Creates a relay with the default [`RelayConfig`].
+    /// Creates a relay with the default [`RelayConfig`]. Applications usually call the `start` of their store's crate, which also
+    /// creates the tables and the pools.
     pub fn new(store: S, router: Router) -> Self {
         let config = RelayConfig::default();
         let health = RelayHealth::default();
@@ -262,7 +264,8 @@ impl<S: OutboxStore> Relay<S> {
     /// results. It does the same with one batch of deliveries (copies of events that are queued for one handler). A row
     /// that is suspected of causing crashes runs alone after that.
     ///
-    /// A pass is meant for tests, and for callers with their own schedule.
+    /// A pass is meant for tests, and for callers with their own schedule. Don't loop until it claims nothing, which may
+    /// never happen; run a relay for a fixed time instead.
     ///
     /// # Errors
     ///

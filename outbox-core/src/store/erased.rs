@@ -40,7 +40,7 @@ macro_rules! argument {
 /// around it. `OutboxStore` is always included, so the caller must import the types that its methods use.
 macro_rules! forward {
     (@all $wrapper:ident($bound:ident $(, $base:ident)?)
-        $($trait:ident { $(fn $name:ident($($argument:ident: $type:tt),*) -> $output:ty;)* } and { $($other:item)* })*
+        $($(#[$lint:meta])? $trait:ident { $(fn $name:ident($($argument:ident: $type:tt),*) -> $output:ty;)* } and { $($other:item)* })*
     ) => {
         // `Store` repeats the names of the listed traits' methods. In a separate module, it makes no call ambiguous.
         #[allow(clippy::elidable_lifetime_names, clippy::needless_lifetimes)] // Some methods have no other reference.
@@ -78,7 +78,8 @@ macro_rules! forward {
             }
         }
 
-        $(impl $trait for $wrapper {
+        $($(#[$lint])?
+        impl $trait for $wrapper {
             $(async fn $name(&self, $($argument: argument!('_, $type)),*) -> $output {
                 self.0.$name($($argument),*).await
             })*
@@ -88,6 +89,7 @@ macro_rules! forward {
     ($wrapper:ident $bounds:tt $($further_traits:tt)*) => {
         forward! {
             @all $wrapper $bounds
+            #[warn(clippy::missing_trait_methods)]
             OutboxStore {
                 fn check() -> StoreResult<()>;
                 fn check_setup() -> StoreResult<()>;
@@ -96,6 +98,7 @@ macro_rules! forward {
                 fn claim(request: (&ClaimRequest<'_>)) -> StoreResult<Claimed>;
                 fn claim_ordered(request: (&ClaimRequest<'_>), recovery: Recovery) -> StoreResult<Claimed>;
                 fn recover(request: (&ClaimRequest<'_>), recovery: Recovery) -> StoreResult<Claimed>;
+                fn may_have_due_rows(routes: (&[EventName]), now: Now) -> StoreResult<bool>;
                 fn mark(marks: (&[Mark]), now: Now) -> StoreResult<MarkReport>;
                 fn renew(renewal: (&Renewal<'_>)) -> StoreResult<RenewalReport>;
                 fn retry_failing(request: (&RetryFailing<'_>)) -> StoreResult<RetryReport>;

@@ -55,8 +55,8 @@ use std::{collections::BTreeSet, future::Future, time::Duration};
 ///
 /// # Default methods
 ///
-/// Every default method switches a feature off. **A store that wraps another store must forward all of them,** including the
-/// two that are hidden from this page. The compiler doesn't report a missing one.
+/// Every default method switches a feature off. **A store that wraps another store must forward all of them,** including
+/// those that are hidden from this page. With `#[warn(clippy::missing_trait_methods)]` on its `impl`, clippy reports a missing one.
 ///
 /// | method | with the default | fails with an error |
 /// | --- | --- | --- |
@@ -65,11 +65,14 @@ use std::{collections::BTreeSet, future::Future, time::Duration};
 /// | [`check_states`](Self::check_states) | The router's states aren't checked against the store. | no |
 /// | [`outbox_name`](Self::outbox_name) | Commits to any outbox of the process wake the relay, and can delay the wake-ups for its own. | no |
 /// | [`claims_at_once`](Self::claims_at_once) | A relay doesn't scale up its claims for a backlog, so throughput can be lower. | no |
+/// | [`may_have_due_rows`](Self::may_have_due_rows) | An idle relay sends all its claims and recoveries. | no |
+/// | `origin` (hidden) | Logs and dead letters don't name the tables. | no |
 /// | `has_archive` (hidden) | The relay's timeout applies to the whole purge, and can cancel a slow archive. | no |
 /// | [`update_registry`](Self::update_registry) | No subscriptions are stored and no queues are opened, so there are no deliveries. | no |
 /// | [`open_queue_keys`](Self::open_queue_keys) | A handler with a queue gets all its ordered events as deliveries. | no |
 /// | [`correct_due_times`](Self::correct_due_times) | Rows that were stored while the clock was ahead wait until their stored time. | no |
 /// | [`age_of`](Self::age_of) | A replay or catch-up doesn't restart the age limit of a handler, such as a webhook. | no |
+/// | [`unfinished_rows`](Self::unfinished_rows) | A blocked schedule isn't reported. | no |
 /// | `catch_up_step` (hidden) | Catch-ups make no progress. | yes |
 /// | [`take_permits`](Self::take_permits) | A relay with a rate limit doesn't start. | yes |
 /// | [`change_effect`](Self::change_effect) | Handlers with `AtMostOnce` aren't called. | yes |
@@ -164,6 +167,22 @@ pub trait OutboxStore: Send + Sync + 'static {
         request: &ClaimRequest<'_>,
         recovery: Recovery,
     ) -> impl Future<Output = Result<Claimed, StoreError>> + Send;
+
+    /// Returns whether a claim or a recovery of these events could find a row. An idle relay calls it instead of them. `routes` can
+    /// name both events and [deliveries](delivery::queue_name). `now` replaces the clock in tests.
+    ///
+    /// It may wrongly return true, but never false. It only reads, and should take one request. Default: always true.
+    ///
+    /// # Errors
+    ///
+    /// The database's error. The relay then polls.
+    fn may_have_due_rows(
+        &self,
+        _routes: &[EventName],
+        _now: Option<DateTime<Utc>>,
+    ) -> impl Future<Output = Result<bool, StoreError>> + Send {
+        std::future::ready(Ok(true))
+    }
 
     /// Writes the results of claimed rows, each under its lease token. A row whose token has changed is left alone and
     /// counted as lost. The later rows of its key are released, and counted too.

@@ -3,14 +3,15 @@
 use super::Inspect;
 use crate::{
     event::{EventName, MessageId},
-    handler::{Call, ErasedHandler},
+    handler::{Call, ErasedHandler, States},
     origin::Origin,
     row::{OutboxRow, Recovery, RowId},
     store::{
         Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, Mark, MarkReport, OutboxStore,
-        Purge, PurgeReport, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
-        ScheduleAdvance, ScheduleCursors, StoreError,
+        PermitRequest, Permits, Purge, PurgeReport, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
+        RetryReport, ScheduleAdvance, ScheduleCursors, StoreError, StoreErrorKind, catch_up::Step,
     },
+    wake::OutboxName,
 };
 use chrono::{DateTime, Utc};
 use std::{
@@ -83,6 +84,7 @@ pub(super) struct FaultyStore<S> {
     pub(super) faults: Arc<Faults>,
 }
 
+#[warn(clippy::missing_trait_methods)]
 impl<S: Inspect> OutboxStore for FaultyStore<S> {
     async fn check(&self) -> Result<(), StoreError> {
         self.store.check().await
@@ -185,9 +187,56 @@ impl<S: Inspect> OutboxStore for FaultyStore<S> {
         self.store.age_of(id, now).await
     }
 
+    async fn may_have_due_rows(
+        &self,
+        routes: &[EventName],
+        now: Option<DateTime<Utc>>,
+    ) -> Result<bool, StoreError> {
+        self.store.may_have_due_rows(routes, now).await
+    }
+
+    /// Declined: a pass waits for no wake-up, and must not take the name of a running relay.
+    fn outbox_name(&self) -> Option<OutboxName> {
+        None
+    }
+
+    /// Declined: a test may give its handlers any pool.
+    async fn check_states(&self, _: &States) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// Declined: a pass claims one batch, on any database.
+    fn claims_at_once(&self) -> bool {
+        false
+    }
+
+    /// Declined: a pass doesn't purge.
+    fn has_archive(&self) -> bool {
+        false
+    }
+
+    /// Declined: a test relay ignores rate limits.
+    async fn take_permits(&self, _: &PermitRequest<'_>) -> Result<Permits, StoreError> {
+        Err(not_in_passes("take permits"))
+    }
+
+    /// Declined: only a running relay finishes a catch-up.
+    async fn catch_up_step(&self, _: &mut Step) -> Result<(), StoreError> {
+        Err(not_in_passes("finish a catch-up"))
+    }
+
+    /// Declined: only the tools of operators call it.
+    async fn unfinished_rows(&self, _: MessageId) -> Result<Vec<(RowId, EventName)>, StoreError> {
+        Ok(Vec::new())
+    }
+
     async fn find(&self, id: MessageId) -> Result<Option<OutboxRow>, StoreError> {
         self.store.find(id).await
     }
+}
+
+fn not_in_passes(operation: &str) -> StoreError {
+    StoreError::new(StoreErrorKind::Setup, format!("a test relay can't {operation}"))
 }
 
 impl<S> FaultyStore<S> {

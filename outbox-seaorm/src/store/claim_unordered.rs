@@ -19,7 +19,7 @@ const FREE: &str = "ordered = 0 AND lease_token IS NULL AND crashes = 0";
 
 /// Selects the event types that have due rows, each with its earliest due time. MySQL sorts by the index only if the
 /// ORDER BY also names the columns before `turn_at`.
-const DUE_EVENTS: &str = "SELECT n, head FROM (SELECT {bigint r.n} AS n, (
+pub(super) const DUE_EVENTS: &str = "SELECT n, head FROM (SELECT {bigint r.n} AS n, (
         SELECT turn_at FROM {outbox} {live_index}
          WHERE finished_at IS NULL AND {is_of_route} AND event_version = r.event_version
            AND turn_at >= :since{and_head_is_due} AND :state

@@ -17,6 +17,7 @@ mod control_rows;
 pub(crate) mod convert;
 mod deletions;
 mod deliveries;
+mod due_check;
 mod effects;
 mod erase;
 mod filter;
@@ -113,7 +114,8 @@ struct ClaimState {
 }
 
 impl SeaOrmStore {
-    /// The outbox with the default table names.
+    /// The outbox with the default table names. In a service with [`StartOptions`](crate::StartOptions), use its
+    /// [`store`](crate::StartOptions::store), which has the names and the archive of the options.
     ///
     /// # Panics
     ///
@@ -122,7 +124,7 @@ impl SeaOrmStore {
         Self::with_tables(db, TableNames::new())
     }
 
-    /// The outbox with these table names.
+    /// The outbox with these table names. The usual way to write this is [`TableNames::store`].
     ///
     /// # Panics
     ///
@@ -365,15 +367,19 @@ impl SeaOrmStore {
 
     /// Returns all parameters of a claim: the new lease, the event types and the limits.
     fn claim_params(&self, request: &ClaimRequest<'_>) -> Params {
-        let route = |(n, route): (usize, &EventName)| json!({ "n": n, "event_type": route.name, "event_version": route.version });
-        let routes: Vec<_> = request.routes.iter().enumerate().map(route).collect();
         self.lease_params(request)
             .with("limit", i64::from(request.limit))
             .with("event_limit", i64::from(request.event_limit))
             .with("max_bytes", i64::try_from(request.max_bytes.max(1)).unwrap_or(i64::MAX))
             .with("since", self.since(request))
-            .with("routes", serde_json::Value::from(routes).to_string())
+            .with("routes", route_list(request.routes))
     }
+}
+
+/// Returns the JSON that the fragment `{route_list}` reads.
+fn route_list(routes: &[EventName]) -> String {
+    let route = |(n, route): (usize, &EventName)| json!({ "n": n, "event_type": route.name, "event_version": route.version });
+    routes.iter().enumerate().map(route).collect::<serde_json::Value>().to_string()
 }
 
 /// Changes the text of a statement, so that it doesn't share its plan with the same statement outside a transaction.

@@ -2,8 +2,8 @@
 
 use super::{
     SeaOrmStore, age, ahead, catch_up, check, claim_ordered, claim_unordered, conflict::retried, connections,
-    control, convert::store_error, deletions, deliveries, effects, mark, permits, pool_check, purge, recover,
-    registry, renew, retry, schedules, signals,
+    control, convert::store_error, deletions, deliveries, due_check, effects, mark, permits, pool_check,
+    purge, recover, registry, renew, retry, schedules, signals,
 };
 use crate::sql::{NEWEST, template::Params};
 use chrono::{DateTime, Utc};
@@ -83,6 +83,15 @@ impl OutboxStore for SeaOrmStore {
         let table = Table::of_events(request.routes);
         let store = self.view(table, request.now);
         retried(|| recover::recover(&store, request, recovery)).await.map(|claimed| table.claimed(claimed))
+    }
+
+    async fn may_have_due_rows(
+        &self,
+        routes: &[EventName],
+        now: Option<DateTime<Utc>>,
+    ) -> Result<bool, StoreError> {
+        let found = due_check::may_have_due_rows(&self.at(now), routes).await;
+        found.map_err(|error| store_error("check for due rows", error))
     }
 
     async fn mark(&self, marks: &[Mark], now: Option<DateTime<Utc>>) -> Result<MarkReport, StoreError> {

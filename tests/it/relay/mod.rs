@@ -97,6 +97,9 @@ mod wakeups;
 /// What an idle relay asks its store.
 mod idle;
 
+/// The check that replaces idle polls.
+mod idle_check;
+
 /// Claims under a steady load, and under a light one.
 mod steady_load;
 

@@ -173,6 +173,9 @@ impl Model<'_> {
 
     async fn step(&mut self, op: Op) {
         let now = self.now();
+        let may_have_rows = self.sql.store().may_have_due_rows(&EVENTS, now).await.unwrap();
+        assert_eq!(self.memory.may_have_due_rows(&EVENTS, now).await.unwrap(), may_have_rows);
+        let held = self.held.len();
         match op {
             Op::Wait { seconds } => self.second += seconds,
             Op::Append { event } => self.store(&envelope(event)).await,
@@ -207,6 +210,7 @@ impl Model<'_> {
             }
             verb => self.operate(verb).await,
         }
+        assert!(may_have_rows || self.held.len() <= held, "the check has missed a row");
     }
 
     async fn store(&mut self, envelope: &Envelope) {

@@ -8,10 +8,10 @@ use outbox_core::{
         PublishAgain, RowDetails, Signals,
     },
     spi::{
-        Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, Mark, MarkReport, Pause,
-        PermitRequest, Permits, Purge, PurgeReport, PurgeTarget, Recovery, RegistryUpdate, Renewal,
-        RenewalReport, RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, StoreErrorKind,
-        catch_up::Step,
+        Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, Mark, MarkReport, Origin,
+        OutboxName, Pause, PermitRequest, Permits, Purge, PurgeReport, PurgeTarget, Recovery, RegistryUpdate,
+        Renewal, RenewalReport, RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, States,
+        StoreErrorKind, catch_up::Step,
     },
     testing::{HistoryEntry, Inspect},
 };
@@ -56,8 +56,30 @@ macro_rules! with_role {
     )+ };
 }
 
+#[warn(clippy::missing_trait_methods)]
 impl OutboxStore for ByRole {
+    fn origin(&self) -> Origin {
+        self.relay.origin()
+    }
+
+    fn outbox_name(&self) -> Option<OutboxName> {
+        self.relay.outbox_name()
+    }
+
+    fn claims_at_once(&self) -> bool {
+        self.relay.claims_at_once()
+    }
+
+    fn has_archive(&self) -> bool {
+        self.relay.has_archive()
+    }
+
     with_role! {
+        relay: check_setup() -> Result<(), StoreError>;
+        relay: warn_of_setup() -> ();
+        relay: check_states(states: &States) -> Result<(), StoreError>;
+        relay: may_have_due_rows(routes: &[EventName], now: Option<Time>) -> Result<bool, StoreError>;
+        relay: unfinished_rows(message: MessageId) -> Result<Vec<(RowId, EventName)>, StoreError>;
         relay: check() -> Result<(), StoreError>;
         relay: claim(request: &ClaimRequest<'_>) -> Result<Claimed, StoreError>;
         relay: claim_ordered(request: &ClaimRequest<'_>, recovery: Recovery) -> Result<Claimed, StoreError>;

@@ -15,11 +15,12 @@ use outbox_core::{
     operate::{BlockedKey, ListPage, ListRequest, Pause, PublishAgain, RowDetails, Signals},
     spi::{
         Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, HandledRow, Mark, MarkReport,
-        PermitRequest, Permits, Purge, PurgeReport, Recovery, RegistryUpdate, Renewal, RenewalReport,
-        RetryFailing, RetryReport, Transition, catch_up::Step, delivery::split_queue_name,
+        Origin, OutboxName, PermitRequest, Permits, Purge, PurgeReport, Recovery, RegistryUpdate, Renewal,
+        RenewalReport, RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, States, Transition,
+        catch_up::Step, delivery::split_queue_name,
     },
 };
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 use tokio::time::sleep;
 
 pub(crate) struct FaultyStore<D> {
@@ -211,6 +212,7 @@ fn describe(mark: &Mark) -> String {
     }
 }
 
+#[warn(clippy::missing_trait_methods)]
 impl<D: Database> OutboxStore for FaultyStore<D> {
     async fn check(&self) -> Answer<()> {
         self.call(StoreCall::Other, self.tables.check()).await
@@ -337,6 +339,54 @@ impl<D: Database> OutboxStore for FaultyStore<D> {
 
     async fn unfinished_events(&self) -> Answer<BTreeSet<EventName>> {
         self.call(StoreCall::Other, self.tables.unfinished_events()).await
+    }
+
+    async fn may_have_due_rows(&self, routes: &[EventName], now: Now) -> Answer<bool> {
+        self.call(StoreCall::Claim, self.tables.may_have_due_rows(routes, now)).await
+    }
+
+    async fn check_setup(&self) -> Answer<()> {
+        self.tables.check_setup().await
+    }
+
+    async fn warn_of_setup(&self) {
+        self.tables.warn_of_setup().await;
+    }
+
+    async fn check_states(&self, states: &States) -> Answer<()> {
+        self.tables.check_states(states).await
+    }
+
+    fn origin(&self) -> Origin {
+        self.tables.origin()
+    }
+
+    fn outbox_name(&self) -> Option<OutboxName> {
+        self.tables.outbox_name()
+    }
+
+    fn has_archive(&self) -> bool {
+        self.tables.has_archive()
+    }
+
+    async fn correct_due_times(&self, now: Now) -> Answer<u64> {
+        self.tables.correct_due_times(now).await
+    }
+
+    async fn age_of(&self, id: RowId, now: Now) -> Answer<Option<Duration>> {
+        self.tables.age_of(id, now).await
+    }
+
+    async fn schedule_cursors(&self) -> Answer<ScheduleCursors> {
+        self.tables.schedule_cursors().await
+    }
+
+    async fn advance_schedule(&self, advance: &ScheduleAdvance<'_>) -> Answer<bool> {
+        self.tables.advance_schedule(advance).await
+    }
+
+    async fn unfinished_rows(&self, message: MessageId) -> Answer<Vec<(RowId, EventName)>> {
+        self.tables.unfinished_rows(message).await
     }
 
     async fn find(&self, id: MessageId) -> Answer<Option<OutboxRow>> {

@@ -13,12 +13,13 @@ use outbox_core::{
     consume::{InboundStore, PositionChange, Positions},
     operate::{BlockedKey, ListPage, ListRequest, OperateError, Pause, PublishAgain, RowDetails, Signals},
     spi::{
-        Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, Mark, MarkReport, PermitRequest,
-        Permits, Purge, PurgeReport, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
-        RetryReport, catch_up::Step,
+        Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, LeaseToken, Mark, MarkReport,
+        Origin, OutboxName, PermitRequest, Permits, Purge, PurgeReport, Recovery, RegistryUpdate, Renewal,
+        RenewalReport, RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, States, StoreErrorKind,
+        catch_up::Step,
     },
 };
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 pub(crate) type Answer<T> = Result<T, StoreError>;
 pub(crate) type Operated<T> = Result<T, OperateError>;
@@ -62,6 +63,10 @@ impl<D: Database> Tables<D> {
     }
 }
 
+fn no_schedules() -> StoreError {
+    StoreError::new(StoreErrorKind::Setup, "the simulation has no recurring events")
+}
+
 /// Calls a method of the database's store.
 macro_rules! forward {
     ($tables:ident . $($call:tt)*) => {
@@ -69,6 +74,7 @@ macro_rules! forward {
     };
 }
 
+#[warn(clippy::missing_trait_methods)]
 impl<D: Database> OutboxStore for Tables<D> {
     async fn check(&self) -> Answer<()> {
         forward!(self.check())
@@ -140,6 +146,89 @@ impl<D: Database> OutboxStore for Tables<D> {
 
     async fn unfinished_events(&self) -> Answer<BTreeSet<EventName>> {
         forward!(self.unfinished_events())
+    }
+
+    /// Panics if the answer is no, and a poll finds a row.
+    async fn may_have_due_rows(&self, routes: &[EventName], _: Now) -> Answer<bool> {
+        let may_have_rows = forward!(self.may_have_due_rows(routes, self.now()))?;
+        for routes in routes.chunks(1).filter(|_| !may_have_rows) {
+            let request = ClaimRequest {
+                claimed_by: "checker",
+                token: LeaseToken(MessageId::from_name("checker").as_uuid()),
+                lease: Duration::ZERO,
+                limit: 1,
+                event_limit: 1,
+                max_bytes: u64::MAX,
+                max_crashes: u32::MAX,
+                routes,
+                proceed: &[],
+                since: None,
+                now: None,
+            };
+            let mut found = self.claim(&request).await?;
+            found.extend(self.claim_ordered(&request, Recovery::Alone).await?);
+            found.extend(self.recover(&request, Recovery::Alone).await?);
+            let recovery = Recovery::Beside { slots: 1, single: true };
+            found.extend(self.claim_ordered(&request, recovery).await?);
+            found.extend(self.recover(&request, recovery).await?);
+            assert_eq!(found.rows, [], "the check for due rows has missed them");
+        }
+        Ok(may_have_rows)
+    }
+
+    /// Declined: the checks of a real database use its own clock.
+    async fn check_setup(&self) -> Answer<()> {
+        Ok(())
+    }
+
+    /// Declined: no seed reads the log.
+    async fn warn_of_setup(&self) {}
+
+    /// Declined: handlers have no pool.
+    async fn check_states(&self, _: &States) -> Answer<()> {
+        Ok(())
+    }
+
+    /// Declined: a history must not depend on the names of tables.
+    fn origin(&self) -> Origin {
+        Origin::default()
+    }
+
+    /// Declined: the simulation wakes all relays.
+    fn outbox_name(&self) -> Option<OutboxName> {
+        None
+    }
+
+    /// Declined: the scenario decides this, in `FaultyStore`.
+    fn claims_at_once(&self) -> bool {
+        false
+    }
+
+    /// Declined: no seed has an archive.
+    fn has_archive(&self) -> bool {
+        false
+    }
+
+    /// Declined: virtual time is never set back.
+    async fn correct_due_times(&self, _: Now) -> Answer<u64> {
+        Ok(0)
+    }
+
+    /// Declined: no handler has an age limit.
+    async fn age_of(&self, _: RowId, _: Now) -> Answer<Option<Duration>> {
+        Ok(None)
+    }
+
+    async fn schedule_cursors(&self) -> Answer<ScheduleCursors> {
+        Err(no_schedules())
+    }
+
+    async fn advance_schedule(&self, _: &ScheduleAdvance<'_>) -> Answer<bool> {
+        Err(no_schedules())
+    }
+
+    async fn unfinished_rows(&self, _: MessageId) -> Answer<Vec<(RowId, EventName)>> {
+        Err(no_schedules())
     }
 
     async fn find(&self, id: MessageId) -> Answer<Option<OutboxRow>> {

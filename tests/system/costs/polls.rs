@@ -41,6 +41,12 @@ pub(super) async fn measure(database: &TestDatabase, table: &mut Table) {
         db.ping().await.unwrap();
         table.record(row, meter.total() - before);
     }
+    assert!(!check(&store).await);
+    db.ping().await.unwrap();
+    let before = meter.total();
+    assert!(!check(&store).await);
+    db.ping().await.unwrap();
+    table.record("statements of a check of both tables", meter.total() - before);
     db.close().await.unwrap();
     alone(database, async |db| {
         let keeps_statistics = match database.backend {
@@ -55,8 +61,7 @@ pub(super) async fn measure(database: &TestDatabase, table: &mut Table) {
     .await;
     // First with the statistics of an empty table, and then with current ones.
     for _ in 0..2 {
-        table.record("rows that an idle poll reads", reads_of_a_poll(database, 0).await);
-        table.record("rows that saving two events and their poll read", reads_of_a_poll(database, 2).await);
+        record_reads(database, table).await;
         alone(database, analyze).await;
     }
     // With these statistics, neither the name of an event nor its key seems to narrow a search.
@@ -73,9 +78,28 @@ pub(super) async fn measure(database: &TestDatabase, table: &mut Table) {
             analyze(db).await;
         })
         .await;
-        table.record("rows that an idle poll reads", reads_of_a_poll(database, 0).await);
-        table.record("rows that saving two events and their poll read", reads_of_a_poll(database, 2).await);
+        record_reads(database, table).await;
     }
+}
+
+async fn record_reads(database: &TestDatabase, table: &mut Table) {
+    let of_check = reads_of(database, async |store, _| assert!(!check(store).await));
+    table.record("rows that a check reads", of_check.await);
+    for (row, due) in
+        [("rows that an idle poll reads", 0), ("rows that saving two events and their poll read", 2)]
+    {
+        let reads = reads_of(database, async |store, round| {
+            let events = [placed(1), placed(2).with_ordering_key(&format!("due-{round}"))];
+            append(store.connection(), &events[..due]).await;
+            assert_eq!(poll(store, request(100, None)).await, due);
+        });
+        table.record(row, reads.await);
+    }
+}
+
+async fn check(store: &SeaOrmStore) -> bool {
+    let names = ["orders.order-placed".to_owned(), queue_name("mail.send", "orders.order-placed")];
+    store.may_have_due_rows(&names.map(|name| EventName::stored(name, 1)), None).await.unwrap()
 }
 
 async fn checked(db: &DatabaseConnection) -> SeaOrmStore {
@@ -129,8 +153,8 @@ async fn alone<T>(database: &TestDatabase, work: impl AsyncFnOnce(&DatabaseConne
     output
 }
 
-/// The average reads of saving `due` events and polling for them: rows and index entries, or on SQLite the steps of its virtual machine.
-async fn reads_of_a_poll(database: &TestDatabase, due: usize) -> usize {
+/// The average reads of `work`, which gets the number of its round: rows and index entries, or on SQLite the steps of its virtual machine.
+async fn reads_of(database: &TestDatabase, work: impl AsyncFn(&SeaOrmStore, usize)) -> usize {
     let before = reads_on_postgres(database).await;
     let reads = alone(database, async |db| {
         let steps = count_steps(db).await;
@@ -139,8 +163,7 @@ async fn reads_of_a_poll(database: &TestDatabase, due: usize) -> usize {
         for round in 0..POLLS {
             let so_far = async || usize::try_from(rows_read(db).await).unwrap() + steps.load(SeqCst);
             let before = so_far().await;
-            append(db, &[placed(1), placed(2).with_ordering_key(&format!("due-{round}"))][..due]).await;
-            assert_eq!(poll(&store, request(100, None)).await, due);
+            work(&store, round).await;
             reads += so_far().await - before;
         }
         reads

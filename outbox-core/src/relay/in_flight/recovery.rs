@@ -79,6 +79,11 @@ impl RecoverySchedule {
         self.state == IsolationState::Normal
     }
 
+    /// Whether the last recovery has left no rows, and the relay neither drains nor has calls to watch.
+    pub(crate) fn expects_nothing(&self, load: RelayLoad) -> bool {
+        self.allows_claims() && !self.has_more && load == RelayLoad::Idle
+    }
+
     /// Returns when to check next for rows of crashed relays. A draining relay checks as soon as it is idle.
     pub(crate) fn due(&self, load: RelayLoad) -> Option<Instant> {
         match self.state {

@@ -174,6 +174,19 @@ impl OutboxStore for MemoryStore {
         Ok(self.finish_claim(request, claimed))
     }
 
+    async fn may_have_due_rows(
+        &self,
+        routes: &[EventName],
+        now: Option<DateTime<Utc>>,
+    ) -> Result<bool, StoreError> {
+        let now = self.at(now);
+        let is_due = |row: &OutboxRow| {
+            let is_free = row.finished_at.is_none() && (row.lease.is_none() || is_expired(row, now));
+            is_free && row.turn_at <= now && routes.contains(&row.envelope.event_name())
+        };
+        Ok(Table::ALL.into_iter().any(|table| self.table(table).rows.values().any(is_due)))
+    }
+
     async fn mark(&self, marks: &[Mark], now: Option<DateTime<Utc>>) -> Result<MarkReport, StoreError> {
         let now = self.at(now);
         let [events, deliveries] = Table::ALL.map(|table| self.write_marks(table, &table.marks(marks), now));
