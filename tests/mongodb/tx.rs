@@ -249,3 +249,29 @@ async fn a_document_for_each_event_and_one_batch_at_a_time_need_few_calls() {
     assert!(calls.iter().all(|calls| calls.load(SeqCst) < 150), "{calls:?}");
     mongo.drop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn update_and_read_returns_the_changed_document_and_belongs_to_the_transaction() {
+    let mongo = Mongo::new().await;
+    mongo.append(&[placed(1)]).await;
+    let read = Arc::new(std::sync::Mutex::new(Vec::new()));
+    let seen = read.clone();
+    let handler = move |_: OrderPlaced, tx: Tx, cx: MessageContext| {
+        let seen = seen.clone();
+        async move {
+            add(&tx, 1).await?;
+            let totals = tx.begin().await?.collection::<Document>("totals");
+            for id in ["all", "missing"] {
+                let changed =
+                    totals.update_and_read(doc! { "_id": id }, doc! { "$inc": { "orders": 10 } }).await?;
+                seen.lock().unwrap().push(changed.map(|total| total.get_i32("orders").unwrap()));
+            }
+            if cx.attempt() == 1 { Err(HandlerError::transient("undo it")) } else { Ok(()) }
+        }
+    };
+    let relay = mongo.relay(Router::builder().on("totals.add", handler));
+    mongo.until_drained().await;
+    relay.stop().await;
+    assert_eq!(*read.lock().unwrap(), [Some(11), None, Some(11), None]);
+    assert_eq!((total(&mongo).await, mongo.all("totals", doc! {}).await.len()), (11, 1));
+}

@@ -60,8 +60,8 @@ pub(super) fn keep_old_payloads(known: &Value, document: &mut Value) {
 pub(super) fn without_computed_defaults(document: &Value) -> Value {
     /// In `properties`, "default" is the name of a field.
     fn clear(value: &mut Value, has_fields: bool) {
-        if let Value::Array(items) = value {
-            items.iter_mut().for_each(|item| clear(item, false));
+        for item in value.as_array_mut().into_iter().flatten() {
+            clear(item, false);
         }
         for (key, member) in value.as_object_mut().into_iter().flatten() {
             let may_be_computed =

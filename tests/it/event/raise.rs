@@ -238,9 +238,9 @@ struct PostTagged {
 impl OutboxEvent for PostTagged {
     const EVENT_TYPE: &'static str = "raise-tests.post-tagged";
     const EVENT_VERSION: u16 = 1;
-    const ORDERING: outbox_core::OrderingPolicy = outbox_core::OrderingPolicy::None;
+    const ORDERING: OrderingPolicy = OrderingPolicy::None;
 
-    fn decode(_: u16, payload: &str) -> Result<Self, outbox_core::DecodeError> {
+    fn decode(_: u16, payload: &str) -> Result<Self, DecodeError> {
         outbox_core::spi::decode_json(payload)
     }
 }

@@ -8,6 +8,7 @@ use outbox_tests::{
     entities::{FullOrder, Note, Order, orders},
     events::OrderPlaced,
     for_each_database,
+    interposed::{Asked, Interposed},
     proxy::Proxy,
     statements::Statements,
     wait::{polls, until},
@@ -17,7 +18,7 @@ use sea_orm::{
     Set, StreamTrait, TransactionError, TransactionTrait,
 };
 use std::time::Duration;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 for_each_database! {
     several_aggregates_share_one_transaction,
@@ -310,9 +311,17 @@ async fn a_commit_wakes_the_relay(database: &TestDatabase) {
     let router = Router::builder().on("tests.accept", accept).build().unwrap();
     let hour = Duration::from_hours(1);
     let config = RelayConfig { poll_min: hour, poll_max: hour, ..RelayConfig::default() };
-    let relay = Relay::new(SeaOrmStore::new(database.db.clone()), router).with_config(config);
+    let (polled, mut first_poll) = watch::channel(0);
+    let store = Interposed::new(SeaOrmStore::new(database.db.clone()), move |asked| {
+        polled
+            .send_modify(|count| *count += u8::from(matches!(asked, Asked::Claimed | Asked::ClaimedOrdered)));
+        None
+    });
+    let relay = Relay::new(store, router).with_config(config);
     let (stop, stopped) = oneshot::channel::<()>();
     let running = tokio::spawn(relay.run(async { drop(stopped.await) }));
+    // Otherwise the first poll could find the event. The next one is an hour later.
+    drop(first_poll.wait_for(|claims| *claims >= 2).await.unwrap());
     OutboxTransaction::run(&database.db, async |tx| Order::place("A-1").save(tx).await).await.unwrap();
     until("it is dispatched", || async { database.count("outbox WHERE status = 'dispatched'").await == 1 })
         .await;
