@@ -23,7 +23,7 @@ pub use crate::{
         AttemptOutcome, ClaimedRow, DeadLetter, ErrorClass, FailedAttempt, Failure, HandlerReport,
         HandlerState, Isolation, Lease, LeaseToken, MAX_ERROR_CHARS, NOT_CALLED, OperatorAction, OutboxRow,
         Progress, Recovered, Recovery, RetryPolicy, RowId, SKIPPED, Status, TOO_LATE, Transition,
-        UnknownValue, UnreadableRow, decide, decide_unreadable, isolation, key_order,
+        UnknownValue, UnreadableRow, decide, decide_unreadable, isolation, key_order, last_error,
     },
     start::{Assembled, Startup, Stores},
     store::{

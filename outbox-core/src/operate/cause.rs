@@ -3,7 +3,7 @@
 //! Operators skip whole groups, so two causes in one group are worse than one cause in two. Plain words therefore stay,
 //! even in quotes, where they often name a field or a constraint.
 
-use super::outages::TENANT_TAG_START;
+use crate::row::last_error::without_tenant;
 use std::collections::BTreeSet;
 
 /// The replacement of a variable part.
@@ -60,10 +60,6 @@ pub fn cause_of(error: &str) -> String {
     // An IPv6 address has brackets before its port.
     let cause = cause[..cause.floor_char_boundary(MAX_CAUSE_BYTES)].trim_end().replace("[*]*", "*");
     if cause.is_empty() { MASK.to_string() } else { cause }
-}
-
-fn without_tenant(error: &str) -> &str {
-    error.split_once(TENANT_TAG_START).map_or(error, |(error, _)| error)
 }
 
 /// The values that each mask of one cause stands for, up to one more than are shown.

@@ -60,7 +60,6 @@ pub use list::{
 pub use outage::Outage;
 #[doc(hidden)]
 pub use outages::FailingRows;
-pub(crate) use outages::mark_tenant;
 pub use parse::{SPAN_HINT, TIME_HINT, parse_event, parse_span, parse_time, parse_until, stored_word};
 pub use publish_again::PublishAgain;
 pub use replay_plan::{ReplayPlan, ReplayReport};
@@ -82,6 +81,27 @@ use std::future::Future;
 /// Operator actions on an outbox.
 ///
 /// `by` and `reason` are stored with the row. Lists, signals and actions include [deliveries](RowId::is_delivery).
+///
+/// The `outbox` command and the console call these methods. In your own code, get the store from `StartOptions::store`:
+///
+/// ```
+/// # use outbox_core as outbox_seaorm;
+/// use outbox_seaorm::{
+///     OutboxOperator,
+///     operate::{ListFilter, ListRequest, OperateError, StateFilter},
+/// };
+///
+/// /// Replays the first page of dead letters, except those whose call may have had its effect.
+/// async fn replay_some(store: &impl OutboxOperator) -> Result<(), OperateError> {
+///     let filter = ListFilter { state: StateFilter::Replayable, ..ListFilter::default() };
+///     for row in store.list(&ListRequest::new(&filter)).await?.rows {
+///         if row.error_class.as_deref() != Some("uncertain") {
+///             store.replay(row.id, "ann", Some("the mail server is back")).await?;
+///         }
+///     }
+///     Ok(())
+/// }
+/// ```
 pub trait OutboxOperator: OutboxStore {
     /// Delivers a dead letter again, to the handlers that haven't succeeded yet. Returns the new row. It has the same
     /// `message_id`, so receivers recognise a copy. The dead letter is resolved once the replay is dispatched.

@@ -6,17 +6,10 @@
 use super::{EventSignals, ListFilter, Outage, Signals, StateFilter, WaitsFor};
 use crate::{
     event::EventName,
-    row::{ErrorClass, MAX_ERROR_CHARS, NOT_CALLED, RowId},
+    row::{RowId, last_error},
 };
 use chrono::{DateTime, TimeDelta, Utc};
 use std::{cmp::Reverse, collections::BTreeMap};
-
-/// The start of the tag that is appended to a stored error message to name the failing tenant. The SQL of the stores
-/// contains the same text.
-pub(super) const TENANT_TAG_START: &str = " [tenant \"";
-
-/// The text that relays up to release 0.1.3 append when they copy the error of another row.
-const COPIED_ERROR: &str = " (not called for this event: ";
 
 /// A group of failing rows whose errors name the same handler and tenant. The handler was called either for all of the
 /// rows or for none. For stores.
@@ -33,7 +26,7 @@ pub struct FailingRows {
     pub id: RowId,
     /// The event name of the group's newest row, without the handler id that per-handler queues add to the name.
     pub event: EventName,
-    /// Whether the error class is [`ErrorClass::Unavailable`]. Such an error begins with the handler id.
+    /// Whether the error class is [`Unavailable`](crate::ErrorClass::Unavailable). Such an error begins with the handler id.
     pub is_unavailable: bool,
     /// The last error of the group's newest row.
     pub error: String,
@@ -42,38 +35,8 @@ pub struct FailingRows {
 impl FailingRows {
     /// Whether the error names a tenant.
     pub fn has_tenant(&self) -> bool {
-        self.error.contains(TENANT_TAG_START)
+        last_error::has_tenant(&self.error)
     }
-
-    /// Splits the stored error into the handler, the tenant and the remaining message. Returns `None` if it names no
-    /// handler.
-    fn cause(&self) -> Option<(&str, Option<&str>, &str)> {
-        let named = if self.is_unavailable { self.error.split_once(": ") } else { None };
-        let error = named.map_or(&*self.error, |(_, error)| error);
-        let Some((error, tag)) = error.split_once(TENANT_TAG_START) else {
-            return Some((named?.0, None, error));
-        };
-        let (tenant, handler) = tag.strip_suffix(']')?.rsplit_once("\" of ")?;
-        Some((handler, Some(tenant), error))
-    }
-}
-
-fn tenant_tag(handler: &str, tenant: &str) -> String {
-    format!("{TENANT_TAG_START}{}\" of {handler}]", tenant.replace('\0', "").trim())
-}
-
-/// Appends a tag that names the handler and tenant to an error message, truncating the message to fit. Does nothing if
-/// the error isn't retryable, its class is `Paused`, or the tenant is blank.
-pub(crate) fn mark_tenant(error: &mut String, class: ErrorClass, handler: &str, tenant: &str) {
-    if class.is_final() || class == ErrorClass::Paused || tenant.trim().is_empty() {
-        return;
-    }
-    let tag = tenant_tag(handler, tenant);
-    // The stored error can also begin with the handler and a colon.
-    let max_len = MAX_ERROR_CHARS.saturating_sub(tag.len() + handler.len() + 2);
-    *error = error.replace(TENANT_TAG_START, " [tenant: \"");
-    error.truncate(error.floor_char_boundary(max_len));
-    error.push_str(&tag);
 }
 
 impl WaitsFor {
@@ -81,7 +44,7 @@ impl WaitsFor {
     /// For stores.
     #[doc(hidden)]
     pub fn mark(&self) -> Option<String> {
-        self.tenant.as_ref().map(|tenant| tenant_tag(&self.handler, tenant))
+        self.tenant.as_ref().map(|tenant| last_error::tenant_tag(&self.handler, tenant))
     }
 }
 
@@ -118,15 +81,17 @@ impl Signals {
     /// and events postponed by an open circuit breaker. `has_all` is false if `failing` was truncated.
     #[doc(hidden)]
     pub fn find_outages(&mut self, mut failing: Vec<FailingRows>, has_all: bool) {
-        let uncalled = format!(": {NOT_CALLED}");
-        failing.sort_by_key(|rows| (rows.error.contains(&uncalled), rows.rows == 0, Reverse(rows.id)));
+        failing
+            .sort_by_key(|rows| (last_error::is_not_called(&rows.error), rows.rows == 0, Reverse(rows.id)));
         let mut outages = BTreeMap::new();
-        for failed in self.failures.iter().filter(|failed| !failed.error.contains(TENANT_TAG_START)) {
+        for failed in self.failures.iter().filter(|failed| !last_error::has_tenant(&failed.error)) {
             let outage = self.outage(&failed.handler, None, &failed.event, &failed.error, failed.since);
             outages.insert((&*failed.handler, None), outage);
         }
         for rows in &failing {
-            let Some((handler, tenant, error)) = rows.cause() else { continue };
+            let Some((handler, tenant, error)) = last_error::split(&rows.error, rows.is_unavailable) else {
+                continue;
+            };
             if self.handlers.iter().all(|known| known.id != handler) {
                 continue;
             }
@@ -175,33 +140,9 @@ impl Signals {
             backlog,
             behind: 0,
             is_complete,
-            error: error.split(COPIED_ERROR).next().unwrap_or(error).to_owned(),
+            error: last_error::without_copied_error(error).to_owned(),
             since,
             filter,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::row::{AttemptOutcome, FailedAttempt, Progress};
-
-    #[test]
-    fn the_mark_of_a_tenant_survives_any_error_and_any_name() {
-        let errors =
-            ["down".to_owned(), "ü".repeat(MAX_ERROR_CHARS), format!("a: b{}", tenant_tag("x.y", "other"))];
-        for (mut error, tenant) in errors.into_iter().zip(["a\" of b]", "acme", "x [tenant \"y"]) {
-            let class = ErrorClass::Unavailable;
-            mark_tenant(&mut error, class, "hooks.call", tenant);
-            let failed = FailedAttempt { handler: Some("hooks.call".to_owned()), class, error };
-            let (_, error) = AttemptOutcome::new(Progress::new(), vec![failed]).last_error.unwrap();
-            let since = DateTime::UNIX_EPOCH;
-            let event = EventName::new("a.b", 1);
-            let rows =
-                FailingRows { rows: 1, behind: 0, since, id: RowId(1), event, is_unavailable: true, error };
-            let (handler, found, _) = rows.cause().unwrap();
-            assert_eq!((handler, found), ("hooks.call", Some(tenant)));
         }
     }
 }

@@ -12,9 +12,9 @@ use super::{
 use crate::{
     handler::{Call, MessageContext, catch_panic, run_handler},
     observe::Observed,
-    operate::mark_tenant,
     origin::log,
     router::{Entry, age_limit::AgeBudget},
+    row::last_error::mark_tenant,
     row::{ErrorClass, Failure},
     tuning::SLOW_CALL_THRESHOLD,
 };

@@ -2,6 +2,7 @@
 
 mod crash;
 pub mod key_order;
+pub mod last_error;
 mod retry;
 #[cfg(test)]
 mod tests;
@@ -10,6 +11,7 @@ mod transition;
 #[doc(hidden)]
 pub use crate::compat::row::*;
 pub use crash::{Isolation, Recovered, Recovery, isolation};
+pub use last_error::NOT_CALLED;
 pub use retry::RetryPolicy;
 pub use transition::*;
 

@@ -55,9 +55,6 @@ pub struct Failure {
     pub only_this_event: bool,
 }
 
-/// The start of the stored error of a handler that wasn't called. Every release recognises such rows by this text.
-pub const NOT_CALLED: &str = "not called: ";
-
 impl Failure {
     /// Creates a failure. Removes NUL characters from the text, which some databases can't store, and cuts it after
     /// [`MAX_ERROR_CHARS`] characters.
@@ -211,7 +208,7 @@ impl AttemptOutcome {
         };
         let text = |FailedAttempt { handler, class, error }: &FailedAttempt| match handler {
             Some(handler) if class.uses_no_attempt() => {
-                Failure::new(*class, &format!("{handler}: {error}")).error
+                Failure::new(*class, &super::last_error::with_handler(handler, error)).error
             }
             _ => error.clone(),
         };

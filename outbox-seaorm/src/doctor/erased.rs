@@ -19,7 +19,7 @@ const ERASED: &str = "SELECT{deliveries_by_message d} d.id,
           FROM (SELECT message_id, replay, created_at FROM {deliveries} ORDER BY id LIMIT :read) AS f
          WHERE f.replay = 0 AND NOT EXISTS (SELECT{by_message o} 1 FROM {outbox} AS o WHERE o.message_id = f.message_id)
            AND (NOT EXISTS (SELECT 1 FROM {control} AS c
-                             WHERE c.kind = 'deleted' AND c.name <> 'erase' AND c.updated_at >= f.created_at)
+                             WHERE c.kind = {kind deleted} AND c.name <> 'erase' AND c.updated_at >= f.created_at)
                 OR f.created_at > (SELECT finished_at FROM {outbox} WHERE finished_at IS NOT NULL AND status = 'dispatched'
                                     ORDER BY finished_at LIMIT 1))
          LIMIT :limit) AS gone ON gone.message_id = d.message_id

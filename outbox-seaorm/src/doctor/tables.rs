@@ -217,7 +217,7 @@ async fn number(cx: &SqlDoctorContext<'_>, sql: &str) -> Result<i64, super::Chec
 async fn seeds(cx: &SqlDoctorContext<'_>) -> CheckResult {
     let mut findings = Vec::new();
     let seed = |table| expected::seed(&cx.store.names, cx.store.dialect.backend, table).unwrap_or_default();
-    let lock = "SELECT COUNT(*) AS n FROM {control} WHERE kind = 'lock' AND name = 'purge'";
+    let lock = "SELECT COUNT(*) AS n FROM {control} WHERE kind = {kind lock} AND name = 'purge'";
     if number(cx, lock).await? == 0 {
         findings.push(Finding::error(
             "purge-lock-missing",

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// The query that checks whether an event created at the time `:raised` may have been delivered and deleted. Relays and
 /// purges record the time up to which they delete.
-const DELETED: &str = "SELECT name FROM {control} WHERE kind = 'deleted' AND updated_at >= :raised";
+const DELETED: &str = "SELECT name FROM {control} WHERE kind = {kind deleted} AND updated_at >= :raised";
 
 /// The margin added to an event's age, for the time that a query takes to reach the server.
 const LATENCY_MARGIN: Duration = Duration::from_secs(1);

@@ -9,7 +9,7 @@ const LACKS_LANES: &str = "SELECT n FROM (SELECT COUNT(*) AS n FROM {lanes}) AS 
 
 const LACKS_CONTROL: &str = "SELECT n FROM (
         SELECT COUNT(*) AS n FROM {control}
-         WHERE (kind = 'lock' AND name = 'purge') OR (kind = 'version' AND name = 'relays')) AS control
+         WHERE (kind = {kind lock} AND name = 'purge') OR (kind = {kind version} AND name = 'relays')) AS control
      WHERE n < 2";
 
 /// Whether rows are missing that the migrations insert.

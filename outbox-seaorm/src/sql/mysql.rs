@@ -119,7 +119,7 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("latest", " LOCK IN SHARE MODE"),
         ("share", " LOCK IN SHARE MODE"),
         ("event_of", "substr(@, instr(@, ':') + 1)"),
-        ("tenant_mark", "CASE WHEN instr(@, ' [tenant \"') > 0 THEN substr(@, instr(@, ' [tenant \"')) END"),
+        ("tenant_mark", "CASE WHEN instr(@, {tenant_tag_start}) > 0 THEN substr(@, instr(@, {tenant_tag_start})) END"),
         ("has_header", "CASE WHEN JSON_VALID(@) THEN JSON_CONTAINS(@, :object) ELSE 0 END = 1"),
         ("headers_with_due", r#"CASE WHEN {is_scheduled @} AND JSON_VALID(@headers)
             THEN JSON_SET(@headers, '$."outbox-due"', CAST(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', @available_at) DIV 1000 AS CHAR))
@@ -127,7 +127,7 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("catch_up_headers", r#"CASE WHEN instr(lower(@headers), '"traceparent"') > 0 AND JSON_VALID(@headers)
             THEN JSON_SET({headers_with_due @}, '$."outbox-catch-up"', 'true') ELSE {headers_with_due @} END"#),
         ("contains", "instr(@, :v) > 0"),
-        ("until_colon", "substr(@, 1, instr(@, ':'))"),
+        ("until_colon", "substr(@, 1, instr(@, {handler_end}))"),
         ("queue_name", "CONCAT(:queue, @)"),
         ("queue_key", "CONCAT(:queue_key, @)"),
         ("unless_stored", "ON DUPLICATE KEY UPDATE {deliveries}.attempts = {deliveries}.attempts"),
@@ -137,7 +137,7 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("unresolved", "@.problem = 1"),
         ("failing", "@.problem = 2"),
         ("by_failing_index", ""),
-        ("relays_version", "(SELECT {text value} FROM {control} WHERE kind = 'version' AND name = 'relays')"),
+        ("relays_version", "(SELECT {text value} FROM {control} WHERE kind = {kind version} AND name = 'relays')"),
         (
             "proceed",
             "SELECT p.value FROM JSON_TABLE(:proceed, '$[*]' COLUMNS (value VARCHAR(200) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin PATH '$')) AS p",

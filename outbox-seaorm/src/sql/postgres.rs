@@ -239,7 +239,7 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("latest", ""),
         ("share", " FOR KEY SHARE"),
         ("event_of", "substr(@, strpos(@, ':') + 1)"),
-        ("tenant_mark", "CASE WHEN strpos(@, ' [tenant \"') > 0 THEN substr(@, strpos(@, ' [tenant \"')) END"),
+        ("tenant_mark", "CASE WHEN strpos(@, {tenant_tag_start}) > 0 THEN substr(@, strpos(@, {tenant_tag_start})) END"),
         // `->>` fails if any header of the row has a NUL, so that is replaced.
         ("has_header", "COALESCE(CAST(replace(CAST(@ AS text), {json_nul}) AS json) ->> CAST(:name AS text) = replace(:value, {json_nul}), FALSE)"),
         // It edits the text, because `jsonb` rejects a header with a NUL. Of two equal names, readers take the last.
@@ -253,7 +253,7 @@ pub(super) const DIALECT: Dialect = Dialect {
             ELSE {headers_with_due @} END"#),
         ("contains", "strpos(@, :v) > 0"),
         ("json_nul", "chr(92) || 'u0000', chr(92) || 'u0001'"),
-        ("until_colon", "substr(@, 1, strpos(@, ':'))"),
+        ("until_colon", "substr(@, 1, strpos(@, {handler_end}))"),
         ("queue_name", "CAST(:queue AS text) || @"),
         ("queue_key", "CAST(:queue_key AS text) || @"),
         ("unless_stored", "ON CONFLICT DO NOTHING"),
@@ -265,7 +265,7 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("unresolved", "@.finished_at IS NOT NULL AND @.error_class IS NOT NULL AND @.resolved_at IS NULL"),
         ("failing", "@.finished_at IS NULL AND @.failing_since IS NOT NULL"),
         ("by_failing_index", " ORDER BY @.failing_since"),
-        ("relays_version", "(SELECT {text value} FROM {control} WHERE kind = 'version' AND name = 'relays')"),
+        ("relays_version", "(SELECT {text value} FROM {control} WHERE kind = {kind version} AND name = 'relays')"),
         ("proceed", "SELECT p.value FROM json_array_elements_text(CAST(:proceed AS json)) AS p (value)"),
         ("on_conflict", "ON CONFLICT (@) DO UPDATE SET"),
         ("new", "excluded.@"),

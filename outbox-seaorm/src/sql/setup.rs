@@ -90,9 +90,10 @@ pub(crate) const NEEDS_OWN_TABLES: &str = r#"SELECT 1
 
 /// Builds a query that returns a row if events wait in an outbox without a relay.
 pub(crate) fn is_abandoned(outbox: &str, control: &str) -> String {
+    let relay = super::control_kind::ControlKind::Relay.as_str();
     format!(
         "SELECT 1 WHERE EXISTS (SELECT 1 FROM {outbox} WHERE finished_at IS NULL)
-            AND NOT EXISTS (SELECT 1 FROM {control} WHERE kind = 'relay' AND expires_at > statement_timestamp())"
+            AND NOT EXISTS (SELECT 1 FROM {control} WHERE kind = '{relay}' AND expires_at > statement_timestamp())"
     )
 }
 

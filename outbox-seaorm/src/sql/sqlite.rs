@@ -111,7 +111,7 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("latest", ""),
         ("share", ""),
         ("event_of", "substr(@, instr(@, ':') + 1)"),
-        ("tenant_mark", "CASE WHEN instr(@, ' [tenant \"') > 0 THEN substr(@, instr(@, ' [tenant \"')) END"),
+        ("tenant_mark", "CASE WHEN instr(@, {tenant_tag_start}) > 0 THEN substr(@, instr(@, {tenant_tag_start})) END"),
         ("has_header", "EXISTS (SELECT 1 FROM json_each(CASE WHEN json_valid(@) THEN @ END) AS h
             WHERE h.key = :name AND h.value = :value)"),
         ("headers_with_due", r#"CASE WHEN {is_scheduled @} AND json_valid(@headers)
@@ -120,7 +120,7 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("catch_up_headers", r#"CASE WHEN instr(lower(@headers), '"traceparent"') > 0 AND json_valid(@headers)
             THEN json_set({headers_with_due @}, '$."outbox-catch-up"', 'true') ELSE {headers_with_due @} END"#),
         ("contains", "instr(@, :v) > 0"),
-        ("until_colon", "substr(@, 1, instr(@, ':'))"),
+        ("until_colon", "substr(@, 1, instr(@, {handler_end}))"),
         ("queue_name", ":queue || @"),
         ("queue_key", ":queue_key || @"),
         ("unless_stored", "ON CONFLICT DO NOTHING"),
@@ -131,7 +131,7 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("unresolved", "@.finished_at IS NOT NULL AND @.error_class IS NOT NULL AND @.resolved_at IS NULL"),
         ("failing", "@.finished_at IS NULL AND @.failing_since IS NOT NULL"),
         ("by_failing_index", " ORDER BY @.failing_since"),
-        ("relays_version", "(SELECT {text value} FROM {control} WHERE kind = 'version' AND name = 'relays')"),
+        ("relays_version", "(SELECT {text value} FROM {control} WHERE kind = {kind version} AND name = 'relays')"),
         ("proceed", "SELECT p.value FROM json_each(:proceed) AS p"),
         ("on_conflict", "ON CONFLICT (@) DO UPDATE SET"),
         ("new", "excluded.@"),

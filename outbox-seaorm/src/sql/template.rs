@@ -2,9 +2,10 @@
 //!
 //! `:name` is a value, `{outbox}` a table, and `{ids}` or `{text payload}` a fragment with its own text for each
 //! database (see [`Dialect::fragments`]). `{event_of column}` is the name of the event in the `event_type` of either table.
+//! `{kind relay}` is a [kind of control row](ControlKind). `{tenant_tag_start}` and `{handler_end}` are parts of a [`last_error`].
 
-use super::{Dialect, names::QuotedNames};
-use outbox_core::spi::delivery::Table;
+use super::{Dialect, control_kind::ControlKind, names::QuotedNames};
+use outbox_core::spi::{delivery::Table, last_error};
 use sea_orm::{DbBackend, Statement, Value};
 
 /// The replacement for a `:name` placeholder in a SQL template.
@@ -101,6 +102,16 @@ impl Writer<'_> {
             return true;
         }
         let (word, argument) = inside.split_once(' ').unwrap_or((inside, ""));
+        let literal = match word {
+            "kind" => ControlKind::parse(argument).map(|kind| kind.as_str().to_owned()),
+            "tenant_tag_start" => Some(last_error::TENANT_TAG_START.to_owned()),
+            "handler_end" => Some(last_error::HANDLER_END.to_string()),
+            _ => None,
+        };
+        if let Some(literal) = literal {
+            self.text.extend(["'", &literal, "'"]);
+            return true;
+        }
         let for_other_table = match (word, self.names.table) {
             ("event_of", Table::Outbox) => Some(argument.to_owned()),
             ("and_without_history", Table::Outbox) => Some(String::new()),

@@ -11,10 +11,11 @@ use std::error::Error;
 
 type ArchiveFnError = Box<dyn Error + Send + Sync>;
 
-const REQUIRE: &str = "INSERT INTO {control} (kind, name, updated_at) VALUES ('archive', 'required', :now)
+const REQUIRE: &str =
+    "INSERT INTO {control} (kind, name, updated_at) VALUES ({kind archive}, 'required', :now)
     {on_conflict kind, name} updated_at = {new updated_at}";
-const IS_REQUIRED: &str = "SELECT name FROM {control} WHERE kind = 'archive' AND name = 'required'";
-const END: &str = "DELETE FROM {control} WHERE kind = 'archive' AND name = 'required'";
+const IS_REQUIRED: &str = "SELECT name FROM {control} WHERE kind = {kind archive} AND name = 'required'";
+const END: &str = "DELETE FROM {control} WHERE kind = {kind archive} AND name = 'required'";
 
 impl SeaOrmStore {
     /// Gives dispatched rows and resolved dead letters to a function before a purge deletes them. Return `Ok` only when

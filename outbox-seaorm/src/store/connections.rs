@@ -4,6 +4,7 @@ use super::{
     SeaOrmStore,
     control_rows::{ControlRow, read_all},
 };
+use crate::sql::control_kind::ControlKind;
 use crate::{
     connection::{
         ConnectionBudget, ConnectionDemand, ConnectionLimit, ConnectionUsage, LimitScope, LiveDemands,
@@ -150,7 +151,7 @@ pub(super) async fn release(store: &SeaOrmStore, relay: &str) {
 }
 
 fn relay_rows(rows: &[ControlRow]) -> impl Iterator<Item = &ControlRow> + Clone {
-    rows.iter().filter(|row| row.kind == "relay")
+    rows.iter().filter(|row| row.kind == ControlKind::Relay)
 }
 
 fn live_demands(rows: &[ControlRow]) -> LiveDemands {

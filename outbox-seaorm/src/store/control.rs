@@ -7,6 +7,7 @@ use super::{
     SeaOrmStore, connections,
     control_rows::{ControlRow, read_cached},
 };
+use crate::sql::control_kind::ControlKind;
 use crate::{
     connection::GuardedTransaction,
     sql::{
@@ -44,18 +45,16 @@ struct StoredAnnouncement {
     schedules: Option<BTreeSet<String>>,
 }
 
-/// The prefix of the column `kind` in the rows of `outbox_control` that store pauses.
-const PAUSE_PREFIX: &str = "pause-";
-
 const WRITE: &str = "INSERT INTO {control} (kind, name, value, updated_at, expires_at, reason) VALUES :entries
     {on_conflict kind, name} value = {new value}, updated_at = {new updated_at}, expires_at = {new expires_at}";
 
-pub(super) const FORGET_PROGRAM: &str = "DELETE FROM {control} WHERE kind = 'program' AND name = :program";
+pub(super) const FORGET_PROGRAM: &str =
+    "DELETE FROM {control} WHERE kind = {kind program} AND name = :program";
 
 /// Deletes the expired heartbeat rows of relays.
-const FORGET: &str = "DELETE FROM {control} WHERE kind = 'relay' AND expires_at <= :now";
+const FORGET: &str = "DELETE FROM {control} WHERE kind = {kind relay} AND expires_at <= :now";
 
-pub(super) const WITHDRAW: &str = "DELETE FROM {control} WHERE kind = 'relay' AND name = :relay";
+pub(super) const WITHDRAW: &str = "DELETE FROM {control} WHERE kind = {kind relay} AND name = :relay";
 
 /// Inserts a row into `outbox_control`. Fails with a unique violation if the row exists.
 const FIRST_VALUE: &str =
@@ -65,7 +64,7 @@ const FIRST_VALUE: &str =
 const NEXT_VALUE: &str = "UPDATE {control} SET value = {json :next}, updated_at = :now
     WHERE kind = :kind AND name = :name AND {text value} = :last";
 
-const RENEW: &str = "UPDATE {control} SET updated_at = :now, expires_at = :expires_at, reason = :usage WHERE kind = 'relay' AND name = :relay";
+const RENEW: &str = "UPDATE {control} SET updated_at = :now, expires_at = :expires_at, reason = :usage WHERE kind = {kind relay} AND name = :relay";
 
 pub(super) const PAUSE: &str = "INSERT INTO {control} (kind, name, value, set_by, reason, updated_at)
     VALUES (:kind, :name, {json :value}, :by, :reason, :now)
@@ -80,7 +79,7 @@ pub(super) fn with_pause(params: Params, pause: &Pause) -> Params {
     let name = value
         .as_ref()
         .map_or_else(|| pause.name().to_owned(), |value| MessageId::from_name(value).to_string());
-    params.with("kind", format!("{PAUSE_PREFIX}{}", pause.kind())).with("name", name).with("value", value)
+    params.with("kind", ControlKind::text_of_pause(pause)).with("name", name).with("value", value)
 }
 
 /// A batch of `outbox_control` rows that one statement upserts, in the order in which they were added.
@@ -94,20 +93,25 @@ impl<'a> Entries<'a> {
         Self { store, rows: Vec::new() }
     }
 
-    pub(super) fn add(&mut self, kind: &str, name: &str, value: &serde_json::Value) {
+    pub(super) fn add(&mut self, kind: ControlKind, name: &str, value: &serde_json::Value) {
         self.add_expiring(kind, name, value, Param::Sql("NULL"));
     }
 
-    fn add_expiring(&mut self, kind: &str, name: &str, value: &serde_json::Value, expires_at: Param) {
-        let row = self.store.now().with("kind", kind).with("name", name).with("value", value.to_string());
-        let usage = if kind == "relay" { connections::usage(self.store) } else { None };
+    fn add_expiring(&mut self, kind: ControlKind, name: &str, value: &serde_json::Value, expires_at: Param) {
+        let row =
+            self.store.now().with("kind", kind.as_str()).with("name", name).with("value", value.to_string());
+        let usage = if kind == ControlKind::Relay { connections::usage(self.store) } else { None };
         self.rows.push(row.with("expires_at", expires_at).with("usage", usage));
     }
 
     /// Adds a row with a new random version, which signals a change in the stored lists of relays and handlers. Claims
     /// return this version, so that relays detect changes.
     pub(super) fn add_version(&mut self) {
-        self.add("version", "relays", &json!(MessageId::new().as_uuid().as_u64_pair().1 % 1_000_000_000));
+        self.add(
+            ControlKind::Version,
+            "relays",
+            &json!(MessageId::new().as_uuid().as_u64_pair().1 % 1_000_000_000),
+        );
     }
 
     /// Returns the statement that writes the rows, or `None` if no row was added.
@@ -151,11 +155,11 @@ pub(super) async fn announce(store: &SeaOrmStore, announcement: &Announcement<'_
         entries.add_version();
         // Events wait for the handlers of a program while it is down.
         if !announcement.program.is_empty() {
-            entries.add("program", announcement.program, &value);
+            entries.add(ControlKind::Program, announcement.program, &value);
         }
     }
     value["connections"] = json!(connections::demand(store));
-    entries.add_expiring("relay", announcement.relay, &value, store.later(announcement.lasts));
+    entries.add_expiring(ControlKind::Relay, announcement.relay, &value, store.later(announcement.lasts));
     // Separate transactions, because two relays that have locked their own rows could deadlock on each other's.
     for statement in entries.statement().into_iter().chain([store.statement(FORGET, &store.now())]) {
         write_without_lock_timeout(store, statement).await.map_err(failed)?;
@@ -179,11 +183,11 @@ async fn write_without_lock_timeout(store: &SeaOrmStore, statement: Statement) -
 pub(super) async fn compare_and_set(
     store: &SeaOrmStore,
     tx: &GuardedTransaction,
-    (kind, name): (&str, &str),
+    (kind, name): (ControlKind, &str),
     last: Option<&str>,
     next: &str,
 ) -> Result<bool, DbErr> {
-    let params = store.now().with("kind", kind).with("name", name).with("next", next);
+    let params = store.now().with("kind", kind.as_str()).with("name", name).with("next", next);
     let changed = match last {
         Some(last) => store.execute(tx, NEXT_VALUE, &params.with("last", last)).await,
         None => store.execute(tx, FIRST_VALUE, &params).await,
@@ -216,12 +220,12 @@ pub(super) fn parse_rows(store: &SeaOrmStore, rows: &[ControlRow]) -> Result<Con
 
 fn add(control: &mut Control, row: ControlRow) -> Result<(), DbErr> {
     let ControlRow { kind, name, value, set_by, reason, updated_at, .. } = row;
-    let Some(pause) = kind.strip_prefix(PAUSE_PREFIX) else {
-        match &*kind {
-            "version" => control.version = value.clone().unwrap_or_default(),
-            "queue" => drop(control.queues.insert(name.clone())),
+    let Some(pause) = kind.pause_kind() else {
+        match kind {
+            ControlKind::Version => control.version = value.clone().unwrap_or_default(),
+            ControlKind::Queue => drop(control.queues.insert(name.clone())),
             // A job that this version can't parse is left to the relays that can.
-            "catch-up" => {
+            ControlKind::CatchUp => {
                 if let Some(mut job) = value.as_ref().and_then(|text| serde_json::from_str::<Job>(text).ok())
                 {
                     job.stored_at = updated_at;
@@ -229,14 +233,14 @@ fn add(control: &mut Control, row: ControlRow) -> Result<(), DbErr> {
                 }
             }
             // Unlike an announcement, an unreadable registry can't be ignored: its handlers would miss their events.
-            "registry" => {
+            ControlKind::Registry => {
                 control.registry = serde_json::from_str(value.as_deref().unwrap_or("{}")).map_err(|error| {
                     DbErr::Json(format!("the registry of handlers in `outbox_control` can't be read; restore that row: {error}"))
                 })?;
             }
             _ => {}
         }
-        if kind != "program" && kind != "relay" {
+        if !matches!(kind, ControlKind::Program | ControlKind::Relay) {
             return Ok(());
         }
         // Ignores announcements that this version can't read.
@@ -251,7 +255,7 @@ fn add(control: &mut Control, row: ControlRow) -> Result<(), DbErr> {
             schedules,
         }) = announced
         {
-            if kind == "program" {
+            if kind == ControlKind::Program {
                 control.programs.insert(name, handlers);
             } else {
                 control.old_relays.extend((!deliveries).then(|| name.clone()));

@@ -4,21 +4,25 @@
 //! names and times, and takes the rest from the last full read.
 
 use super::SeaOrmStore;
+use crate::sql::control_kind::ControlKind;
 use crate::sql::template::Param;
 use chrono::{DateTime, Utc};
 use sea_orm::{ConnectionTrait, DbErr, QueryResult};
 use std::sync::{Arc, Mutex, PoisonError};
 
-const READ: &str = "SELECT kind, name, :value AS value, set_by, reason, updated_at, :clock AS at FROM {control}
-     WHERE kind IN ('pause-all', 'pause-event', 'pause-handler', 'pause-header', 'version', 'program', 'registry', 'catch-up':queue)
-        OR (kind = 'relay' AND expires_at > :now)
+const READ: &str =
+    "SELECT kind, name, :value AS value, set_by, reason, updated_at, :clock AS at FROM {control}
+     WHERE kind IN ({kind pause-all}, {kind pause-event}, {kind pause-handler}, {kind pause-header},
+                    {kind version}, {kind program}, {kind registry}, {kind catch-up}:queue)
+        OR (kind = {kind relay} AND expires_at > :now)
      ORDER BY kind, name";
 
-const SMALL_VALUE: &str = "CASE WHEN kind NOT IN ('program', 'registry', 'relay') THEN {text value} END";
+const SMALL_VALUE: &str =
+    "CASE WHEN kind NOT IN ({kind program}, {kind registry}, {kind relay}) THEN {text value} END";
 
 #[derive(Clone, Debug)]
 pub(super) struct ControlRow {
-    pub(super) kind: String,
+    pub(super) kind: ControlKind,
     pub(super) name: String,
     pub(super) value: Option<String>,
     pub(super) set_by: Option<String>,
@@ -37,7 +41,7 @@ pub(super) async fn read_all(
     store: &SeaOrmStore,
     db: &impl ConnectionTrait,
 ) -> Result<Vec<ControlRow>, DbErr> {
-    select(store, db, "{text value}", ", 'queue'").await
+    select(store, db, "{text value}", ", {kind queue}").await
 }
 
 /// Reads and parses the rows of `outbox_control` that relays poll, with unchanged large values from the cache. Rows
@@ -70,17 +74,25 @@ async fn select(
     let params =
         store.now().with("clock", clock).with("value", Param::Sql(value)).with("queue", Param::Sql(queue));
     let read = |row: &QueryResult| {
-        Ok(ControlRow {
-            kind: row.try_get("", "kind")?,
+        let kind: String = row.try_get("", "kind")?;
+        // The collation of a table that was changed by hand can select another spelling.
+        let Some(kind) = ControlKind::parse(&kind) else { return Ok(None) };
+        Ok(Some(ControlRow {
+            kind,
             name: row.try_get("", "name")?,
             value: row.try_get("", "value")?,
             set_by: row.try_get("", "set_by")?,
             reason: row.try_get("", "reason")?,
             updated_at: row.try_get("", "updated_at")?,
             read_at: row.try_get("", "at")?,
-        })
+        }))
     };
-    db.query_all_raw(store.statement(READ, &params)).await?.iter().map(read).collect()
+    db.query_all_raw(store.statement(READ, &params))
+        .await?
+        .iter()
+        .map(read)
+        .filter_map(Result::transpose)
+        .collect()
 }
 
 /// Completes a partial read of `outbox_control` with the large values and the rows that list per-handler queues, both
@@ -89,16 +101,16 @@ async fn select(
 /// Queue rows change only together with the version row. The value of a relay's heartbeat row never changes, and its
 /// time is that of its last heartbeat.
 fn complete(mut rows: Vec<ControlRow>, cached: &[ControlRow]) -> Option<Vec<ControlRow>> {
-    let has = |rows: &[ControlRow], kind: &str| rows.iter().any(|row| row.kind == kind);
-    if !has(&rows, "version") || has(&rows, "registry") != has(cached, "registry") {
+    use ControlKind::{Program, Queue, Registry, Relay, Version};
+    let has = |rows: &[ControlRow], kind| rows.iter().any(|row| row.kind == kind);
+    if !has(&rows, Version) || has(&rows, Registry) != has(cached, Registry) {
         return None;
     }
-    for row in rows.iter_mut().filter(|row| ["program", "registry", "relay", "version"].contains(&&*row.kind))
-    {
+    for row in rows.iter_mut().filter(|row| [Program, Registry, Relay, Version].contains(&row.kind)) {
         let known = cached.iter().find(|known| known.kind == row.kind && known.name == row.name)?;
-        let is_unchanged = match &*row.kind {
-            "relay" => true,
-            "version" => known.value == row.value && known.updated_at == row.updated_at,
+        let is_unchanged = match row.kind {
+            Relay => true,
+            Version => known.value == row.value && known.updated_at == row.updated_at,
             _ => known.updated_at == row.updated_at,
         };
         if !is_unchanged {
@@ -108,7 +120,7 @@ fn complete(mut rows: Vec<ControlRow>, cached: &[ControlRow]) -> Option<Vec<Cont
     }
     let read_at = rows.first()?.read_at;
     rows.extend(
-        cached.iter().filter(|row| row.kind == "queue").map(|row| ControlRow { read_at, ..row.clone() }),
+        cached.iter().filter(|row| row.kind == Queue).map(|row| ControlRow { read_at, ..row.clone() }),
     );
     Some(rows)
 }

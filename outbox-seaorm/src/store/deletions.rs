@@ -14,12 +14,12 @@ use tokio::time::Instant;
 /// rows immediately after their dispatch.
 const WATERMARK_INTERVAL: Duration = Duration::from_mins(1);
 
-const RECORD: &str = "INSERT INTO {control} (kind, name, updated_at) VALUES ('deleted', :by, :until)
+const RECORD: &str = "INSERT INTO {control} (kind, name, updated_at) VALUES ({kind deleted}, :by, :until)
     {on_conflict kind, name} updated_at = CASE WHEN {new updated_at} > {control}.updated_at
         THEN {new updated_at} ELSE {control}.updated_at END";
 
 const DISPATCHED_UNTIL: &str =
-    "SELECT updated_at FROM {control} WHERE kind = 'deleted' AND name IN ('purge', 'marks')
+    "SELECT updated_at FROM {control} WHERE kind = {kind deleted} AND name IN ('purge', 'marks')
     ORDER BY updated_at DESC LIMIT 1";
 
 /// Prepares handler results (`marks`) for writing, and returns the results to write. If a result deletes its event,

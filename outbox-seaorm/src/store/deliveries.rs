@@ -69,7 +69,7 @@ const COPY_EFFECTS: &str = "INSERT INTO {effects} (message_id, handler_id, state
 
 /// Selects, with a shared lock, the listed handlers whose queue is open, meaning that it accepts deliveries
 /// (per-handler copies of events). The lock keeps a queue from being closed before its new deliveries are committed.
-const QUEUES: &str = "SELECT name FROM {control} WHERE kind = 'queue' AND name IN (:handlers){share}";
+const QUEUES: &str = "SELECT name FROM {control} WHERE kind = {kind queue} AND name IN (:handlers){share}";
 
 /// Selects an unfinished row or a dead letter that was neither skipped nor successfully replayed, of each listed
 /// ordering key.

@@ -7,6 +7,7 @@ use super::{
     convert::store_error,
     records::{self, MAX_IDS},
 };
+use crate::sql::control_kind::ControlKind;
 use crate::{
     connection::GuardedTransaction,
     save::{
@@ -23,7 +24,7 @@ use outbox_core::{
 use sea_orm::{ConnectionTrait, DbErr, QueryResult};
 use std::{borrow::Cow, sync::atomic::Ordering::Relaxed};
 
-const POSITIONS: &str = "SELECT name, {text value} AS value FROM {control} WHERE kind = 'position'";
+const POSITIONS: &str = "SELECT name, {text value} AS value FROM {control} WHERE kind = {kind position}";
 
 const KNOWN: &str = "SELECT message_id, {text headers} AS headers FROM {outbox} WHERE message_id IN (:ids)";
 
@@ -138,7 +139,9 @@ impl SeaOrmStore {
         for (partition, next) in &positions.to {
             let name = format!("{subscription}/{partition}");
             let last = positions.from.get(partition).map(u64::to_string);
-            if !compare_and_set(self, tx, ("position", &name), last.as_deref(), &next.to_string()).await? {
+            if !compare_and_set(self, tx, (ControlKind::Position, &name), last.as_deref(), &next.to_string())
+                .await?
+            {
                 return Ok(false);
             }
         }

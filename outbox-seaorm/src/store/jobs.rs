@@ -9,18 +9,18 @@ use serde_json::json;
 /// Takes the purge lock, and waits for it. A purge holds this lock while it checks for catch-up jobs (backfills of past
 /// events for a handler) and deletes, so it can't delete events that a job's first step has read.
 pub(super) const LOCK_PURGES: &str =
-    "SELECT name FROM {control} WHERE kind = 'lock' AND name = 'purge'{lock}";
+    "SELECT name FROM {control} WHERE kind = {kind lock} AND name = 'purge'{lock}";
 
 const LOCK: &str =
-    "SELECT name FROM {control} WHERE kind = 'catch-up' AND name = :id AND set_by = :token{lock}";
+    "SELECT name FROM {control} WHERE kind = {kind catch-up} AND name = :id AND set_by = :token{lock}";
 
 const WRITE: &str = "INSERT INTO {control} (kind, name, value, set_by, updated_at)
-    VALUES ('catch-up', :id, {json :job}, :token, :now)
+    VALUES ({kind catch-up}, :id, {json :job}, :token, :now)
     {on_conflict kind, name} value = {new value}, set_by = {new set_by}, updated_at = {new updated_at}";
 
-const DELETE: &str = "DELETE FROM {control} WHERE kind = 'catch-up' AND name = :id";
+const DELETE: &str = "DELETE FROM {control} WHERE kind = {kind catch-up} AND name = :id";
 
-const ANY: &str = "SELECT name FROM {control} WHERE kind = 'catch-up' LIMIT 1";
+const ANY: &str = "SELECT name FROM {control} WHERE kind = {kind catch-up} LIMIT 1";
 
 fn params(store: &SeaOrmStore, step: &Step) -> Params {
     store.now().with("id", &*step.job.id).with("token", &*step.job.token)

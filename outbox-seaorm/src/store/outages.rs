@@ -5,7 +5,7 @@ use crate::{sql::template::Params, store::convert::event_name};
 use outbox_core::{
     ErrorClass, RowId,
     operate::{BlockCause, BlockedKey, FailingRows, Outage},
-    spi::{NOT_CALLED, delivery::Table},
+    spi::{NOT_CALLED, delivery::Table, last_error},
 };
 use sea_orm::{DbErr, QueryResult};
 use std::collections::HashMap;
@@ -35,7 +35,7 @@ pub(super) async fn failing_rows(
 ) -> Result<(Vec<FailingRows>, bool), DbErr> {
     let params = Params::default()
         .with("limit", i64::from(Outage::MAX_READ))
-        .with("uncalled", format!("%: {NOT_CALLED}%"));
+        .with("uncalled", last_error::with_handler("%", NOT_CALLED) + "%");
     let mut groups = store.search(GROUPS, &params).await?.iter().map(read).collect::<Result<Vec<_>, _>>()?;
     let has_all = groups.iter().map(|group| group.rows).sum::<u64>() < Outage::MAX_READ.into();
     let table = store.names.table;

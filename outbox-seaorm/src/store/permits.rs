@@ -7,16 +7,16 @@ use chrono::{DateTime, Utc};
 use outbox_core::spi::{PermitRequest, Permits};
 use sea_orm::{ConnectionTrait, DbErr};
 
-const READ: &str = "SELECT (SELECT {text value} FROM {control} WHERE kind = 'rate' AND name = :handler) AS permit, :clock AS at";
+const READ: &str = "SELECT (SELECT {text value} FROM {control} WHERE kind = {kind rate} AND name = :handler) AS permit, :clock AS at";
 
 const CREATE: &str =
-    "INSERT INTO {control} (kind, name, value, updated_at) VALUES ('rate', :handler, {json :taken}, :now)
+    "INSERT INTO {control} (kind, name, value, updated_at) VALUES ({kind rate}, :handler, {json :taken}, :now)
     {on_conflict kind, name} updated_at = {new updated_at}";
 
 /// Advances the stored time up to which the permits of a handler's rate limit are used, by compare-and-set. Changes
 /// nothing if another relay has won the race.
 const TAKE: &str = "UPDATE {control} SET value = {json :taken}, updated_at = :now
-    WHERE kind = 'rate' AND name = :handler AND {text value} = :last";
+    WHERE kind = {kind rate} AND name = :handler AND {text value} = :last";
 
 pub(super) async fn take(store: &SeaOrmStore, request: &PermitRequest<'_>) -> Result<Permits, DbErr> {
     let params = || store.now().with("handler", request.handler);

@@ -19,7 +19,7 @@ use sea_orm::{ConnectionTrait, DbErr};
 /// Selects a row that serves as a fingerprint of a set of tables. The migration inserts the row, and each starting
 /// relay changes it.
 const VERSION: &str =
-    "SELECT {text value} AS value, updated_at FROM {control} WHERE kind = 'version' AND name = 'relays'";
+    "SELECT {text value} AS value, updated_at FROM {control} WHERE kind = {kind version} AND name = 'relays'";
 
 /// Falls back to the application's pool if the relay's own connections don't reach its tables. A private in-memory database
 /// exists only for one connection, and a server can refuse further ones.

@@ -53,7 +53,7 @@ fn old_rows(target: PurgeTarget) -> (&'static str, &'static str) {
 }
 
 /// Takes the purge lock, or returns no row if it is held. Only one purge runs at a time.
-const LOCK: &str = "SELECT name FROM {control} WHERE kind = 'lock' AND name = 'purge'{skip_locked}";
+const LOCK: &str = "SELECT name FROM {control} WHERE kind = {kind lock} AND name = 'purge'{skip_locked}";
 
 const SIZES: &str = "SELECT o.id, o.payload_bytes FROM {outbox} AS o{by_id} WHERE o.id {ids} ORDER BY o.id";
 

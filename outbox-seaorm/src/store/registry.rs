@@ -6,6 +6,7 @@ use super::{
     control::{Entries, FORGET_PROGRAM, parse_rows},
     control_rows::read_all,
 };
+use crate::sql::control_kind::ControlKind;
 use crate::{connection::GuardedTransaction, sql::template::Params, store::convert::store_error};
 use outbox_core::{
     StoreError,
@@ -17,12 +18,12 @@ use std::collections::BTreeSet;
 
 /// Locks the version row in `outbox_control`, which serializes updates of the stored list of handlers. Starting relays
 /// write this row, so they wait too.
-const LOCK: &str = "SELECT name FROM {control} WHERE kind = 'version' AND name = 'relays'{lock}";
+const LOCK: &str = "SELECT name FROM {control} WHERE kind = {kind version} AND name = 'relays'{lock}";
 
 /// Locks the `outbox_control` row that represents a handler's own queue of events. Returns no row while a transaction
 /// that adds events to the queue holds a shared lock on that row.
-const LOCK_QUEUE: &str = "SELECT name FROM {control} WHERE kind = 'queue' AND name = :name{skip_locked}";
-const CLOSE_QUEUE: &str = "DELETE FROM {control} WHERE kind = 'queue' AND name = :name";
+const LOCK_QUEUE: &str = "SELECT name FROM {control} WHERE kind = {kind queue} AND name = :name{skip_locked}";
+const CLOSE_QUEUE: &str = "DELETE FROM {control} WHERE kind = {kind queue} AND name = :name";
 
 /// Selects the deliveries (per-handler copies of events) that are unfinished, or are dead letters that still need
 /// attention, in a range of event names and versions. If `:only_free` is 1, it omits rows under an active lease.
@@ -67,17 +68,17 @@ async fn write(
 ) -> Result<(), DbErr> {
     let mut entries = Entries::new(store);
     if control.registry != stored.registry {
-        entries.add("registry", "handlers", &json!(control.registry));
+        entries.add(ControlKind::Registry, "handlers", &json!(control.registry));
     }
     for handler in control.queues.difference(&stored.queues) {
-        entries.add("queue", handler, &json!({}));
+        entries.add(ControlKind::Queue, handler, &json!({}));
     }
     let fence = control.next_fence();
     let has_moved = fence != control.fence;
     if has_moved && fence.is_empty() {
         store.execute(tx, FORGET_PROGRAM, &Params::default().with("program", FENCE)).await?;
     } else if has_moved {
-        entries.add("program", FENCE, &json!({ "program": FENCE, "handlers": fence }));
+        entries.add(ControlKind::Program, FENCE, &json!({ "program": FENCE, "handlers": fence }));
     }
     if has_moved || control.queues != stored.queues || !control.registry.has_rules_of(&stored.registry) {
         entries.add_version();

@@ -1,6 +1,7 @@
 //! Stores the occurrences of recurring events. Each schedule has its cursor in a row of `outbox_control`.
 
 use super::{SeaOrmStore, control::compare_and_set};
+use crate::sql::control_kind::ControlKind;
 use crate::{save::insert::insert_once, sql::template::Params};
 use outbox_core::{
     EventName, MessageId, RowId,
@@ -8,7 +9,7 @@ use outbox_core::{
 };
 use sea_orm::{ConnectionTrait, DbErr, QueryResult};
 
-const CURSORS: &str = "SELECT name, {text value} AS value FROM {control} WHERE kind = 'schedule'";
+const CURSORS: &str = "SELECT name, {text value} AS value FROM {control} WHERE kind = {kind schedule}";
 
 const DELETE_OUTDATED: &str =
     "DELETE FROM {outbox} WHERE message_id = :message_id AND claims = 0 AND status = 'pending'";
@@ -52,7 +53,7 @@ pub(super) async fn advance(store: &SeaOrmStore, advance: &ScheduleAdvance<'_>) 
         return Ok(false);
     }
     let tx = store.begin().await?;
-    if !compare_and_set(store, &tx, ("schedule", advance.name), advance.from, advance.to).await? {
+    if !compare_and_set(store, &tx, (ControlKind::Schedule, advance.name), advance.from, advance.to).await? {
         tx.rollback().await?;
         return Ok(false);
     }
