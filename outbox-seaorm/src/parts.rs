@@ -21,7 +21,7 @@ impl TableNames {
         SeaOrmStore::with_tables(db, self)
     }
 
-    /// Creates the pool for handlers that take a [`Tx`](crate::Tx).
+    /// Creates the pool for handlers that take a [`Tx`](crate::Tx). Prefer [`SeaOrmStore::handler_pool`], which uses the store's pools.
     pub fn handler_pool(self, db: DatabaseConnection) -> HandlerPool {
         HandlerPool::with_tables(db, self)
     }

@@ -29,6 +29,18 @@ use std::{fmt, future::Future};
 /// `State<DatabaseConnection>` get [pools of their own](SeaOrmStore::with_default_pools).
 /// They use `db` while the server's limits leave no capacity for that.
 ///
+/// ```no_run
+/// use outbox_seaorm::stop_signal;
+///
+/// #[tokio::main]
+/// async fn main() -> Result<(), Box<dyn std::error::Error>> {
+///     let db = sea_orm::Database::connect("postgres://localhost/shop").await?;
+///     let relay = outbox_seaorm::start(&db).await?;
+///     // Spawn your web server here. On SIGTERM, the running handlers can finish.
+///     Ok(relay.shutdown_on(stop_signal()).await?)
+/// }
+/// ```
+///
 /// # Errors
 ///
 /// If the handlers are invalid, the tables can't be migrated, or the relay's checks fail. Then no relay runs.
@@ -52,7 +64,7 @@ pub fn start_with<F: FnOnce(RouterBuilder) -> RouterBuilder>(
     start_for(db, TableNames::new(), configure)
 }
 
-/// As [`start_with`], for other table names.
+/// As [`start_with`], for other table names. It is short for [`StartOptions::tables`], which is the usual way.
 ///
 /// # Errors
 ///

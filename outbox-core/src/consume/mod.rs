@@ -43,6 +43,54 @@ pub const BATCH_BYTES: usize = 8 * 1024 * 1024;
 ///
 /// A consumer calls these methods one after the other: [`connect`](Self::connect) first, then
 /// [`receive`](Self::receive) and [`acknowledge`](Self::acknowledge) in turns. After an error it connects again.
+///
+/// This source reads a list in memory. Like a broker, it repeats the messages that weren't acknowledged:
+///
+/// ```
+/// # use outbox_core as outbox_seaorm;
+/// use outbox_seaorm::consume::{Positions, Received, Source, SourceError};
+///
+/// struct Replay {
+///     /// CloudEvents as JSON.
+///     lines: Vec<String>,
+///     received: usize,
+///     acknowledged: usize,
+/// }
+///
+/// impl Source for Replay {
+///     fn name(&self) -> &str {
+///         "replay"
+///     }
+///
+///     async fn connect(&mut self, _: &Positions) -> Result<(), SourceError> {
+///         self.received = self.acknowledged;
+///         Ok(())
+///     }
+///
+///     async fn receive(&mut self, limit: usize) -> Result<Vec<Received>, SourceError> {
+///         if self.received == self.lines.len() {
+///             std::future::pending::<()>().await; // wait for messages, instead of returning none
+///         }
+///         let message = |line: &String| {
+///             let mut message = Received::new("replay", line.as_bytes());
+///             message.headers.insert("content-type".into(), "application/cloudevents+json".into());
+///             message
+///         };
+///         let messages: Vec<_> = self.lines[self.received..].iter().take(limit).map(message).collect();
+///         self.received += messages.len();
+///         Ok(messages)
+///     }
+///
+///     async fn acknowledge(&mut self) -> Result<(), SourceError> {
+///         self.acknowledged = self.received;
+///         Ok(())
+///     }
+///
+///     async fn behind(&mut self) -> Result<u64, SourceError> {
+///         Ok((self.lines.len() - self.received) as u64)
+///     }
+/// }
+/// ```
 pub trait Source: Send + 'static {
     /// The stable name of the subscription, such as that of its consumer group.
     fn name(&self) -> &str;

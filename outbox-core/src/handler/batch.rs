@@ -5,6 +5,25 @@ use std::{ops::Deref, slice, vec};
 
 /// The events of one call of a handler with `#[handler(batch = 100)]` or [`on_batch`](crate::RouterBuilder::on_batch), each
 /// with its message. There is at least one. Events of an ordering key are in their order.
+///
+/// ```
+/// # use outbox_core as outbox_seaorm;
+/// # #[derive(Debug, serde::Serialize, serde::Deserialize, schemars::JsonSchema, outbox_seaorm::OutboxEvent)]
+/// # #[outbox(name = "docs-batch.order-placed", version = 1, ordering = none)]
+/// # struct OrderPlaced { order_id: i32 }
+/// # async fn upload(_: &[i32]) -> std::io::Result<()> { Ok(()) }
+/// use outbox_seaorm::{Batch, HandlerError, Router};
+///
+/// /// Sends one request for up to 100 events. After an error, it is called with each event separately.
+/// async fn export(events: Batch<OrderPlaced>) -> Result<(), HandlerError> {
+///     let ids: Vec<_> = events.events().map(|event| event.order_id).collect();
+///     Ok(upload(&ids).await?)
+/// }
+///
+/// # fn main() {
+/// assert!(Router::builder().on_batch("warehouse.export", 100, export).build().is_ok());
+/// # }
+/// ```
 #[derive(Debug)]
 pub struct Batch<E>(pub(crate) Vec<(E, MessageContext)>);
 

@@ -17,6 +17,22 @@ use tokio::sync::watch;
 ///
 /// Pass [`message_id`](Self::message_id) to other systems as the idempotency key, and
 /// [`fencing_token`](Self::fencing_token) to those that support one.
+///
+/// ```
+/// # use outbox_core as outbox_seaorm;
+/// # #[derive(Debug, serde::Serialize, serde::Deserialize, schemars::JsonSchema, outbox_seaorm::OutboxEvent)]
+/// # #[outbox(name = "docs-context.order-placed", version = 1, ordering = none)]
+/// # struct OrderPlaced { order_id: i32 }
+/// # async fn charge(_: i32, _: &str, _: Option<&str>) -> std::io::Result<()> { Ok(()) }
+/// use outbox_seaorm::{HandlerError, MessageContext};
+///
+/// async fn collect(event: OrderPlaced, cx: &MessageContext) -> Result<(), HandlerError> {
+///     // Each attempt has the same id, so the provider charges once.
+///     let idempotency_key = cx.message_id().to_string();
+///     Ok(charge(event.order_id, &idempotency_key, cx.header("tenant")).await?)
+/// }
+/// # fn main() {}
+/// ```
 #[derive(Clone, Debug)]
 pub struct MessageContext {
     row: Arc<ClaimedRow>,
@@ -91,6 +107,8 @@ impl MessageContext {
     ///     second.await
     /// }
     /// ```
+    ///
+    /// Code that has no `MessageContext` gets the same from [`EventMetadata::current`](crate::EventMetadata::current).
     pub fn scope<F: Future>(&self, future: F) -> impl Future<Output = F::Output> + use<F> {
         cause::scope(self.cause.clone(), future)
     }

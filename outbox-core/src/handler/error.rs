@@ -20,6 +20,26 @@ pub(crate) const MAX_SOURCES: usize = 100;
 /// error, with any `context`. An explicit class, such as that of `.transient()`, replaces them.
 ///
 /// `HandlerError` itself doesn't implement `Error`, because that would rule out the conversion.
+///
+/// ```
+/// # use outbox_core as outbox_seaorm;
+/// use outbox_seaorm::HandlerError;
+/// use std::time::Duration;
+///
+/// fn check_reply(status: u16) -> Result<(), HandlerError> {
+///     match status {
+///         200..300 => Ok(()),
+///         // This event can never succeed, so it becomes a dead letter.
+///         400 | 422 => Err(HandlerError::terminal(format!("rejected with {status}"))),
+///         // All events of the handler wait, and use no attempt.
+///         503 => Err(HandlerError::unavailable("the provider is down")),
+///         429 => Err(HandlerError::transient("too many requests").retry_after(Duration::from_secs(30))),
+///         _ => Err(HandlerError::transient(format!("it answered {status}"))),
+///     }
+/// }
+///
+/// assert_eq!(check_reply(422).unwrap_err().class(), outbox_seaorm::ErrorClass::Terminal);
+/// ```
 pub struct HandlerError {
     class: ErrorClass,
     retry_after: Option<Duration>,

@@ -167,6 +167,29 @@ impl FromMessage for MessageContext {
 }
 
 /// A clone of a value that the router got with [`state`](crate::RouterBuilder::state).
+///
+/// The type selects the value, so wrap two values of the same type in types of their own.
+///
+/// ```
+/// # use outbox_core as outbox_seaorm;
+/// # #[derive(Debug, serde::Serialize, serde::Deserialize, schemars::JsonSchema, outbox_seaorm::OutboxEvent)]
+/// # #[outbox(name = "docs-state.order-placed", version = 1, ordering = none)]
+/// # struct OrderPlaced { order_id: i32 }
+/// use outbox_seaorm::{HandlerError, Router, State};
+///
+/// #[derive(Clone)]
+/// struct ShopUrl(String);
+///
+/// async fn confirm(event: OrderPlaced, State(ShopUrl(url)): State<ShopUrl>) -> Result<(), HandlerError> {
+///     println!("your order: {url}/orders/{}", event.order_id);
+///     Ok(())
+/// }
+///
+/// # fn main() {
+/// let router = Router::builder().state(ShopUrl("https://shop.example".into())).on("mail.confirm", confirm);
+/// assert!(router.build().is_ok());
+/// # }
+/// ```
 #[derive(Clone, Copy, Debug)]
 pub struct State<T>(pub T);
 

@@ -110,7 +110,9 @@ pub enum OperateError {
         name: String,
     },
     /// Some retained events were omitted and weren't published again.
-    #[error("events published again: {events}; left out, although still kept: {left_out}")]
+    #[error(
+        "events published again: {events}; left out, although still kept: {left_out}. These rows won't be published again; `outbox show ID` shows the state of each"
+    )]
     LeftOut {
         /// The number of events that are published again.
         events: u64,

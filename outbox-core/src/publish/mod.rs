@@ -32,6 +32,59 @@ pub const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);
 /// its own.
 ///
 /// A message can be published several times, always with the same [`message_id`](Outgoing::message_id).
+///
+/// This publisher stores each message as a file, in a directory for each destination:
+///
+/// ```
+/// # use outbox_core as outbox_seaorm;
+/// # #[derive(Debug, serde::Serialize, serde::Deserialize, schemars::JsonSchema, outbox_seaorm::OutboxEvent)]
+/// # #[outbox(name = "docs-publisher.order-placed", version = 1, ordering = none)]
+/// # struct OrderPlaced { order_id: i32 }
+/// use outbox_seaorm::{
+///     Router,
+///     publish::{DestinationProblem, Outgoing, Publication, PublishError, Publisher},
+/// };
+/// use std::{fs, io, io::Write, path::{Path, PathBuf}};
+///
+/// struct Spool(PathBuf);
+///
+/// /// Returns when the file is on the disk. A repeated message replaces its own file.
+/// fn store(directory: &Path, message: &Outgoing) -> io::Result<()> {
+///     let path = directory.join(message.message_id.to_string());
+///     let mut file = fs::File::create(path.with_extension("tmp"))?;
+///     file.write_all(&message.payload)?;
+///     file.sync_all()?;
+///     fs::rename(path.with_extension("tmp"), path.with_extension("json"))?;
+///     fs::File::open(directory)?.sync_all()
+/// }
+///
+/// impl Publisher for Spool {
+///     async fn publish(&self, message: Outgoing) -> Result<(), PublishError> {
+///         if !self.is_valid_destination(&message.destination) {
+///             return Err(PublishError::rejected("the destination isn't the name of a directory"));
+///         }
+///         let directory = self.0.join(&message.destination);
+///         let stored = tokio::task::spawn_blocking(move || store(&directory, &message)).await;
+///         stored.map_err(PublishError::unavailable)?.map_err(|error| match error.kind() {
+///             io::ErrorKind::NotFound => PublishError::no_destination(error),
+///             _ => PublishError::unavailable(error), // such as a full disk: all messages wait
+///         })
+///     }
+///
+///     async fn check(&self, _destinations: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+///         Ok(Vec::new()) // a missing directory loses nothing, because `publish` fails
+///     }
+///
+///     fn is_valid_destination(&self, name: &str) -> bool {
+///         !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+///     }
+/// }
+///
+/// # fn main() {
+/// let publication = Publication::new("spool.orders", Spool("/var/spool/shop".into()));
+/// assert!(Router::builder().publish(publication.event::<OrderPlaced>().to("orders")).build().is_ok());
+/// # }
+/// ```
 pub trait Publisher: Send + Sync + 'static {
     /// Sends a message and waits until the broker confirms that it has stored it. A duplicate that the broker
     /// recognises is a success.

@@ -43,6 +43,24 @@ pub enum LastSave {
 /// `M` is the saved model, which [`raise_with`](Self::raise_with) passes to its closure. The buffer isn't `Clone`,
 /// because a copy would lose or duplicate events. Dropped with unsaved events, it counts them in [`dropped_events`] and
 /// logs that at level debug: a request that fails before its save does this too.
+///
+/// It is a field of an aggregate, and the second argument of a function with `#[on_save]`:
+///
+/// ```
+/// # use outbox_core as outbox_seaorm;
+/// # struct Product { id: i32, price: i32 }
+/// # #[derive(Debug, serde::Serialize, serde::Deserialize, schemars::JsonSchema, outbox_seaorm::OutboxEvent)]
+/// # #[outbox(name = "docs-buffer.price-changed", version = 1)]
+/// # struct PriceChanged { from: i32, to: i32 }
+/// use outbox_seaorm::EventBuffer;
+///
+/// fn compare(before: &Product, after: &Product, events: &mut EventBuffer<Product>) {
+///     if before.price != after.price {
+///         events.raise(PriceChanged { from: before.price, to: after.price });
+///     }
+/// }
+/// # fn main() {}
+/// ```
 pub struct EventBuffer<M> {
     pending: Vec<PendingEvent<M>>,
     last_save: LastSave,

@@ -51,6 +51,32 @@ pub(crate) fn discovered() -> Vec<&'static HandlerDescriptor> {
 ///
 /// A setting for a handler, such as [`timeout`](Self::timeout), overrides the same setting in its `#[handler]` attribute,
 /// whether it is made before or after [`discover`](Self::discover).
+///
+/// `start_with` and `StartOptions::router` pass you a builder that also finds all functions with `#[handler]`:
+///
+/// ```
+/// # use outbox_core as outbox_seaorm;
+/// # #[derive(Debug, serde::Serialize, serde::Deserialize, schemars::JsonSchema, outbox_seaorm::OutboxEvent)]
+/// # #[outbox(name = "docs-builder.order-placed", version = 1, ordering = none)]
+/// # struct OrderPlaced { order_id: i32 }
+/// # #[derive(Debug, serde::Serialize, serde::Deserialize, schemars::JsonSchema, outbox_seaorm::OutboxEvent)]
+/// # #[outbox(name = "docs-builder.order-viewed", version = 1, ordering = none)]
+/// # struct OrderViewed { order_id: i32 }
+/// use outbox_seaorm::{HandlerError, Router, RouterBuilder};
+/// use std::time::Duration;
+///
+/// fn configure(router: RouterBuilder) -> RouterBuilder {
+///     router
+///         .on("mail.confirm", async |_: OrderPlaced| Ok::<_, HandlerError>(()))
+///         .independent("mail.confirm")
+///         .timeout("mail.confirm", Duration::from_secs(5))
+///         .ignore::<OrderViewed>() // it has no handler, and must not block its key
+/// }
+///
+/// # fn main() {
+/// assert!(configure(Router::builder()).build().is_ok());
+/// # }
+/// ```
 #[must_use]
 #[derive(Debug, Default)]
 pub struct RouterBuilder {

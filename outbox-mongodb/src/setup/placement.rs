@@ -53,7 +53,8 @@ async fn common_shard(db: &Db) -> Result<Option<String>> {
         if *first.get_or_insert_with(|| shard.clone()) != shard {
             return Err(setup_error(format!(
                 "the collections {name} and {} are on different shards, which would reorder events; bring all collections of the \
-                 outbox to one shard with `moveCollection`",
+                 outbox to one shard. After a `moveCollection`, run `movePrimary` to the same shard, which brings the others there \
+                 within seconds",
                 db.name(Name::Control)
             )));
         }

@@ -93,7 +93,7 @@ impl Inbox {
         Self::with_tables(TableNames::new())
     }
 
-    /// Creates an inbox with other table names.
+    /// Creates an inbox with other table names. The usual way to write this is [`TableNames::inbox`].
     pub const fn with_tables(tables: TableNames) -> Self {
         Self { tables }
     }

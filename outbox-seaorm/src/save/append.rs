@@ -34,6 +34,24 @@ impl<T: ConnectionTrait + TransactionSession> Transaction for T {}
 ///
 /// It is stored if and only if the transaction commits.
 ///
+/// ```
+/// # #[derive(Debug, serde::Serialize, serde::Deserialize, schemars::JsonSchema, outbox_seaorm::OutboxEvent)]
+/// # #[outbox(name = "docs-append.report-requested", version = 1, ordering = none)]
+/// # struct ReportRequested { month: u8 }
+/// use outbox_seaorm::{OutboxTransaction, SaveError, append};
+/// use sea_orm::{ConnectionTrait, DatabaseConnection};
+///
+/// async fn close_month(db: &DatabaseConnection, month: u8) -> Result<(), SaveError> {
+///     let tx = OutboxTransaction::begin(db).await?;
+///     tx.execute_unprepared("UPDATE settings SET is_closed = TRUE").await?;
+///     append(&tx, ReportRequested { month }).await?;
+///     Ok(tx.commit().await?)
+/// }
+/// # fn main() {}
+/// ```
+///
+/// The event needs `ordering = none` or `ordering = key(field)`, because it has no aggregate.
+///
 /// # Errors
 ///
 /// See [`Outbox::append`].
@@ -88,14 +106,14 @@ impl Outbox {
         Self::with_tables(TableNames::new())
     }
 
-    /// Creates an outbox with other table names.
+    /// Creates an outbox with other table names. The usual way to write this is [`TableNames::outbox`].
     pub const fn with_tables(tables: TableNames) -> Self {
         Self { tables }
     }
 
     /// Appends an event, or a [`Scheduled`](crate::Scheduled) one, within the caller's transaction.
     ///
-    /// An ordered event locks its key until the transaction ends.
+    /// An ordered event locks its key until the transaction ends. With the default table names, call the function [`append`].
     ///
     /// An [`OutboxTransaction`](crate::OutboxTransaction) wakes the relays of this process when it commits. The commit of another
     /// transaction is invisible to the library, so the relays are woken a few times within 400 ms of the append. After a later

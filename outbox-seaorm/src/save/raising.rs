@@ -15,6 +15,32 @@ use sea_orm::{
 use std::fmt;
 
 /// Adds events to the save of an `ActiveModel` whose entity is an [`OutboxEntity`].
+///
+/// ```
+/// # mod product {
+/// #     use sea_orm::entity::prelude::*;
+/// #     #[sea_orm::model]
+/// #     #[derive(Clone, Debug, PartialEq, DeriveEntityModel)]
+/// #     #[sea_orm(table_name = "products")]
+/// #     pub struct Model { #[sea_orm(primary_key)] pub id: i32, pub price: i32 }
+/// # }
+/// # impl sea_orm::ActiveModelBehavior for product::ActiveModel {}
+/// # #[derive(Debug, serde::Serialize, serde::Deserialize, schemars::JsonSchema, outbox_seaorm::OutboxEvent)]
+/// # #[outbox(name = "docs-raise.sale-started", version = 1)]
+/// # struct SaleStarted { percent: u8 }
+/// use outbox_seaorm::{OutboxEntity, Raise};
+/// use sea_orm::{DatabaseConnection, DbErr, Set};
+///
+/// impl OutboxEntity for product::Entity {
+///     const NAME: &str = "product";
+/// }
+///
+/// async fn start_sale(db: &DatabaseConnection, product: product::Model) -> Result<product::Model, DbErr> {
+///     let halved = product::ActiveModel { price: Set(product.price / 2), ..product.into() };
+///     halved.raising(SaleStarted { percent: 50 }).update(db).await // stores both, or neither
+/// }
+/// # fn main() {}
+/// ```
 pub trait Raise: ActiveModelBehavior {
     /// Raises an event, or a [`Scheduled`](crate::Scheduled) one: `user.raising(EmailVerified {}).update(db)`.
     fn raising(self, event: impl Raisable) -> Raising<Self::Entity>

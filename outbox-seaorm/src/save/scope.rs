@@ -23,6 +23,33 @@ tokio::task_local! {
 ///
 /// That holds for every way to raise or append an event within this future, but not for tasks that it spawns. Rows are written
 /// as usual, with their hooks and versions. It needs no outbox tables.
+///
+/// A search index, a cache or an audit log misses these changes too.
+///
+/// ```
+/// # mod product {
+/// #     use sea_orm::entity::prelude::*;
+/// #     #[sea_orm::model]
+/// #     #[derive(Clone, Debug, PartialEq, DeriveEntityModel)]
+/// #     #[sea_orm(table_name = "products")]
+/// #     pub struct Model { #[sea_orm(primary_key)] pub id: i32, pub price: i32 }
+/// # }
+/// # #[outbox_seaorm::on_save(entity = product, name = "product")]
+/// # fn events(_: outbox_seaorm::Change<'_, product::Model>, _: &mut outbox_seaorm::EventBuffer<product::Model>) {}
+/// use outbox_seaorm::without_events;
+/// use sea_orm::{DatabaseConnection, DbErr, Set};
+///
+/// async fn seed(db: &DatabaseConnection) -> Result<(), DbErr> {
+///     without_events(async {
+///         for price in [100, 250] {
+///             product::ActiveModel { price: Set(price), ..Default::default() }.insert(db).await?;
+///         }
+///         Ok(())
+///     })
+///     .await
+/// }
+/// # fn main() {}
+/// ```
 pub async fn without_events<F: Future>(work: F) -> F::Output {
     WITHOUT_EVENTS.scope((), work).await
 }

@@ -15,7 +15,7 @@ pub(super) fn stopped(cx: &Context<'_, impl OutboxTools>, control: &Control) -> 
         Finding::warning(
             "program-stopped",
             format!("the program {name} is registered, and has no running relay"),
-            "while one of its handlers runs nowhere, programs with its other handlers can leave their events to it",
+            "an event that also has a handler of this program can wait until the program runs again, although its other handlers are running",
             control.advice_on_stopped(name, |arguments| cx.store.command(arguments)),
         )
     };

@@ -19,6 +19,27 @@ use sea_orm::{EntityTrait, PrimaryKeyTrait, sea_query::IntoValueTuple};
 /// Each stores all rows and their events, or nothing: on a pool in a transaction, and in your transaction with a savepoint.
 /// It returns the rows, so they have to fit into memory. A version column is incremented, but not compared. As in SeaORM's
 /// bulk writes, your own hooks don't run.
+///
+/// ```
+/// # mod product {
+/// #     use sea_orm::entity::prelude::*;
+/// #     #[sea_orm::model]
+/// #     #[derive(Clone, Debug, PartialEq, DeriveEntityModel)]
+/// #     #[sea_orm(table_name = "products")]
+/// #     pub struct Model { #[sea_orm(primary_key)] pub id: i32, pub price: i32 }
+/// # }
+/// # #[outbox_seaorm::on_save(entity = product, name = "product")]
+/// # fn events(_: outbox_seaorm::Change<'_, product::Model>, _: &mut outbox_seaorm::EventBuffer<product::Model>) {}
+/// use outbox_seaorm::WithEvents;
+/// use sea_orm::{ColumnTrait, DatabaseConnection, DbErr};
+///
+/// /// Calls the entity's `#[on_save]` function for each row that changes.
+/// async fn give_away(db: &DatabaseConnection) -> Result<Vec<product::Model>, DbErr> {
+///     let free = product::Entity::update_with_events().col_expr(product::Column::Price, 0.into());
+///     free.filter(product::Column::Price.lt(5)).exec(db).await
+/// }
+/// # fn main() {}
+/// ```
 pub trait WithEvents: EntityTrait {
     /// Builds an INSERT that stores events, to replace `insert` and `insert_many`:
     /// `Entity::insert_with_events(models).exec(db)`.
