@@ -4,7 +4,7 @@ use super::{CheckResult, Finding, SqlDoctorContext};
 use crate::{
     connection::{ConnectionDemand, STATE_KEEPS_POOL, STATE_REMEDY, STATE_SHARES, Sharing},
     sql::limits::LimitsSql,
-    store::connections::find_shortage,
+    store::control::connections::find_shortage,
 };
 
 pub(super) async fn limits(cx: &SqlDoctorContext<'_>, sql: &LimitsSql) -> CheckResult {

@@ -8,7 +8,7 @@ use crate::{
         fault,
         template::Params,
     },
-    store::{check::isolation, clock::clock},
+    store::{clock::clock, upkeep::check::isolation},
 };
 use chrono::{DateTime, Utc};
 use outbox_core::StoreError;

@@ -3,7 +3,7 @@
 use super::{Diagnosis, DoctorOptions, examine};
 use crate::{
     sql::template::Params,
-    store::{SeaOrmStore, ahead, clock::clock, convert::store_error},
+    store::{SeaOrmStore, clock::clock, convert::store_error, upkeep::ahead},
 };
 use chrono::{DateTime, Utc};
 use outbox_core::{

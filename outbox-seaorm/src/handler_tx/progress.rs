@@ -9,7 +9,7 @@ use crate::{
         has_no_savepoint,
         template::{Param, Params, statement},
     },
-    store::{convert::progress, mark::DISPATCHED},
+    store::{convert::progress, finishing::mark::DISPATCHED},
 };
 use outbox_core::{
     HandlerError,

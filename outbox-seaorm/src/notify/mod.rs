@@ -33,7 +33,7 @@ use crate::{
         names::TableNames,
         template::{Params, statement},
     },
-    store::{SeaOrmStore, connections::is_sharing, convert::store_error},
+    store::{SeaOrmStore, control::connections::is_sharing, convert::store_error},
 };
 use listener::Listener;
 use outbox_core::{

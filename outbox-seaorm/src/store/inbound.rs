@@ -7,14 +7,13 @@ use super::{
     convert::store_error,
     records::{self, MAX_IDS},
 };
-use crate::sql::control_kind::ControlKind;
 use crate::{
     connection::GuardedTransaction,
     save::{
         SaveError,
         insert::{KeyLocks, insert},
     },
-    sql::{Fault, fault, is_stored_already, lists::one_of, template::Params},
+    sql::{Fault, control_kind::ControlKind, fault, is_stored_already, lists::one_of, template::Params},
 };
 use outbox_core::{
     Envelope, EventName, StoreError,

@@ -1,46 +1,18 @@
 //! The store of the relay and the operators. `outbox-core` decides what happens to a row; this module writes it.
 
 mod age;
-pub(crate) mod ahead;
-mod archive;
-mod blocked;
-mod catch_up;
-pub(crate) mod check;
-mod claim_function;
-mod claim_ordered;
-mod claim_unordered;
+mod claiming;
 pub(crate) mod clock;
 pub(crate) mod conflict;
-pub(crate) mod connections;
-mod control;
-mod control_rows;
+pub(crate) mod control;
 pub(crate) mod convert;
-mod deletions;
-mod deliveries;
-mod due_check;
-mod effects;
-mod erase;
-mod filter;
+pub(crate) mod finishing;
 mod history;
 mod inbound;
-mod jobs;
-mod list;
-pub(crate) mod mark;
-mod operate;
-mod outages;
+pub(crate) mod operators;
 mod outbox_store;
-mod permits;
-mod pool_check;
-mod publish_again;
-mod purge;
 mod records;
-mod recover;
-mod registry;
-mod renew;
-mod retry;
-mod schedules;
-pub(crate) mod signals;
-mod turns;
+pub(crate) mod upkeep;
 
 use crate::{
     connection::{GuardedTransaction, OwnPools, TransactionTimeouts, WatchedPool},
@@ -84,8 +56,8 @@ pub struct SeaOrmStore {
     is_read_committed: Arc<AtomicBool>,
     /// Whether received events are recorded in the inbox, to detect duplicates after their rows are deleted.
     keeps_records: Arc<AtomicBool>,
-    setup: Arc<check::SetupState>,
-    control_cache: Arc<control_rows::ControlCache>,
+    setup: Arc<upkeep::check::SetupState>,
+    control_cache: Arc<control::control_rows::ControlCache>,
     /// A fixed time that replaces the database's clock, for tests.
     pinned: Option<DateTime<Utc>>,
     /// The state that is kept between claims: one for the outbox table, and one for the table of deliveries
@@ -201,7 +173,7 @@ impl SeaOrmStore {
             budget.add_connection_for_wakeups();
         }
         let store = self.on_pools(pools);
-        Box::pin(connections::choose_pools(&store)).await;
+        Box::pin(control::connections::choose_pools(&store)).await;
         store
     }
 
@@ -238,7 +210,7 @@ impl SeaOrmStore {
     ///
     /// The database's error. For `newer-library`, also if there are open deliveries.
     pub async fn forget_program(&self, program: &str) -> Result<bool, StoreError> {
-        registry::forget_program(self, program).await
+        control::registry::forget_program(self, program).await
     }
 
     /// Returns a view of this store whose statements target `table`. The view uses ids and event names as that table

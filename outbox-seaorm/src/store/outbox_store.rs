@@ -1,9 +1,14 @@
 //! The operations of a relay. Each chooses its table and clock, and calls the module that has its statements.
 
 use super::{
-    SeaOrmStore, age, ahead, catch_up, check, claim_ordered, claim_unordered, conflict::retried, connections,
-    control, convert::store_error, deletions, deliveries, due_check, effects, mark, permits, pool_check,
-    purge, recover, registry, renew, retry, schedules, signals,
+    SeaOrmStore, age,
+    claiming::{claim_ordered, claim_unordered, due_check, recover, renew, retry},
+    conflict::retried,
+    control::{self, connections, deletions, permits, registry, schedules},
+    convert::store_error,
+    finishing::{deliveries, effects, mark},
+    operators::{catch_up, signals},
+    upkeep::{ahead, check, pool_check, purge},
 };
 use crate::sql::{NEWEST, template::Params};
 use chrono::{DateTime, Utc};

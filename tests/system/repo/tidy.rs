@@ -387,7 +387,7 @@ fn paths_named(text: &str) -> impl Iterator<Item = &str> {
 #[test]
 fn paths_in_contributor_docs_exist() {
     let all: Vec<_> = paths("").into_iter().map(|path| format!("/{path}")).collect();
-    // A path may leave out the front: `store/claim_unordered.rs` is found as well as the whole.
+    // A path may leave out the front: `claiming/claim_unordered.rs` is found as well as the whole.
     let exists = |named: &str| match named.strip_suffix('/') {
         Some(directory) => all.iter().any(|path| path.contains(&format!("/{directory}/"))),
         None => root().join(named).exists() || all.iter().any(|path| path.ends_with(&format!("/{named}"))),

@@ -1,0 +1,49 @@
+//! Checks in one request whether either table has a row that a claim or a recovery could find.
+//!
+//! Both look only at unfinished rows whose turn has come and that have no live lease. So the check reads the first such row of
+//! each event type and kind, as they do.
+
+use super::claim_unordered::DUE_EVENTS;
+use crate::{sql::template::Param, store::SeaOrmStore};
+use chrono::DateTime;
+use outbox_core::{EventName, spi::delivery::Table};
+use sea_orm::{ConnectionTrait, DbErr, Statement};
+
+const STATES: [&str; 2] = [
+    "ordered = 0 AND (lease_token IS NULL OR lease_expires_at <= :now)",
+    "ordered = 1 AND (lease_token IS NULL OR lease_expires_at <= :now)",
+];
+
+pub(in crate::store) async fn may_have_due_rows(
+    store: &SeaOrmStore,
+    routes: &[EventName],
+) -> Result<bool, DbErr> {
+    let parts: Vec<_> = Table::ALL.into_iter().flat_map(|table| queries(&store.of(table), routes)).collect();
+    if parts.is_empty() {
+        return Ok(false);
+    }
+    if let Some(index_plans) = store.dialect.index_plans {
+        // A transaction for the planner settings would take three more requests. Statements in one text share an implicit one, but
+        // they take no bound values, and return only their total number of rows. The settings are one row.
+        let parts: Vec<_> = parts.iter().map(Statement::to_string).collect();
+        let sql = format!("SELECT {index_plans}; {}", parts.join(" UNION ALL "));
+        return Ok(store.db.execute_unprepared(&sql).await?.rows_affected() != 1);
+    }
+    let sql = parts.iter().map(|part| &*part.sql).collect::<Vec<_>>().join(" UNION ALL ");
+    let values = parts.into_iter().filter_map(|part| part.values).flatten();
+    let rows =
+        store.db.query_all_raw(Statement::from_sql_and_values(store.dialect.backend, sql, values)).await?;
+    Ok(!rows.is_empty())
+}
+
+/// Returns the queries for those of the routes that belong to the store's table.
+fn queries(store: &SeaOrmStore, routes: &[EventName]) -> Vec<Statement> {
+    let is_own = |route: &&EventName| Table::of_events(std::slice::from_ref(route)) == store.names.table;
+    let routes: Vec<_> = routes.iter().filter(is_own).cloned().collect();
+    let query = |state| {
+        let params = store.now().with("routes", crate::store::route_list(&routes));
+        let params = params.with("since", store.dialect.time(DateTime::UNIX_EPOCH));
+        store.statement(DUE_EVENTS, &params.with("state", Param::Each(state, vec![store.now()])))
+    };
+    if routes.is_empty() { Vec::new() } else { STATES.map(query).into() }
+}

@@ -1,0 +1,11 @@
+//! Takes rows for a relay: claims, recoveries, leases, and the turns of ordering keys.
+
+pub(super) mod blocked;
+pub(super) mod claim_function;
+pub(super) mod claim_ordered;
+pub(super) mod claim_unordered;
+pub(super) mod due_check;
+pub(super) mod recover;
+pub(super) mod renew;
+pub(super) mod retry;
+pub(super) mod turns;

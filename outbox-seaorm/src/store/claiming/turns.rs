@@ -1,0 +1,174 @@
+//! Passes the turn of an ordering key to its first waiting row. `claim_ordered` explains the queue.
+
+use super::recover::RESET;
+use crate::{connection::GuardedTransaction, sql::template::Params, store::SeaOrmStore};
+use outbox_core::spi::{BLOCKED, Queue, Selection, WITHOUT_TURN, lane};
+use sea_orm::{ConnectionTrait, DbErr, QueryResult};
+use serde_json::json;
+use std::collections::BTreeSet;
+
+/// Selects the first unfinished, unclaimed row of each listed ordering key.
+const NEXT: &str = "SELECT {bigint r.n} AS n, (
+        SELECT id FROM {outbox} {live_key_index}
+         WHERE finished_at IS NULL AND replay = 0 AND {same_key r.k} AND lease_token IS NULL
+         ORDER BY ordering_key, id LIMIT 1) AS id
+      FROM {key_list}";
+
+const LOCK_FREE: &str = "SELECT id FROM {outbox}{by_id} WHERE id {ids} ORDER BY id{skip_locked}";
+
+const GIVE_TURN: &str =
+    "UPDATE {outbox}{by_id} SET turn_at = CASE WHEN available_at > :now THEN available_at ELSE :now END
+     WHERE id {ids} AND turn_at > :now AND turn_at > available_at";
+
+const TAKE_TURN: &str = "UPDATE {outbox}{by_id} SET turn_at = :until
+     WHERE id {ids} AND turn_at <= :now AND status = 'pending'";
+
+type QueuedIds = BTreeSet<i64>;
+
+/// Returns the parameters for a statement on a list of ordering keys. `proceed` names the event types whose dead
+/// letters don't block their key.
+pub(in crate::store) fn keys_params<'a>(
+    store: &SeaOrmStore,
+    keys: impl Iterator<Item = &'a String>,
+    proceed: &[&str],
+) -> Params {
+    let keys: Vec<_> = keys.enumerate().map(|(n, key)| json!({ "n": n, "k": key })).collect();
+    store.now().with("keys", json!(keys).to_string()).with("proceed", json!(proceed).to_string())
+}
+
+/// Makes the first unclaimed row of each ordering key visible to claims, and defers the scanned rows behind it by
+/// moving their `turn_at` (the time from which claims scan a row) into the future. Never waits for a lock; `locked`
+/// holds the rows that the transaction has already locked. Returns whether any row was deferred.
+pub(super) async fn pass_turns(
+    tx: &GuardedTransaction,
+    store: &SeaOrmStore,
+    keys: &[&String],
+    selection: &Selection<'_>,
+    queue: &Queue,
+    mut locked: QueuedIds,
+) -> Result<bool, DbErr> {
+    let write = async |sql: &str, rows: &QueuedIds, params: Params| {
+        if rows.is_empty() {
+            return Ok(0);
+        }
+        store.execute(tx, sql, &params.with("ids", store.dialect.ids(rows.iter().copied()))).await
+    };
+    let stuck: Vec<_> = keys.iter().copied().filter(|key| !selection.served.contains(*key)).collect();
+    try_lock_rows(tx, store, queue.rows_of(&stuck).map(|id| id.0), &mut locked).await?;
+    let mut behind: QueuedIds =
+        queue.rows_behind(&stuck).map(|id| id.0).filter(|id| locked.contains(id)).collect();
+    // Reset the rows that a crashed relay had claimed and not started.
+    write(&format!("{RESET} AND lease_expires_at <= :now"), &behind, store.now()).await?;
+    let params = keys_params(store, keys.iter().copied(), &[]);
+    let first = first_rows_of(tx, store, NEXT, &params, keys.len()).await?;
+    try_lock_rows(tx, store, first.iter().map(|(_, id)| *id), &mut locked).await?;
+    let mut next = QueuedIds::new();
+    let mut blocked = QueuedIds::new();
+    for (index, id) in first {
+        let key = &keys[index..=index];
+        behind.remove(&id);
+        if !locked.contains(&id) {
+            // This row can't get the turn, so the others keep it.
+            queue.rows_of(key).for_each(|row| _ = behind.remove(&row.0));
+        } else if !selection.blocked.contains(key[0]) {
+            next.insert(id);
+        } else if queue.rows_of(key).any(|row| row.0 == id) {
+            // A row that was stored since the scan keeps its turn.
+            blocked.insert(id);
+        }
+    }
+    write(GIVE_TURN, &next, store.now()).await?;
+    let mut moved = 0;
+    for (rows, delay) in [(behind, WITHOUT_TURN), (blocked, BLOCKED)] {
+        moved += write(TAKE_TURN, &rows, store.now().with("until", store.later(delay))).await?;
+    }
+    Ok(moved > 0)
+}
+
+/// Locks `rows` and adds them to `locked`, skipping rows that another transaction has locked.
+pub(in crate::store) async fn try_lock_rows(
+    tx: &GuardedTransaction,
+    store: &SeaOrmStore,
+    rows: impl Iterator<Item = i64>,
+    locked: &mut QueuedIds,
+) -> Result<(), DbErr> {
+    let rows: QueuedIds = rows.filter(|id| !locked.contains(id)).collect();
+    if !rows.is_empty() {
+        let params = Params::default().with("ids", store.dialect.ids(rows.into_iter()));
+        for row in tx.query_all_raw(store.statement(LOCK_FREE, &params)).await? {
+            locked.insert(row.try_get("", "id")?);
+        }
+    }
+    Ok(())
+}
+
+/// Runs a query that selects at most one row for each listed key, and returns pairs of key index and row id. `keys` is
+/// the length of the list.
+pub(super) async fn first_rows_of(
+    db: &impl ConnectionTrait,
+    store: &SeaOrmStore,
+    sql: &str,
+    params: &Params,
+    keys: usize,
+) -> Result<Vec<(usize, i64)>, DbErr> {
+    if keys == 0 {
+        return Ok(Vec::new());
+    }
+    ids_by_key_index(&db.query_all_raw(store.statement(sql, params)).await?)
+}
+
+/// Converts the results of a query on a list of keys to pairs of key index and row id. Omits keys without a row.
+pub(in crate::store) fn ids_by_key_index(rows: &[QueryResult]) -> Result<Vec<(usize, i64)>, DbErr> {
+    let mut first = Vec::new();
+    for row in rows {
+        let index = usize::try_from(row.try_get::<i64>("", "n")?).unwrap_or_default();
+        first.extend(row.try_get::<Option<i64>>("", "id")?.map(|id| (index, id)));
+    }
+    Ok(first)
+}
+
+impl SeaOrmStore {
+    /// Locks the lane (hash bucket) of an ordering key, which excludes claims of that key. Call it before unblocking
+    /// the key by finishing a dead letter or skipping a row.
+    pub(in crate::store) async fn lock_key(
+        &self,
+        tx: &GuardedTransaction,
+        key: Option<&str>,
+    ) -> Result<(), DbErr> {
+        let Some(key) = key else { return Ok(()) };
+        let sql = "SELECT lane FROM {lanes} WHERE lane = :lane{lock}";
+        let params = Params::default().with("lane", i16::from(lane(key)));
+        tx.query_all_raw(self.statement(sql, &params)).await.map(drop)
+    }
+
+    /// Locks lanes (hash buckets of ordering keys), waiting if necessary. No claim can then see a partial change of
+    /// their keys.
+    pub(in crate::store) async fn lock_lanes(
+        &self,
+        tx: &GuardedTransaction,
+        lanes: BTreeSet<u8>,
+    ) -> Result<(), DbErr> {
+        if lanes.is_empty() {
+            return Ok(());
+        }
+        let sql = "SELECT lane FROM {lanes}{by_id} WHERE lane {ids} ORDER BY lane{lock}";
+        let params = Params::default().with("ids", self.dialect.ids(lanes.into_iter().map(i64::from)));
+        tx.query_all_raw(self.statement(sql, &params)).await.map(drop)
+    }
+
+    /// Makes the first unclaimed row of each ordering key visible to claims, by resetting its `turn_at` (the time from
+    /// which claims scan a row). The caller must have locked the lanes (hash buckets) of the keys.
+    pub(in crate::store) async fn give_turns(
+        &self,
+        tx: &GuardedTransaction,
+        keys: &[String],
+    ) -> Result<(), DbErr> {
+        let params = keys_params(self, keys.iter(), &[]);
+        let next = first_rows_of(tx, self, NEXT, &params, keys.len()).await?;
+        if !next.is_empty() {
+            let params = self.now().with("ids", self.dialect.ids(next.into_iter().map(|(_, id)| id)));
+            self.execute(tx, GIVE_TURN, &params).await?;
+        }
+        Ok(())
+    }
+}

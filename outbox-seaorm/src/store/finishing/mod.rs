@@ -1,0 +1,5 @@
+//! Writes the results of calls: marks, deliveries, and the records of at-most-once calls.
+
+pub(super) mod deliveries;
+pub(super) mod effects;
+pub(crate) mod mark;
