@@ -17,9 +17,8 @@ use std::{
 };
 use tokio::time::{Instant, sleep};
 
+const MILLISECOND: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
-/// The order whose first call fails, and asks for a retry after 200 ms.
-const RETRIED: i32 = -1;
 
 #[derive(Default)]
 struct Seen {
@@ -52,9 +51,11 @@ impl Idle {
             seen.refused.contains(&asked.name()).then_some(StoreErrorKind::Other)
         });
         let handle = move |order: OrderPlaced, cx: MessageContext| {
-            let fails = order.order_id == RETRIED && cx.attempt() == 1;
+            // The order -200 fails once, and asks for a retry after 200 ms.
+            let fails = order.order_id < 0 && cx.attempt() == 1;
             of_handler.lock().unwrap().handled.extend((!fails).then_some((order.order_id, Instant::now())));
-            let failure = HandlerError::transient("not yet").retry_after(SECOND / 5);
+            let failure =
+                HandlerError::transient("not yet").retry_after(MILLISECOND * order.order_id.unsigned_abs());
             std::future::ready(if fails { Err(failure) } else { Ok(()) })
         };
         let router = Router::builder().on("idle.note", handle).independent("*").build().unwrap();
@@ -118,32 +119,48 @@ async fn unannounced_events_and_rows_of_crashed_relays_wait_at_most_one_poll() {
     idle.running.stop().await;
 }
 
-#[outbox_tests::test(start_paused = true)]
-async fn what_follows_an_announced_event_is_found_by_the_short_polls_after_it() {
-    let idle = Idle::start().await;
-    let short = SECOND / 2;
-    for _ in 0..20 {
-        idle.save(RETRIED);
+/// Returns the latencies of a short retry, of an event that is due soon, and of a late commit. Each follows an announced event.
+async fn latencies_after_announced_events(idle: Idle) -> [Vec<Duration>; 3] {
+    let [mut retried, mut due_soon, mut late] = [vec![], vec![], vec![]];
+    for round in 1..=600_i32 {
+        let delay = MILLISECOND * round.unsigned_abs();
+        idle.save(-round);
         wake_relays();
-        assert!(idle.latency(RETRIED).await < short, "a short retry");
+        retried.push(idle.latency(-round).await.saturating_sub(delay));
 
         let mut soon = placed(2);
-        soon.due = Some(DueTime::After(SECOND / 5));
+        soon.due = Some(DueTime::After(delay));
         idle.store.append_envelopes(&[soon, placed(1)]).unwrap();
         wake_relays();
-        assert!(idle.latency(2).await < short, "an event that is due soon");
+        due_soon.push(idle.latency(2).await.saturating_sub(delay));
 
         idle.save(1);
         wake_relays();
-        sleep(SECOND / 5).await;
+        sleep(delay).await;
         idle.save(3);
-        assert!(idle.latency(3).await < short / 2, "a late commit, or that of another process");
+        late.push(idle.latency(3).await);
     }
     idle.running.stop().await;
+    [retried, due_soon, late]
 }
 
 #[outbox_tests::test(start_paused = true)]
-async fn a_wake_up_and_steady_traffic_send_no_check() {
+async fn what_follows_an_announced_event_waits_no_longer_than_without_the_check() {
+    fastrand::seed(7);
+    let checking = latencies_after_announced_events(Idle::start().await).await;
+    let polling = latencies_after_announced_events(Idle::start_with(Interposed::with_wrong_yes).await).await;
+    for (case, (checking, polling)) in checking.iter().zip(&polling).enumerate() {
+        let figures = |all: &[Duration]| [all.iter().sum::<Duration>() / 600, *all.iter().max().unwrap()];
+        let (checking, polling) = (figures(checking), figures(polling));
+        // Polls keep the range of their jitter, but the first of two timers triggers the check.
+        let is_as_fast =
+            checking.iter().zip(polling).all(|(checking, polling)| *checking <= polling.mul_f64(1.15));
+        assert!(is_as_fast, "case {case}: mean and maximum are {checking:?} instead of {polling:?}");
+    }
+}
+
+#[outbox_tests::test(start_paused = true)]
+async fn under_steady_traffic_hardly_any_check_precedes_a_claim() {
     let idle = Idle::start().await;
     for is_announced in [true, false] {
         for order in 0..600 {
@@ -153,15 +170,12 @@ async fn a_wake_up_and_steady_traffic_send_no_check() {
             }
             sleep(SECOND / 100).await;
         }
-        // A relay that is idle between two events checks once a second, instead of two recoveries.
+        // The other checks have replaced a poll.
         let calls = idle.take_calls();
-        let count = |call| calls.get(call).map_or(0, Vec::len);
-        assert!(
-            count("due") <= 6 + count("claim") / 20,
-            "{is_announced}: {} for {}",
-            count("due"),
-            count("claim")
-        );
+        let times = |call| calls.get(call).map_or(&[][..], Vec::as_slice);
+        let wasted = times("due").iter().filter(|at| times("claim").contains(at)).count();
+        let claims = times("claim").len();
+        assert!(wasted <= claims / 20, "{is_announced}: {wasted} for {claims}");
     }
     idle.running.stop().await;
 }

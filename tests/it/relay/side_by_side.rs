@@ -7,6 +7,7 @@ use outbox_tests::{
     database::{Backend, TestDatabase},
     events::{OrderPlaced, placed, placed_many},
     for_each_database,
+    interposed::{Asked, Interposed},
     running::{Running, fast},
     statements::Statements,
     subject::{Sql, Subject},
@@ -38,7 +39,7 @@ fn config() -> RelayConfig {
 }
 
 /// Returns a relay whose handlers wait for permits, and the number of started handlers.
-fn watched(database: &TestDatabase, open: &Arc<Semaphore>) -> (Relay<SeaOrmStore>, Arc<AtomicUsize>) {
+fn watched<S: OutboxStore>(store: S, open: &Arc<Semaphore>) -> (Relay<S>, Arc<AtomicUsize>) {
     let (open, begun) = (open.clone(), Arc::new(AtomicUsize::new(0)));
     let count = begun.clone();
     let accept = move |_: OrderPlaced| {
@@ -50,7 +51,6 @@ fn watched(database: &TestDatabase, open: &Arc<Semaphore>) -> (Relay<SeaOrmStore
         }
     };
     let router = Router::builder().on("tests.accept", accept).build().unwrap();
-    let store = SeaOrmStore::new(database.db.clone());
     (Relay::new(store, router).with_config(config()), begun)
 }
 
@@ -75,7 +75,7 @@ async fn dispatched(database: &TestDatabase, rows: i64) {
 async fn a_relay_with_slow_handlers_claims_no_more_than_a_batch(database: &TestDatabase) {
     Sql::new(database).append(&placed_many(100)).await;
     let open = Arc::new(Semaphore::new(0));
-    let (relay, begun) = watched(database, &open);
+    let (relay, begun) = watched(SeaOrmStore::new(database.db.clone()), &open);
     let running = Running::start(relay);
     for done in 0..10_usize {
         until("a batch runs", || async { begun.load(SeqCst) >= BATCH as usize + 5 * done }).await;
@@ -94,16 +94,17 @@ async fn a_relay_with_slow_handlers_claims_no_more_than_a_batch(database: &TestD
 async fn a_relay_that_was_idle_begins_with_one_batch(database: &TestDatabase) {
     Sql::new(database).append(&placed_many(500)).await;
     let open = Arc::new(Semaphore::new(500));
-    let (relay, begun) = watched(database, &open);
-    let claims = Arc::new(AtomicUsize::new(0));
-    let count = claims.clone();
-    let relay = relay.with_config(RelayConfig { batch_size: BATCH, ..fast() }).observe(move |observed| {
-        count.fetch_add(usize::from(matches!(observed, Observed::Claimed { .. })), SeqCst);
+    let polls = Arc::new(AtomicUsize::new(0));
+    let count = polls.clone();
+    let store = Interposed::new(SeaOrmStore::new(database.db.clone()), move |asked: Asked<'_>| {
+        count.fetch_add(usize::from(["claim", "due"].contains(&asked.name())), SeqCst);
+        None
     });
-    let running = Running::start(relay);
+    let (relay, begun) = watched(store, &open);
+    let running = Running::start(relay.with_config(RelayConfig { batch_size: BATCH, ..fast() }));
     dispatched(database, 500).await;
-    claims.store(0, SeqCst);
-    until("the relay has been idle", async || claims.load(SeqCst) >= 40).await;
+    polls.store(0, SeqCst);
+    until("the relay has been idle", async || polls.load(SeqCst) >= 40).await;
     Sql::new(database).append(&placed_many(100)).await;
     until("the burst has begun", async || begun.load(SeqCst) > 500).await;
     assert_eq!(database.count("outbox WHERE status = 'claimed'").await, i64::from(BATCH));
