@@ -26,11 +26,8 @@ fn a_search_tries_the_deliveries_of_the_newest_events_first() {
 /// One relay makes the rows of a tenant due twice within a second. Both times, a relay whose circuit is still open claims them.
 #[test]
 fn rows_that_are_made_due_during_a_plan_of_comebacks_get_a_new_plan() {
-    // About one timing in 150 has the situation, and each change of the relay shifts which.
-    let seed = Scenario::of(71_987);
-    let mut reports = (128..2_000)
-        .map(|timing| run(&Scenario { noise: seed.noise + timing, ..seed.clone() }, Detail::Full));
-    let report = reports.find(postpones_a_row_that_was_made_due).expect("the seed still has the situation");
+    // About one timing in 150 has the situation.
+    let report = first_timing_with(71_987, 128..2_000, postpones_a_row_that_was_made_due);
     assert_eq!(report.violation, None, "{report}");
 }
 
@@ -48,15 +45,25 @@ fn postpones_a_row_that_was_made_due(Report { history, .. }: &Report) -> bool {
 /// The event is kept as a resolved dead letter, for longer than its delivery.
 #[test]
 fn a_delivery_that_was_given_up_and_purged_is_not_shown_as_finished() {
-    let report = run(&Scenario::of(4_699), Detail::Full);
+    let report = first_timing_with(4_699, 0..2_000, shows_a_given_up_delivery_as_not_recorded);
     assert_eq!(report.violation, None, "{report}");
+}
+
+fn shows_a_given_up_delivery_as_not_recorded(report: &Report) -> bool {
     let entries = || report.history.iter().map(|(_, entry)| entry);
-    let has_situation = entries().any(|entry| {
+    entries().any(|entry| {
         let Entry::Shown(shown) = entry else { return false };
         let given_up = Entry::GivenUp(shown.side, shown.event, [shown.handler].into());
         shown.state == "not-recorded" && entries().any(|entry| *entry == given_up)
-    });
-    assert!(has_situation, "{report}");
+    })
+}
+
+/// Runs a seed with other timings until it has a situation. Each change of the relay shifts which timings have it.
+fn first_timing_with(seed: u64, timings: Range<u64>, has_situation: fn(&Report) -> bool) -> Report {
+    let seed = Scenario::of(seed);
+    let mut reports =
+        timings.map(|timing| run(&Scenario { noise: seed.noise + timing, ..seed.clone() }, Detail::Full));
+    reports.find(has_situation).expect("the seed still has the situation")
 }
 
 fn assert_promises(seeds: Range<u64>) {
