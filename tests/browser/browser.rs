@@ -111,10 +111,13 @@ impl Browser {
         }
     }
 
-    /// Clicks it. An update of the page can replace it just before.
+    /// Clicks it. Updates of the page can replace it just before.
     pub(crate) async fn click(&self, text: &str) {
+        let deadline = std::time::Instant::now() + TIMEOUT;
         let mut result = self.button(text).await.click().await;
-        if result.as_ref().is_err_and(CmdError::is_stale_element_reference) {
+        while result.as_ref().is_err_and(CmdError::is_stale_element_reference)
+            && std::time::Instant::now() < deadline
+        {
             result = self.button(text).await.click().await;
         }
         result.unwrap_or_else(|error| panic!("{text:?}: {error}"));
