@@ -24,5 +24,8 @@ mod entity;
 /// Migrations, constraints and indexes.
 mod migration;
 
+/// `docs/stored-format.md` compared with the tables.
+mod documented;
+
 /// Schemas, prefixes and unusual table names.
 mod names;
