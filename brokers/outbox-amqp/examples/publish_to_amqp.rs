@@ -53,9 +53,14 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     // The mailer has its own database, in which it stores what it receives.
     let (mailer, done) = (Database::connect("sqlite::memory:").await?, Arc::new(Semaphore::new(0)));
+    // It ignores the events that it doesn't need. Any other event without a handler raises an alert.
     let options =
-        StartOptions::new().state(done.clone()).consume(amqp.subscribe("orders"), ["mailer.send-mail"]);
-    let consumer = options.start(&mailer).await?;
+        StartOptions::new().consume_with(amqp.subscribe("orders"), ["mailer.send-mail"], |consumer| {
+            consumer.read_with(|message| {
+                Ok(Some(message.event()?).filter(|event| event.event_type != "orders.order-shipped"))
+            })
+        });
+    let consumer = options.state(done.clone()).start(&mailer).await?;
 
     drop(done.acquire().await); // a service waits for `stop_signal()`
     tokio::try_join!(relay.shutdown(), consumer.shutdown())?;
