@@ -96,7 +96,7 @@ async fn upgraded_tables_are_like_new_ones(database: &TestDatabase) {
     }
 }
 
-/// Follows both ways of `docs/deploys.md`.
+/// Follows the way of `docs/deploys.md`, and that of `docs/upgrades.md`.
 async fn the_previous_migrator_starts_after_a_rollback(database: &TestDatabase) {
     struct Pinned;
     impl MigratorTrait for Pinned {
@@ -113,7 +113,7 @@ async fn the_previous_migrator_starts_after_a_rollback(database: &TestDatabase) 
 
     site.run(CURRENT, "migrator").await.success();
     assert!(migrator_of(FORMAT_2).await.unwrap_err().to_string().contains("is missing"));
-    let page = fs::read_to_string(format!("{ROOT}/docs/deploys.md")).unwrap();
+    let page = fs::read_to_string(format!("{ROOT}/docs/upgrades.md")).unwrap();
     site.execute(page.lines().find(|line| line.starts_with("DELETE FROM seaql_migrations")).unwrap()).await;
     migrator_of(FORMAT_2).await.unwrap();
     site.run(CURRENT, "migrator").await.success();
