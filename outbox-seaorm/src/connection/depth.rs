@@ -22,6 +22,10 @@ impl DepthWatch {
         self.is_lost.load(SeqCst)
     }
 
+    pub(super) fn set_lost(&self) {
+        self.is_lost.store(true, SeqCst);
+    }
+
     /// Runs code that drops a transaction or savepoint of SeaORM, and catches its panic. A second one would abort the process.
     pub(super) fn drop_level(&self, drop_level: impl FnOnce()) {
         if catch_unwind(AssertUnwindSafe(drop_level)).is_err() {

@@ -302,7 +302,12 @@ impl GuardedTransaction {
         let Some(inner) = self.inner.take() else { return Ok(()) };
         let end = Closing::new(inner, breaks_when_dropped(self.session.backend)).end(end);
         if self.is_savepoint {
-            return self.watched(sql, self.session.depth.change(end)).await;
+            let result = self.watched(sql, self.session.depth.change(end)).await;
+            // The savepoint is gone, for example by the release of an earlier one, and this driver keeps counting it.
+            if result.is_err() && self.session.backend == DbBackend::Sqlite {
+                self.session.depth.set_lost();
+            }
+            return result;
         }
         self.watched(sql, end).await
     }

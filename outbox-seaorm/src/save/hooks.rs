@@ -46,7 +46,12 @@
 #[doc(hidden)]
 pub use crate::compat::hooks::*;
 use crate::{
-    save::{SaveError, append::append_all, is_transaction, scope},
+    save::{
+        SaveError,
+        append::append_all,
+        is_transaction, scope,
+        transaction::{Notice, after_row},
+    },
     sql::names::TableNames,
 };
 use outbox_core::{Envelope, MessageId, Raisable};
@@ -62,6 +67,10 @@ use sea_orm::{ConnectionTrait, DbErr};
 ///
 /// `DbErr::Custom` if `C` is any other type.
 pub fn require_transaction<C: ConnectionTrait>(db: &C, entity: &str) -> Result<(), DbErr> {
+    check_transaction(db, entity).inspect(|()| Notice::WriteBegins.send(db))
+}
+
+pub(super) fn check_transaction<C: ConnectionTrait>(db: &C, entity: &str) -> Result<(), DbErr> {
     if is_transaction::<C>() || db.is_mock_connection() {
         return Ok(());
     }
@@ -120,7 +129,8 @@ pub(crate) async fn store<C: ConnectionTrait>(
     if db.is_mock_connection() && !scope::is_diverted() {
         return Ok(message_id);
     }
-    append_all(db, tables, &[envelope]).await.map_err(|error| not_stored(entity, error))?;
+    after_row(db, append_all(db, tables, &[envelope])).await.map_err(|error| not_stored(entity, error))?;
+    Notice::WriteEnds.send(db);
     Ok(message_id)
 }
 

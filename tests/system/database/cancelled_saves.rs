@@ -23,6 +23,9 @@ for_each_database! {
     a_save_is_cancelled_alone,
     a_save_is_cancelled_while_a_query_runs,
     a_save_is_cancelled_between_other_writes,
+    a_save_in_hooks_is_cancelled_beside_another_save,
+    a_failed_save_that_undoes_another_write_fails_the_commit,
+    a_savepoint_that_is_gone_loses_no_later_write,
     a_request_is_dropped_with_its_save_and_its_query,
     a_save_is_cancelled_while_a_stream_is_open,
     a_save_that_is_cancelled_in_its_hook_leaves_the_rest_to_commit,
@@ -188,6 +191,63 @@ async fn a_save_that_is_cancelled_in_its_hook_leaves_the_rest_to_commit(database
     tx.commit().await.unwrap();
     assert_eq!((database.count("orders").await, database.count("outbox").await), (2, 2));
     assert_eq!(database.count("memos").await, 0);
+}
+
+/// SeaORM writes these rows between two hooks, so the other save can begin in between.
+async fn a_save_in_hooks_is_cancelled_beside_another_save(database: &TestDatabase) {
+    save_forms::create_table(&database.db).await;
+    let db = slow_pool(database).await;
+    let mut ids = (1..).step_by(2);
+    for form in [Form::GenericInsert, Form::GenericDelete, Form::OwnHooks] {
+        for (waits, id) in (1..).zip(&mut ids) {
+            let name = format!("{form:?}, {waits} waits");
+            form.prepare(&database.db, id).await;
+            let tx = OutboxTransaction::begin(&db).await.unwrap();
+            let saves = async {
+                tokio::join!(biased; polls(waits, form.run(&tx, id)), Form::Insert.run(&tx, id + 1))
+            };
+            let (first, second) = timeout(TIMEOUT, saves).await.expect(&name);
+            let is_committed = tx.commit().await.is_ok();
+            let rows =
+                [form.is_stored(&database.db, id).await, Form::Insert.is_stored(&database.db, id + 1).await];
+            assert_eq!(rows[1], Some(is_committed && second.is_ok()), "{name}");
+            let changes: i64 = rows.into_iter().flatten().map(i64::from).sum();
+            assert_eq!(database.count("outbox").await, changes, "{name}");
+            if let Some(first) = first {
+                assert!(first.is_ok() && changes == 2, "{name}: {first:?}, {second:?}");
+                break;
+            }
+        }
+    }
+    assert_usable(database, &db, "later").await;
+    db.close().await.unwrap();
+}
+
+async fn a_failed_save_that_undoes_another_write_fails_the_commit(database: &TestDatabase) {
+    save_forms::create_table(&database.db).await;
+    for (sql, is_kept) in
+        [("INSERT INTO notes VALUES ('a', '')", false), ("WITH n AS (SELECT 1 AS one) SELECT * FROM n", true)]
+    {
+        let tx = OutboxTransaction::begin(&database.db).await.unwrap();
+        let mut save = Box::pin(save_forms::save_rejected(&tx));
+        save_forms::until_stuck(&mut save).await;
+        execute(&tx, sql).await;
+        save_forms::MAY_FAIL.notify_one();
+        save.await.unwrap_err();
+        assert_eq!(tx.commit().await.is_ok(), is_kept, "{sql}");
+    }
+}
+
+async fn a_savepoint_that_is_gone_loses_no_later_write(database: &TestDatabase) {
+    let db = slow_pool(database).await;
+    let tx = OutboxTransaction::begin(&db).await.unwrap();
+    execute(&tx, "SAVEPOINT earlier").await;
+    let savepoint = tx.begin().await.unwrap();
+    execute(&tx, "RELEASE SAVEPOINT earlier").await;
+    savepoint.commit().await.unwrap_err();
+    drop(tx);
+    assert_usable(database, &db, "later").await;
+    db.close().await.unwrap();
 }
 
 /// The pool of "Cancelled saves" in `docs/transactions.md`.

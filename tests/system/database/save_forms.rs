@@ -23,11 +23,40 @@ pub(super) mod memo {
     }
 }
 
+/// The same table, with hooks that raise its event by hand.
+mod own_memo {
+    use outbox_seaorm::hooks;
+    use sea_orm::entity::prelude::*;
+
+    #[sea_orm::model]
+    #[derive(Clone, Debug, PartialEq, DeriveEntityModel)]
+    #[sea_orm(table_name = "memos")]
+    pub(crate) struct Model {
+        #[sea_orm(primary_key, auto_increment = false)]
+        pub id: i32,
+        pub text: String,
+    }
+
+    #[async_trait::async_trait]
+    impl ActiveModelBehavior for ActiveModel {
+        async fn before_save<C: ConnectionTrait>(self, db: &C, _: bool) -> Result<Self, DbErr> {
+            hooks::require_transaction(db, "memo").map(|()| self)
+        }
+
+        async fn after_save<C: ConnectionTrait>(model: Model, db: &C, _: bool) -> Result<Model, DbErr> {
+            hooks::raise(db, "memo", model.id, super::MemoChanged {}).await.map(|_| model)
+        }
+    }
+}
+
 #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
 #[outbox(name = "memos.memo-changed", version = 1)]
 struct MemoChanged {}
 
 static IS_STUCK: Notify = Notify::const_new();
+
+/// Lets the `after_save` of a memo with the text "rejected" fail.
+pub(super) static MAY_FAIL: Notify = Notify::const_new();
 
 #[on_save(memo_events, name = "memo", version = version)]
 impl ActiveModelBehavior for memo::ActiveModel {
@@ -45,6 +74,11 @@ impl ActiveModelBehavior for memo::ActiveModel {
             IS_STUCK.notify_one();
             std::future::pending::<()>().await;
         }
+        if model.text == "rejected" {
+            IS_STUCK.notify_one();
+            MAY_FAIL.notified().await;
+            return Err(DbErr::Custom("rejected".into()));
+        }
         yield_now().await;
         Ok(model)
     }
@@ -61,6 +95,11 @@ pub(super) async fn create_table(db: &DatabaseConnection) {
 /// A memo whose `after_save` never returns.
 pub(super) fn stuck() -> memo::ActiveModel {
     memo::ActiveModel { id: Set(0), text: Set("stuck".into()), ..Default::default() }
+}
+
+/// Saves a memo whose `after_save` waits for [`MAY_FAIL`], and then makes the save roll back.
+pub(super) async fn save_rejected(tx: &OutboxTransaction) -> Result<memo::Model, DbErr> {
+    memo::ActiveModel { text: Set("rejected".into()), ..stuck() }.raising(MemoChanged {}).insert(tx).await
 }
 
 pub(super) async fn until_stuck(save: impl Future<Output = Result<memo::Model, DbErr>>) {
@@ -84,6 +123,7 @@ pub(super) enum Form {
     GenericInsert,
     GenericUpdate,
     GenericDelete,
+    OwnHooks,
     BulkInsert,
     BulkUpdate,
     BulkDelete,
@@ -94,7 +134,7 @@ pub(super) enum Form {
 }
 
 impl Form {
-    pub(super) const ALL: [Self; 18] = [
+    pub(super) const ALL: [Self; 19] = [
         Self::Aggregate,
         Self::Children,
         Self::Unit,
@@ -106,6 +146,7 @@ impl Form {
         Self::GenericInsert,
         Self::GenericUpdate,
         Self::GenericDelete,
+        Self::OwnHooks,
         Self::BulkInsert,
         Self::BulkUpdate,
         Self::BulkDelete,
@@ -118,7 +159,10 @@ impl Form {
     /// Deletes earlier events, and inserts the row that the form changes.
     pub(super) async fn prepare(self, db: &DatabaseConnection, id: i32) {
         execute(db, "DELETE FROM outbox").await;
-        if !matches!(self, Self::Insert | Self::ModelEx | Self::GenericInsert | Self::BulkInsert) {
+        if !matches!(
+            self,
+            Self::Insert | Self::ModelEx | Self::GenericInsert | Self::OwnHooks | Self::BulkInsert
+        ) {
             execute(db, &format!("INSERT INTO memos VALUES ({id}, 'old', 0)")).await;
         }
     }
@@ -144,6 +188,7 @@ impl Form {
             Self::GenericInsert => drop(ActiveModelTrait::insert(memo, tx).await?),
             Self::GenericUpdate => drop(ActiveModelTrait::update(memo, tx).await?),
             Self::GenericDelete => assert_eq!(ActiveModelTrait::delete(memo, tx).await?.rows_affected, 1),
+            Self::OwnHooks => drop(own_memo::ActiveModel { id: Set(id), text: memo.text }.insert(tx).await?),
             Self::BulkInsert => drop(Entity::insert_with_events([memo]).exec(tx).await?),
             Self::BulkUpdate => {
                 let update = Entity::update_with_events().col_expr(Column::Text, "new".into());

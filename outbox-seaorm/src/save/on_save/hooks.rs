@@ -13,11 +13,12 @@ use super::{
 };
 use crate::save::{
     Raising, SaveError,
-    hooks::require_transaction,
+    hooks::check_transaction,
     raising::as_seaorm_error,
     root::{by_key, is_changed},
     running::one_at_a_time,
     savepoint,
+    transaction::after_row,
     version::set_first_version,
 };
 use sea_orm::{ConnectionTrait, DbBackend, DbErr, IntoActiveModel, QueryFilter, TryIntoModel};
@@ -33,7 +34,7 @@ pub async fn before_save<E: OnSaveEntity>(
     if mock::is_mock(db) {
         return mock::before_save::<E>(root, db, is_new).await;
     }
-    require_transaction(db, E::NAME)?;
+    check_transaction(db, E::NAME)?;
     let mut root = OwnHooks::own_before_save(root, db, is_new).await?;
     let write = async {
         if is_new {
@@ -62,7 +63,7 @@ pub async fn after_save<E: OnSaveEntity>(
             }
             Ok::<_, SaveError>(())
         };
-        savepoint::end(db, stored.await).await.map_err(not_written::<E>)?;
+        end_write::<E>(db, stored).await?;
     }
     <E::ActiveModel as OwnHooks>::own_after_save(model, db, is_new).await
 }
@@ -76,7 +77,7 @@ pub async fn before_delete<E: OnSaveEntity>(
     if mock::is_mock(db) {
         return OwnHooks::own_before_delete(root, db).await;
     }
-    require_transaction(db, E::NAME)?;
+    check_transaction(db, E::NAME)?;
     let root = OwnHooks::own_before_delete(root, db).await?;
     let lock = async {
         let stored = row::lock_for_delete::<E>(db, &root).await?;
@@ -95,11 +96,19 @@ pub async fn after_delete<E: OnSaveEntity>(
         mock::deleted::<E>(&root)?;
     } else {
         let model = links::deleted::<E>(db, root.clone().try_into_model()?);
-        savepoint::end(db, store_unless_kept::<E>(db, &root, &model).await)
-            .await
-            .map_err(not_written::<E>)?;
+        end_write::<E>(db, store_unless_kept::<E>(db, &root, &model)).await?;
     }
     OwnHooks::own_after_delete(root, db).await
+}
+
+/// Stores the events of a row that SeaORM has written, and ends its savepoint. That would also end the savepoint of a save that
+/// began later, so it waits for that one.
+async fn end_write<E: OnSaveEntity>(
+    db: &impl ConnectionTrait,
+    store: impl Future<Output = Result<(), SaveError>>,
+) -> Result<(), DbErr> {
+    let end = one_at_a_time(db, async { savepoint::end(db, store.await).await });
+    after_row(db, end).await.map_err(not_written::<E>)
 }
 
 /// Stores the events of a deleted row, unless a trigger or a policy has kept the row. SeaORM doesn't pass the number of

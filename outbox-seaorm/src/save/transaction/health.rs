@@ -1,5 +1,6 @@
 //! Detects when the savepoints of a transaction can no longer be trusted.
 
+use super::Notice;
 use crate::{save::wake::DueOutboxes, sql::undoes_transaction};
 use sea_orm::DbErr;
 use std::{
@@ -20,7 +21,7 @@ const DAMAGE_MESSAGES: [&str; 8] = [
     "an append, or on MySQL any statement, was dropped half-way in this transaction; roll back and start again",
     "the transaction of this handler has ended, by one of its statements or because its call is over",
     "a save or a savepoint in this transaction was dropped half-way, or while another statement ran; roll back and start again",
-    "a dropped save or savepoint has undone a write that ran concurrently in this transaction; roll back and start again",
+    "a failed or dropped save, or a dropped savepoint, has undone a write that ran concurrently in this transaction; roll back and start again",
 ];
 const DROPPED: u8 = 1;
 const ROLLED_BACK: u8 = 2;
@@ -63,6 +64,8 @@ pub(super) struct Level {
     health: Arc<Health>,
     /// The nesting depth: 1 for the transaction itself, and more for savepoints.
     depth: usize,
+    /// Whether a save has created this savepoint.
+    is_of_save: bool,
     /// The number of writes on this level that have begun, and whose events aren't stored yet.
     open_writes: AtomicUsize,
     /// Whether such a write or an append was cancelled. Only the rollback of this level removes its rest.
@@ -84,18 +87,18 @@ fn bit_of(depth: usize) -> u64 {
 
 impl Level {
     pub(super) fn top() -> Self {
-        Self::new(Arc::default())
+        Self::new(Arc::default(), false)
     }
 
     /// Creates the level for a new savepoint in this transaction.
-    pub(super) fn savepoint(&self) -> Self {
+    pub(super) fn savepoint(&self, is_of_save: bool) -> Self {
         self.record_write();
-        Self::new(self.health.clone())
+        Self::new(self.health.clone(), is_of_save)
     }
 
-    fn new(health: Arc<Health>) -> Self {
+    fn new(health: Arc<Health>, is_of_save: bool) -> Self {
         let depth = health.open.fetch_add(1, SeqCst) + 1;
-        Self { health, depth, open_writes: 0.into(), is_half_written: false.into() }
+        Self { health, depth, is_of_save, open_writes: 0.into(), is_half_written: false.into() }
     }
 
     pub(super) fn is_savepoint(&self) -> bool {
@@ -156,8 +159,26 @@ impl Level {
     }
 
     /// Counts a write that has begun, or with a negative `change` one that has ended.
-    pub(super) fn count_open_writes(&self, change: isize) {
+    fn count_open_writes(&self, change: isize) {
         let _ = self.open_writes.fetch_update(SeqCst, SeqCst, |open| open.checked_add_signed(change));
+    }
+
+    /// Records the result of a statement that may write. No hook follows a row that the database rejects, so that ends its write.
+    pub(super) fn record_result(&self, is_ok: bool, open_writes: isize) {
+        if is_ok {
+            self.record_write();
+        }
+        self.count_open_writes(if is_ok { open_writes } else { -1 });
+    }
+
+    /// Applies the notice that a hook has just sent, if any.
+    pub(super) fn take_notice(&self) {
+        match Notice::take() {
+            Some(Notice::WriteBegins) => self.count_open_writes(1),
+            Some(Notice::WriteEnds) => self.count_open_writes(-1),
+            Some(Notice::Cancelled) => self.is_half_written.store(true, SeqCst),
+            None => {}
+        }
     }
 
     /// Whether the database rolled back the whole transaction.
@@ -185,7 +206,16 @@ impl Level {
         self.track(result)
     }
 
-    /// Runs the commit or the rollback of this level. Unlike a drop, it is deliberate, also for the writes of outer levels.
+    /// Runs the rollback of this savepoint. The application's own may undo writes of outer levels, but that of a failed save may not.
+    pub(super) async fn undo(&self, rollback: impl Future<Output = Result<(), DbErr>>) -> Result<(), DbErr> {
+        let result = self.guarded(rollback).await;
+        if self.take_outer_writes() && self.is_of_save {
+            self.health.record_damage(UNDONE_WRITE);
+        }
+        result
+    }
+
+    /// Runs the commit of this level, which keeps the writes of outer levels.
     pub(super) async fn end(&self, end: impl Future<Output = Result<(), DbErr>>) -> Result<(), DbErr> {
         let result = self.guarded(end).await;
         self.take_outer_writes();
@@ -309,7 +339,7 @@ mod tests {
     #[test]
     fn an_operation_dropped_half_way_damages_the_transaction() {
         let top = Level::top();
-        let savepoint = top.savepoint();
+        let savepoint = top.savepoint(false);
         let mut endless = Box::pin(savepoint.guarded(std::future::pending::<Result<(), DbErr>>()));
         assert!(savepoint.check().is_ok(), "nothing was sent yet");
         assert!(endless.as_mut().poll(&mut no_waiting()).is_pending());
@@ -336,8 +366,8 @@ mod tests {
     #[test]
     fn a_level_ends_only_after_those_within_it() {
         let top = Level::top();
-        let first = top.savepoint();
-        let second = top.savepoint();
+        let first = top.savepoint(false);
+        let second = top.savepoint(false);
         assert!(second.check_end().is_ok());
         drop(second);
         assert!(top.check().is_ok());
@@ -348,7 +378,7 @@ mod tests {
     #[test]
     fn a_savepoint_that_outlives_its_transaction_is_not_committed() {
         let top = Level::top();
-        let savepoint = top.savepoint();
+        let savepoint = top.savepoint(false);
         drop(top);
         assert!(savepoint.check_end().is_err());
     }

@@ -2,11 +2,13 @@
 
 mod ended;
 mod health;
+mod notice;
 mod statement;
 mod witness;
 
 pub(crate) use ended::{check_alive, check_ended};
 pub(super) use ended::{has_ended, restore_savepoints};
+pub(super) use notice::{Notice, after_row};
 pub(super) use statement::{BEGIN_WRITE, KEEP_WRITE, UNDO_WRITE};
 pub(crate) use witness::Witness;
 
@@ -154,8 +156,10 @@ impl OutboxTransaction {
         };
         if let Err(error) = ready {
             drop(outcome);
-            // The first error matters more than that of a failing rollback.
-            drop(inner.rollback().await);
+            // The first error matters more than that of a failing rollback. Out of sync, a savepoint's would hang.
+            if !(level.is_savepoint() && inner.is_out_of_sync()) {
+                drop(inner.rollback().await);
+            }
             return Err(error);
         }
         outcome.commit_sent();
@@ -181,7 +185,7 @@ impl OutboxTransaction {
             return inner.rollback().await;
         }
         // The whole transaction can always be rolled back; a savepoint only if SeaORM still counts them correctly.
-        if level.is_savepoint() { level.end(inner.rollback()).await } else { inner.rollback().await }
+        if level.is_savepoint() { level.undo(inner.rollback()).await } else { inner.rollback().await }
     }
 
     /// Returns the underlying transaction, on which the library's own statements run without being tracked.
@@ -248,9 +252,8 @@ impl OutboxTransaction {
             (false, false) => Step::Other,
         };
         let result = self.level.uninterrupted(step, self.track(info, statement)).await;
-        if result.is_ok() && info.may_write {
-            self.level.record_write();
-            self.level.count_open_writes(info.open_writes);
+        if info.may_write {
+            self.level.record_result(result.is_ok(), info.open_writes);
         }
         result
     }
@@ -367,6 +370,7 @@ impl fmt::Debug for OutboxTransaction {
 #[async_trait::async_trait]
 impl ConnectionTrait for OutboxTransaction {
     fn get_database_backend(&self) -> DbBackend {
+        self.level.take_notice();
         ConnectionTrait::get_database_backend(&self.inner)
     }
 
@@ -409,7 +413,11 @@ impl StreamTrait for OutboxTransaction {
         statement: Statement,
     ) -> Pin<Box<dyn Future<Output = Result<Self::Stream<'a>, DbErr>> + 'a + Send>> {
         Box::pin(async {
-            self.prepare(self.classify(&statement.sql, true)).await?;
+            let info = self.classify(&statement.sql, true);
+            self.prepare(info).await?;
+            if info.may_write {
+                self.level.record_write();
+            }
             // Errors of the stream aren't seen here.
             self.level.set_may_have_failed();
             self.inner.inner().stream_raw(statement).await.inspect(|_| self.level.set_stream(true))
@@ -452,7 +460,12 @@ impl TransactionTrait for OutboxTransaction {
         let inner = self.level.create_savepoint(self.inner.savepoint(options)).await?;
         let outcome = OutcomeWriter::new(Some(self.outcome.reader()));
         NEW_SAVEPOINT.set(Some(outcome.reader().clone()));
-        Ok(Self { inner, outcome, level: self.level.savepoint(), witness: self.witness.clone() })
+        Ok(Self {
+            inner,
+            outcome,
+            level: self.level.savepoint(is_saving(self)),
+            witness: self.witness.clone(),
+        })
     }
 
     async fn transaction<F, T, E>(&self, work: F) -> Result<T, TransactionError<E>>

@@ -22,12 +22,53 @@ pub(super) struct StatementInfo {
 impl StatementInfo {
     pub(super) fn of(sql: &str, risk: Risk) -> Self {
         let is_append = sql.split(['(', ';']).next().is_some_and(|start| start.contains("outbox"));
-        let is_read = sql.trim_start().get(..6).is_some_and(|verb| verb.eq_ignore_ascii_case("SELECT"));
         let open_writes = match sql {
             BEGIN_WRITE => 1,
             KEEP_WRITE | UNDO_WRITE => -1,
             _ => 0,
         };
-        Self { is_append, may_write: is_append || !is_read, open_writes, risk }
+        Self { is_append, may_write: may_write(sql), open_writes, risk }
+    }
+}
+
+/// Guesses whether a statement writes. A query does if it has a writing part, or calls a function that appends or has no table.
+fn may_write(sql: &str) -> bool {
+    let mut text = sql.trim_start();
+    while let Some((_, rest)) = text.strip_prefix("/*").and_then(|comment| comment.split_once("*/")) {
+        text = rest.trim_start();
+    }
+    let words =
+        || text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').filter(|word| !word.is_empty());
+    let is_among = |word: &str, list: &[&str]| list.iter().any(|known| word.eq_ignore_ascii_case(known));
+    let has = |list: &[&str]| words().any(|word| is_among(word, list));
+    let is_query = words().next().is_some_and(|verb| {
+        is_among(verb, &["SELECT"])
+            || (is_among(verb, &["WITH"]) && !has(&["INSERT", "UPDATE", "DELETE", "MERGE"]))
+    });
+    !is_query || text.contains("_enqueue") || (text.contains('(') && !has(&["FROM"]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::may_write;
+
+    #[test]
+    fn queries_are_told_from_writes() {
+        for query in [
+            "SELECT 1",
+            "/* app */ select count(*) from outbox",
+            "(SELECT a FROM t) UNION (SELECT a FROM u)",
+            "WITH r AS (SELECT a FROM t) SELECT * FROM r",
+        ] {
+            assert!(!may_write(query), "{query}");
+        }
+        for write in [
+            "UPDATE t SET a = 1",
+            "WITH r AS (DELETE FROM t) SELECT a FROM u",
+            "SELECT add_note()",
+            "SELECT outbox_enqueue('a', 1, b) FROM t",
+        ] {
+            assert!(may_write(write), "{write}");
+        }
     }
 }
