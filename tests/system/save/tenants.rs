@@ -23,6 +23,7 @@ for_each_database! {
     row_level_security_keeps_working on [postgres],
     without_strict_mode_a_required_tenant_that_nothing_sets_can_be_any on [mysql],
     without_strict_mode_a_trigger_or_an_enum_selects_the_tenant on [mysql],
+    without_strict_mode_a_set_updates_its_rows_and_a_new_model_locks_no_gap on [mysql],
 }
 
 async fn upsert(db: &impl TransactionTrait, models: &[ActiveModel]) -> Result<Vec<Model>, DbErr> {
@@ -282,4 +283,25 @@ async fn without_strict_mode_a_trigger_or_an_enum_selects_the_tenant(database: &
         assert_eq!(counts, (i64::from(expected.is_some()), 1), "{shop} {trigger:?}");
         db.close_by_ref().await.unwrap();
     }
+}
+
+async fn without_strict_mode_a_set_updates_its_rows_and_a_new_model_locks_no_gap(database: &TestDatabase) {
+    create_wares(database, "tenant INT NOT NULL, UNIQUE (sku, tenant)").await;
+    let rows: Vec<_> = (0..200).map(|number| format!("(1, 's{number}', 'x', 0)")).collect();
+    execute(
+        &database.db,
+        &format!("INSERT INTO wares (tenant, sku, name, price) VALUES {}", rows.join(", ")),
+    )
+    .await;
+    let (db, other) = (lax_session(database).await, lax_session(database).await);
+    upsert(&db, &Vec::from_iter((0..200).map(|number| ware(&format!("s{number}"), 5)))).await.unwrap();
+    assert_eq!((database.count("wares").await, database.count("wares WHERE price = 5").await), (200, 200));
+
+    execute(&other, "SET innodb_lock_wait_timeout = 1").await;
+    let tx = db.begin().await.unwrap();
+    upsert(&tx, &[ware("x1", 6)]).await.unwrap();
+    upsert(&other, &[ware("x2", 6)]).await.unwrap();
+    tx.commit().await.unwrap();
+    db.close().await.unwrap();
+    other.close().await.unwrap();
 }

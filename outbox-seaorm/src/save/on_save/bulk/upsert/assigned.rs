@@ -191,7 +191,10 @@ impl<E: OnSaveEntity> Search<'_, E> {
         model: &E::ActiveModel,
         error: DbErr,
     ) -> Result<Trial<E::Model>, DbErr> {
-        let Some(row) = self.snapshot.lock_where::<E>(tx, Some(self.candidates.clone())).await? else {
+        // Locking a missing row would lock its gap, on which the inserts of new models deadlock.
+        let exists = E::find().filter(self.candidates.clone()).one(tx).await?.is_some();
+        let Some(row) = self.snapshot.lock_where::<E>(tx, exists.then(|| self.candidates.clone())).await?
+        else {
             return Ok(Trial::New);
         };
         if self.assigned.len() > 1 {

@@ -152,7 +152,9 @@ async fn insert_all<E: OnSaveEntity>(
 ) -> Outcomes<E::Model> {
     let mut results = Vec::with_capacity(models.len());
     for part in insert_parts::<E>(models) {
-        let rows = if part.len() == 1 { vec![None] } else { write::insert(tx, target, part).await? };
+        // With an implicit default in the index, the INSERT of a set wouldn't notice the existing rows.
+        let is_single = part.len() == 1 || target.catalogue.has_implicit_defaults;
+        let rows = if is_single { vec![None; part.len()] } else { write::insert(tx, target, part).await? };
         for (model, row) in part.iter().zip(rows) {
             results.push(match row {
                 Some(row) => Upserted::Inserted(row),
