@@ -15,7 +15,7 @@ use outbox_core::{
         BlockCause, BlockedKey, ListFilter, ListRequest, ListedRow, OperateError, RowDetails, RowState,
         StateFilter, as_listed,
     },
-    spi::delivery::queue_name,
+    spi::{delivery::queue_name, shell},
 };
 use serde_json::json;
 
@@ -146,14 +146,30 @@ async fn warn_of_later_rows(context: &mut Context<'_>, ids: &[i64]) {
     // The skip doesn't depend on this query, and reports an unreachable database itself.
     let keys = context.target.store.blocked_keys(ListRequest::MAX_LIMIT).await.unwrap_or_default();
     let is_freed = |key: &&BlockedKey| key.cause == BlockCause::Dead && ids.contains(&key.newest.0);
-    let later: u64 = keys.iter().filter(is_freed).map(|key| key.followers).sum();
-    if later > 0 {
+    let freed: Vec<_> = keys.iter().filter(is_freed).collect();
+    let is_complete = keys.len() < ListRequest::MAX_LIMIT as usize || freed.len() == ids.len();
+    let later: u64 = freed.iter().map(|key| key.followers).sum();
+    if let Some(first) = freed.iter().find(|key| key.followers > 0) {
+        let filter = filter_of(context, first).await;
         context.console.print_error(&format!(
-            "{} of the same key will run after this skip, unless you skip them too; for that, first run `skip --live` with \
-             --key or --event",
-            count(later, "later row")
+            "{}{} of the same key will run after this skip, unless you skip them too; for that, first run `skip --live {filter}`{}",
+            if is_complete && freed.iter().all(|key| key.is_counted()) { "" } else { "at least " },
+            count(later, "later row"),
+            if freed.len() > 1 { ", and the same for each other key" } else { "" }
         ));
+    } else if !is_complete {
+        context.console.print_error(
+            "too many keys are blocked to count the later rows of the same key, which will run after this skip; to skip them \
+             too, first run `skip --live` with --key",
+        );
     }
+}
+
+/// The arguments that select the rows of a blocked key. Other handlers have their own deliveries with that key.
+async fn filter_of(context: &Context<'_>, blocked: &BlockedKey) -> String {
+    let row = context.target.store.show(blocked.newest, false).await.ok().map(as_listed);
+    let handler = row.and_then(|row| row.handler).map(|handler| format!("--handler {} ", shell(&handler)));
+    format!("{}--key {}", handler.unwrap_or_default(), shell(&blocked.key))
 }
 
 /// The oldest rows that match the filters of `outbox skip`. Skipping a row of the outbox ends it for all its handlers, so

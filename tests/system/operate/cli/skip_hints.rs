@@ -14,6 +14,7 @@ use outbox_tests::{
 for_each_database! {
     a_cause_is_shown_with_the_values_of_its_masks,
     a_skip_says_that_later_rows_of_its_key_will_run,
+    the_hint_for_a_delivery_selects_no_row_of_another_handler on [sqlite],
 }
 
 async fn a_cause_is_shown_with_the_values_of_its_masks(database: &TestDatabase) {
@@ -59,4 +60,18 @@ async fn a_skip_says_that_later_rows_of_its_key_will_run(database: &TestDatabase
     for arguments in [&["1"][..], &filter, &[&filter[..], &["--dry-run"]].concat(), &["1", "--yes"]] {
         assert!(warns(arguments).await, "{arguments:?}");
     }
+}
+
+async fn the_hint_for_a_delivery_selects_no_row_of_another_handler(database: &TestDatabase) {
+    let events: Vec<_> = (1..=3).map(|order| placed(order).with_ordering_key("a")).collect();
+    Sql::new(database).append(&events).await;
+    let reject = async |_: OrderPlaced| Err::<(), _>(HandlerError::terminal("unreadable"));
+    let router = Router::builder().on("mail.send", reject).on("pay.charge", reject).independent("*");
+    pass_until(database, &relay(database, "shop", router), "outbox_deliveries WHERE status = 'dead'", 2)
+        .await;
+    let err = outbox(database, &["skip", "--handler", "mail.send", "--dry-run"]).await.err;
+    let hint = err.split('`').nth(1).expect(&err);
+    assert_eq!(hint, "skip --live --handler mail.send --key '=a'");
+    let arguments = ["skip", "--live", "--handler", "mail.send", "--key", "=a", "--yes"];
+    assert_eq!(outbox(database, &arguments).await.out.matches("skipped").count(), 2);
 }
