@@ -73,6 +73,7 @@ pub struct Interposed<S> {
     claims_take: Duration,
     announcements_take: Duration,
     always_has_rows: bool,
+    checks_take: Duration,
 }
 
 impl<S> Interposed<S> {
@@ -88,6 +89,7 @@ impl<S> Interposed<S> {
             claims_take: Duration::ZERO,
             announcements_take: Duration::ZERO,
             always_has_rows: false,
+            checks_take: Duration::ZERO,
         }
     }
 
@@ -110,6 +112,12 @@ impl<S> Interposed<S> {
     #[must_use]
     pub fn with_wrong_yes(self) -> Self {
         Self { always_has_rows: true, ..self }
+    }
+
+    /// Makes each check for due rows take 300 ms.
+    #[must_use]
+    pub fn with_slow_checks(self) -> Self {
+        Self { checks_take: Duration::from_millis(300), ..self }
     }
 
     async fn ask(&self, asked: Asked<'_>) -> Result<&S, StoreError> {
@@ -238,6 +246,9 @@ impl<S: OutboxStore> OutboxStore for Interposed<S> {
     }
 
     async fn may_have_due_rows(&self, routes: &[EventName], now: Option<Time>) -> Result<bool, StoreError> {
+        if !self.checks_take.is_zero() {
+            tokio::time::sleep(self.checks_take).await;
+        }
         Ok(self.ask(Asked::Due).await?.may_have_due_rows(routes, now).await? || self.always_has_rows)
     }
 

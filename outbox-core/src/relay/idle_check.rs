@@ -7,7 +7,7 @@
 use super::{health::HealthStatus, peers::Peers, shared::RelayShared};
 use crate::{
     store::{OutboxStore, STORE_TIMEOUT, StoreErrorKind, delivery::Table, with_time_limit},
-    tuning::{CONTROL_INTERVAL, MAX_POLL_GAP},
+    tuning::{CONTROL_INTERVAL, MAX_POLL_GAP, SLOW_CHECK},
 };
 use tokio::time::Instant;
 
@@ -33,6 +33,8 @@ pub(super) struct IdleCheck {
     polled_at: [Option<Instant>; 3],
     /// When a check has failed or reported rows, unless a claim has found rows since.
     suspended_at: Option<Instant>,
+    /// When a check has last taken longer than [`SLOW_CHECK`].
+    slow_at: Option<Instant>,
 }
 
 impl IdleCheck {
@@ -41,7 +43,7 @@ impl IdleCheck {
     pub(super) fn may_replace(&self, poll: Poll, shared: &RelayShared) -> bool {
         let interval = shared.config.poll_max.max(CONTROL_INTERVAL);
         self.polled_at[poll.index()].is_some_and(|at| at.elapsed().saturating_add(interval) < MAX_POLL_GAP)
-            && self.suspended_at.is_none_or(|at| at.elapsed() >= MAX_POLL_GAP)
+            && self.suspended_at.max(self.slow_at).is_none_or(|at| at.elapsed() >= MAX_POLL_GAP)
             && !matches!(shared.health.status(), HealthStatus::Failing { .. })
     }
 
@@ -60,9 +62,14 @@ impl IdleCheck {
                 plan.open(table),
             ))
         });
-        match with_time_limit(STORE_TIMEOUT, shared.store.may_have_due_rows(&routes.concat(), shared.now))
-            .await
-        {
+        let began = Instant::now();
+        let result =
+            with_time_limit(STORE_TIMEOUT, shared.store.may_have_due_rows(&routes.concat(), shared.now))
+                .await;
+        if began.elapsed() > SLOW_CHECK {
+            self.slow_at = Some(Instant::now());
+        }
+        match result {
             Ok(false) => return true,
             Ok(true) => {}
             // The poll that follows reports an outage, unless it gets a working connection.

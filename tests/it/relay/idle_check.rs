@@ -196,6 +196,14 @@ async fn a_check_that_wrongly_reports_rows_is_suspended() {
 }
 
 #[outbox_tests::test(start_paused = true)]
+async fn a_slow_check_is_suspended() {
+    let idle = Idle::start_with(Interposed::with_slow_checks).await;
+    sleep(100 * SECOND).await;
+    assert!((8..=11).contains(&idle.take_calls()["due"].len()));
+    idle.running.stop().await;
+}
+
+#[outbox_tests::test(start_paused = true)]
 async fn a_check_that_passes_hides_and_clears_no_failure_of_claims() {
     for refused in [&["claim", "claim-ordered"][..], &["recover"], &["due", "claim"]] {
         let idle = Idle::start().await;

@@ -30,6 +30,7 @@ use tokio::{
 
 for_each_database! {
     a_relay_uses_read_committed_whatever_the_default_is on [postgres], // Only on PostgreSQL can a trigger read the isolation level.
+    a_check_for_due_rows_takes_no_predicate_locks on [postgres], // The others have none.
     producers_and_relays_do_not_disturb_each_other,
     a_mark_is_retried_after_a_deadlock on [postgres, mysql], // With one writer at a time, there are no deadlocks.
     purges_conflict_with_no_other_transaction,
@@ -76,6 +77,24 @@ async fn a_relay_uses_read_committed_whatever_the_default_is(database: &TestData
     db.close().await.unwrap();
     assert!(database.count("seen").await >= 3);
     assert_eq!(database.count("seen WHERE level <> 'read committed'").await, 0);
+}
+
+async fn a_check_for_due_rows_takes_no_predicate_locks(database: &TestDatabase) {
+    use outbox_core::{EventName, OutboxStore};
+    let name = database.url.rsplit_once('/').unwrap().1;
+    let serializable = format!("ALTER DATABASE {name} SET default_transaction_isolation = 'serializable'");
+    database.db.execute_unprepared(&serializable).await.unwrap();
+    let db = database.connect().await;
+    let store = SeaOrmStore::new(db.clone());
+    store.check().await.unwrap();
+    // Predicate locks last as long as a transaction that has overlapped theirs.
+    let request = db.begin().await.unwrap();
+    request.execute_unprepared("SELECT 1").await.unwrap();
+    assert!(!store.may_have_due_rows(&[EventName::stored("orders.order-placed", 1)], None).await.unwrap());
+    let here = "database = (SELECT oid FROM pg_database WHERE datname = current_database())";
+    assert_eq!(database.count(&format!("pg_locks WHERE mode = 'SIReadLock' AND {here}")).await, 0);
+    request.rollback().await.unwrap();
+    db.close().await.unwrap();
 }
 
 /// Uses the server's default level, which is REPEATABLE READ on MySQL.

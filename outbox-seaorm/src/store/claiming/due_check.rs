@@ -24,9 +24,13 @@ pub(in crate::store) async fn may_have_due_rows(
     }
     if let Some(index_plans) = store.dialect.index_plans {
         // A transaction for the planner settings would take three more requests. Statements in one text share an implicit one, but
-        // they take no bound values, and return only their total number of rows. The settings are one row.
+        // they take no bound values, and return only their total number of rows. The settings are one row. With SERIALIZABLE
+        // as the default, the check's predicate locks would make the application's saves fail.
         let parts: Vec<_> = parts.iter().map(Statement::to_string).collect();
-        let sql = format!("SELECT {index_plans}; {}", parts.join(" UNION ALL "));
+        let sql = format!(
+            "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SELECT {index_plans}; {}",
+            parts.join(" UNION ALL ")
+        );
         return Ok(store.db.execute_unprepared(&sql).await?.rows_affected() != 1);
     }
     let sql = parts.iter().map(|part| &*part.sql).collect::<Vec<_>>().join(" UNION ALL ");
