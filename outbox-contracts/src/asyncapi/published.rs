@@ -56,7 +56,7 @@ pub(super) fn keep_old_payloads(known: &Value, document: &mut Value) {
 }
 
 /// Returns a document without the values of defaults that may differ in each run, such as `Utc::now()` or a random id. schemars
-/// evaluates them, and doesn't mark them, so they are recognised as long values with a digit.
+/// evaluates them, and doesn't mark them, so they are recognised by their form.
 pub(super) fn without_computed_defaults(document: &Value) -> Value {
     /// In `properties`, "default" is the name of a field.
     fn clear(value: &mut Value, has_fields: bool) {
@@ -64,9 +64,7 @@ pub(super) fn without_computed_defaults(document: &Value) -> Value {
             clear(item, false);
         }
         for (key, member) in value.as_object_mut().into_iter().flatten() {
-            let may_be_computed =
-                |text: String| text.len() >= 10 && text.contains(|c: char| c.is_ascii_digit());
-            if !has_fields && key == "default" && may_be_computed(member.to_string()) {
+            if !has_fields && key == "default" && has_time_or_id(member) {
                 *member = "computed".into();
             } else {
                 clear(member, !has_fields && key == "properties");
@@ -76,6 +74,22 @@ pub(super) fn without_computed_defaults(document: &Value) -> Value {
     let mut document = document.clone();
     clear(&mut document, false);
     document
+}
+
+/// Returns whether a value contains a date, a UUID, or a number as large as a Unix time.
+fn has_time_or_id(value: &Value) -> bool {
+    let begins_like = |text: &str, form: &str| {
+        let fits =
+            |(own, wanted): (u8, u8)| if wanted == b'-' { own == b'-' } else { own.is_ascii_hexdigit() };
+        text.len() >= form.len() && text.bytes().zip(form.bytes()).all(fits)
+    };
+    match value {
+        Value::String(text) => begins_like(text, "0000-00-00") || begins_like(text, "00000000-0000-0000-"),
+        Value::Number(number) => number.as_f64().is_some_and(|number| number >= 1e9),
+        Value::Array(items) => items.iter().any(has_time_or_id),
+        Value::Object(members) => members.values().any(has_time_or_id),
+        Value::Null | Value::Bool(_) => false,
+    }
 }
 
 /// Returns the changes in `document` that break consumers of the earlier document `known`.

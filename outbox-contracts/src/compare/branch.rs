@@ -37,7 +37,7 @@ const SUPPORTED: [&str; 20] = [
 ];
 
 /// One alternative that a JSON Schema allows, such as an enum variant. Holds keywords without unions or references.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) struct Branch(Map<String, Value>);
 
 /// Expands the unions and references of `schema` into a flat list of alternatives, or `None` if there are too many.

@@ -12,7 +12,7 @@ mod object;
 mod scalar;
 
 use crate::{
-    difference::{Compatibility, Difference, Kind, RENAMED},
+    difference::{Compatibility, Difference, Kind},
     schema::SEALED,
 };
 use branch::{Branch, branches};
@@ -35,9 +35,7 @@ pub(crate) fn round_trip(written: &Value, readable: &Value, needs_all_fields: bo
 /// Returns each field that an object has lost while it has gained another. Both schemas are of the same kind: for writing, or for
 /// reading.
 pub(crate) fn renamed_fields(before: &Value, after: &Value) -> Vec<Difference> {
-    let mut found = compare(before, after, Compatibility::Backward, UnknownFields::ReportedIfReplaced);
-    found.retain(|difference| difference.rule == RENAMED);
-    found
+    compare(before, after, Compatibility::Backward, UnknownFields::ReportedIfReplaced)
 }
 
 /// How a comparison treats a field that is written, and that the reader ignores.
@@ -99,7 +97,10 @@ pub(super) struct Comparison<'a> {
 
 impl Comparison<'_> {
     pub(super) fn report(&mut self, kind: Kind, path: &str, text: impl Into<String>) {
-        self.found.push(Difference::new(kind, self.breaks, path, text.into()));
+        // Other differences would decide between alternatives, although they aren't reported.
+        if self.unknown_fields != UnknownFields::ReportedIfReplaced || matches!(kind, Kind::Renamed) {
+            self.found.push(Difference::new(kind, self.breaks, path, text.into()));
+        }
     }
 
     pub(super) fn compare(&mut self, written: &Value, readable: &Value, path: &str) {
@@ -129,7 +130,11 @@ impl Comparison<'_> {
     /// `readable`.
     fn compare_alternatives(&mut self, written: &[Branch], readable: &[Branch], path: &str) {
         for branch in written {
-            let candidates: Vec<_> = readable.iter().filter(|reader| branch.may_be_read_as(reader)).collect();
+            let mut candidates: Vec<_> =
+                readable.iter().filter(|reader| branch.may_be_read_as(reader)).collect();
+            if self.unknown_fields == UnknownFields::ReportedIfReplaced {
+                keep_successors(&mut candidates, branch, written);
+            }
             match candidates.as_slice() {
                 [] => self.report_unmatched(
                     branch,
@@ -225,6 +230,21 @@ impl Comparison<'_> {
             }
         }
     }
+}
+
+/// Keeps the alternatives that `branch` has most likely become: those with most of its fields, except the unchanged other ones.
+fn keep_successors(candidates: &mut Vec<&Branch>, branch: &Branch, before: &[Branch]) {
+    let is_unchanged = candidates.contains(&branch);
+    candidates
+        .retain(|candidate| if is_unchanged { *candidate == branch } else { !before.contains(candidate) });
+    let shared = |candidate: &Branch| {
+        branch
+            .members("properties")
+            .filter(|(name, _)| candidate.member("properties", name).is_some())
+            .count()
+    };
+    let most = candidates.iter().map(|candidate| shared(candidate)).max();
+    candidates.retain(|candidate| Some(shared(candidate)) == most);
 }
 
 /// Returns whether a schema has several non-null alternatives, as an enum does. Null is ignored, because `Option` adds

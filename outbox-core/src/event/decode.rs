@@ -83,12 +83,16 @@ fn json_error_summary(error: &serde_json::Error) -> String {
 /// The parts of a `serde_json` error that come from the type and not from the payload.
 fn problem(error: &serde_json::Error) -> Option<String> {
     let text = error.to_string();
-    let (text, _) = text.rsplit_once(" at line ")?;
-    if text.starts_with("missing field `") {
+    // An error inside a tagged or untagged enum can lack a position.
+    let text = if error.line() == 0 { &text } else { text.rsplit_once(" at line ")?.0 };
+    if text.starts_with("missing field `")
+        || text.starts_with("data did not match any variant of untagged enum")
+    {
         return Some(text.to_owned());
     }
     let (found, expected) = text.rsplit_once(", expected ")?;
-    let is_about_type = found.starts_with("invalid type: ") || found.starts_with("invalid value: ");
+    let is_about_type =
+        ["invalid type: ", "invalid value: ", "invalid length "].iter().any(|start| found.starts_with(start));
     is_about_type.then(|| format!("expected {expected}"))
 }
 
@@ -131,5 +135,16 @@ mod tests {
         assert_eq!(problem_of(r#"{"start":1}"#).as_deref(), Some("missing field `end`"));
         assert_eq!(problem_of(r#"{"start":"secret"}"#).as_deref(), Some("expected u8"));
         assert_eq!(problem_of(r#"{"start":300}"#).as_deref(), Some("expected u8"));
+    }
+
+    #[test]
+    fn a_field_that_a_tagged_enum_misses_is_named() {
+        #[derive(Debug, serde::Deserialize)]
+        #[serde(tag = "is")]
+        enum Post {
+            Tagged { _tags: Vec<String> },
+        }
+        let error = serde_json::from_str::<Post>(r#"{"is":"Tagged"}"#).unwrap_err();
+        assert_eq!(problem(&error).as_deref(), Some("missing field `_tags`"));
     }
 }

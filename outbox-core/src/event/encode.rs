@@ -80,6 +80,7 @@ fn why_unreadable(payload: &str, error: &DecodeError) -> String {
         );
     }
     let (position, problem) = match error {
+        DecodeError::Shape { line: 0, problem, .. } => (String::new(), problem.as_deref()),
         DecodeError::Shape { column, problem, .. } => (format!(" at column {column}"), problem.as_deref()),
         DecodeError::Syntax { column, .. } => (format!(" at column {column}"), None),
         _ => (String::new(), None),

@@ -82,9 +82,15 @@ struct ParcelScanned {
     id: uuid::Uuid,
     #[serde(default = "seconds")]
     seconds: i64,
+    #[serde(default = "scanner")]
+    scanner: String,
     /// A field of this name is no keyword.
     #[serde(default)]
     default: u8,
+}
+
+fn scanner() -> String {
+    "https://scans.example/v2".to_owned()
 }
 
 fn seconds() -> i64 {
@@ -110,6 +116,7 @@ fn a_default_that_is_computed_does_not_outdate_the_document() {
         document().check(&path)
     };
     only_error(check_with("default", "default", json!(3)));
+    only_error(check_with("scanner", "default", json!("https://scans.example/v1")));
     only_error(check_with("default", "description", json!("Since 2020-01-01.")));
     check_with("seconds", "default", json!(1_700_000_000)).unwrap();
     let text = fs::read_to_string(&path).unwrap();

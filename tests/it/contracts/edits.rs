@@ -119,6 +119,18 @@ edits! {
         { #[serde(untagged)] enum P { V { v: u8, a: Text }, W { w: u8 } } } { "v": 1, "a": "x" }
         => { #[serde(untagged)] enum P { V { v: u8, b: Text }, W { w: u8 } } } { "v": 1, "b": "x" },
         Refused("a");
+    a_field_is_renamed_in_a_variant_that_contains_another:
+        { #[serde(untagged)] enum P { V { id: u8, v: u8, a: Text }, W { id: u8 } } } { "id": 1, "v": 2, "a": "x" }
+        => { #[serde(untagged)] enum P { V { id: u8, v: u8, b: Text }, W { id: u8 } } } { "id": 1, "v": 2, "b": "x" },
+        Refused("a");
+    a_required_field_is_renamed_in_a_variant_that_contains_another:
+        { #[serde(untagged)] enum P { V { id: u8, a: u8 }, W { id: u8 } } } { "id": 1, "a": 2 }
+        => { #[serde(untagged)] enum P { V { id: u8, b: u8 }, W { id: u8 } } } { "id": 1, "b": 2 },
+        Refused("a");
+    a_field_of_a_flattened_optional_enum_is_renamed:
+        { struct P { id: u8, #[serde(flatten)] n: Option<N> } #[serde(tag = "is")] enum N { V { a: Text }, W } } { "id": 1, "is": "V", "a": "x" }
+        => { struct P { id: u8, #[serde(flatten)] n: Option<N> } #[serde(tag = "is")] enum N { V { b: Text }, W } } { "id": 1, "is": "V", "b": "x" },
+        Refused("a");
     a_field_of_a_recursive_type_is_renamed:
         { struct P { tree: N } struct N { a: Text, more: Vec<N> } } { "tree": { "a": "x", "more": [] } }
         => { struct P { tree: N } struct N { b: Text, more: Vec<N> } } { "tree": { "b": "x", "more": [] } },
@@ -135,6 +147,9 @@ edits! {
         => { struct P { n: N } struct N { id: u8, b: Text } } { "n": { "id": 1 } }, Harmless;
     a_field_is_removed_beside_one_that_is_only_read:
         { struct P { a: Text, #[serde(skip_serializing)] b: Text } } {} => { struct P { #[serde(skip_serializing)] b: Text } } {}, Harmless;
+    an_untagged_variant_gains_several_fields:
+        { #[serde(untagged)] enum P { V { v: u8 }, W { w: u8 } } } { "w": 1 }
+        => { #[serde(untagged)] enum P { V { v: u8 }, W { w: u8, a: Text, b: Text, c: Text } } } { "w": 1 }, Harmless;
     untagged_variants_stay_while_a_field_is_added:
         { struct P { n: N } #[serde(untagged)] enum N { V { v: u8, a: Text }, W { w: u8, b: Text } } } { "n": { "w": 1, "b": "x" } }
         => { struct P { n: N, c: Text } #[serde(untagged)] enum N { V { v: u8, a: Text }, W { w: u8, b: Text } } } { "n": { "w": 1, "b": "x" } },
@@ -171,6 +186,14 @@ edits! {
         { #[serde(untagged)] enum P { V { a: u8, b: u8 }, W { a: u8 } } } { "a": 1, "b": 2 }
         => { #[serde(untagged)] enum P { W { a: u8 }, V { a: u8, b: u8 } } } { "a": 1, "b": 2 },
         BlindSpot("`untagged`");
+    an_untagged_variant_that_contains_another_gains_a_required_field:
+        { #[serde(untagged)] enum P { V { id: u8, a: u8 }, W { id: u8 } } } { "id": 1, "a": 2 }
+        => { #[serde(untagged)] enum P { V { id: u8, a: u8, b: u8 }, W { id: u8 } } } { "id": 1, "a": 2, "b": 0 },
+        BlindSpot("another variant");
+    a_flattened_option_gains_a_required_field:
+        { struct P { #[serde(flatten)] n: Option<N> } struct N { a: u8 } } { "a": 1 }
+        => { struct P { #[serde(flatten)] n: Option<N> } struct N { a: u8, b: u8 } } { "a": 1, "b": 0 },
+        BlindSpot("flattened `Option`");
     a_nested_type_gets_serialize_with:
         { struct P { n: N } struct N { price: u32 } } { "n": { "price": 7 } }
         => { struct P { n: N } struct N { #[serde(serialize_with = "in_cents")] price: u32 } } { "n": { "price": 7 } },
