@@ -114,7 +114,14 @@ pub(super) fn journal_entries<M: ModelTrait>(changes: &[Change<'_, M>]) -> Vec<s
             Change::Updated { before, after } => (Some(before), Some(after)),
             Change::Deleted(old) => (Some(old), None),
         };
-        entries.extend(super::journal::Entry::of(before, after));
+        // Without events, a save on MySQL doesn't check whether its junction row exists already.
+        let may_be_link =
+            |row: &M| !matches!(row.get_primary_key_value(), sea_orm::sea_query::ValueTuple::One(_));
+        let is_appended = before.is_none() && scope::is_without_events() && after.is_some_and(may_be_link);
+        entries.extend(
+            super::journal::Entry::of(before, after)
+                .map(|entry| super::journal::Entry { is_appended, ..entry }),
+        );
     }
     entries
 }

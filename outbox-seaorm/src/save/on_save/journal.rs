@@ -4,12 +4,12 @@
 //! order. A connection doesn't show which database it belongs to, so a save checks whether the journal's table exists.
 
 use crate::{
-    save::{key::text_of, root::locked_rows, scope},
+    save::{key::text_of, scope},
     sql::entity_table::EntityTable,
 };
 use sea_orm::{
-    Condition, ConnectionTrait, DbErr, EntityTrait, FromQueryResult, IdenStatic, Iterable, ModelTrait,
-    QueryResult, QueryTrait, Value,
+    Condition, ConnectionTrait, DbBackend, DbErr, EntityTrait, FromQueryResult, IdenStatic, Iterable,
+    ModelTrait, QueryFilter, QueryResult, QueryTrait, Value,
     sea_query::{Query, SelectStatement, ValueTuple},
 };
 use serde::{Deserialize, Serialize};
@@ -44,7 +44,7 @@ pub(super) struct Entry {
     pub(super) row: RowId,
     pub(super) before: Option<Columns>,
     pub(super) after: Option<Columns>,
-    /// Whether `append_for` wrote the entry. It accounts for any change before it, and for a delete after it.
+    /// Whether the earlier state is unknown, as for `append_for`. The entry accounts for any change before it, and for a delete after it.
     pub(super) is_appended: bool,
 }
 
@@ -84,7 +84,21 @@ fn columns<M: ModelTrait>(model: &M) -> Columns {
 }
 
 fn hash(value: &Value) -> u64 {
-    BuildHasherDefault::<DefaultHasher>::new().hash_one(format!("{value:?}"))
+    let text = if let Value::Json(Some(json)) = value { unordered(json) } else { format!("{value:?}") };
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(text)
+}
+
+/// Describes JSON regardless of the order of its members, because a model can hold it in a `HashSet` or a `HashMap`.
+fn unordered(json: &serde_json::Value) -> String {
+    let mut members: Vec<_> = match json {
+        serde_json::Value::Array(items) => items.iter().map(unordered).collect(),
+        serde_json::Value::Object(fields) => {
+            fields.iter().map(|(name, field)| format!("{name:?}:{}", unordered(field))).collect()
+        }
+        scalar => return scalar.to_string(),
+    };
+    members.sort();
+    format!("[{}]", members.join(","))
 }
 
 async fn is_watched(tx: &impl ConnectionTrait) -> Result<bool, DbErr> {
@@ -101,12 +115,16 @@ pub(in crate::save) async fn record_appended<E: EntityTrait>(
     tx: &impl ConnectionTrait,
     by_key: Condition,
 ) -> Result<(), DbErr> {
-    if is_watched(tx).await?
-        && let Some(entry) = Entry::of(None, locked_rows::<E>(tx, by_key).await?.first())
-    {
-        insert(tx, &[Entry { is_appended: true, ..entry }]).await?;
+    if !is_watched(tx).await? {
+        return Ok(());
     }
-    Ok(())
+    let mut select = E::find().filter(by_key).build(tx.get_database_backend());
+    // Only a locking read sees past MySQL's snapshot. The caller may hold just a shared lock, whose upgrade could deadlock.
+    if select.db_backend == DbBackend::MySql {
+        select.sql.push_str(" LOCK IN SHARE MODE");
+    }
+    let entry = Entry::of(None, E::find().from_raw_sql(select).one(tx).await?.as_ref());
+    insert(tx, entry.map(|entry| Entry { is_appended: true, ..entry }).as_slice()).await
 }
 
 async fn insert(tx: &impl ConnectionTrait, entries: &[Entry]) -> Result<(), DbErr> {
@@ -118,4 +136,17 @@ async fn insert(tx: &impl ConnectionTrait, entries: &[Entry]) -> Result<(), DbEr
         tx.execute(&insert).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::hash;
+    use serde_json::json;
+
+    #[test]
+    fn the_order_within_json_does_not_count() {
+        let of_roles = |roles: [&str; 2]| hash(&json!({ "roles": roles }).into());
+        assert_eq!(of_roles(["a", "b"]), of_roles(["b", "a"]));
+        assert_ne!(of_roles(["a", "b"]), of_roles(["a", "c"]));
+    }
 }

@@ -29,7 +29,7 @@ pub struct Registered {
     /// Builds the events for deleted rows. The argument is a `Vec` of the entity's models.
     pub(super) deleted: fn(&dyn Any) -> Result<Vec<Envelope>, SaveError>,
     #[cfg(feature = "testing")]
-    pub(super) version_column: Option<&'static str>,
+    pub(super) version_column: fn() -> Option<&'static str>,
     #[cfg(feature = "testing")]
     pub(super) rows: super::journal::Rows,
 }
@@ -51,7 +51,9 @@ impl Registered {
             tables: E::TABLES,
             deleted,
             #[cfg(feature = "testing")]
-            version_column: E::VERSION_COLUMN,
+            version_column: || {
+                Some(sea_orm::IdenStatic::as_str(&E::VERSION_COLUMN?.parse::<E::Column>().ok()?))
+            },
             #[cfg(feature = "testing")]
             rows: super::journal::Rows::of::<E>(),
         }

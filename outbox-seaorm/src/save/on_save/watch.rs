@@ -7,7 +7,8 @@ use super::{
 use crate::sql::{Fault, fault};
 use outbox_core::__private::inventory;
 use sea_orm::{
-    ColumnTrait, ConnectionTrait, DatabaseConnection, DbBackend, DbErr, IsolationLevel, TransactionTrait,
+    ColumnTrait, ConnectionTrait, DatabaseConnection, DbBackend, DbErr, EntityName, IsolationLevel,
+    TransactionTrait,
     sea_query::{ColumnDef, Order, Query, Table},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +29,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// and reads all rows of the entities.
 ///
 /// It misses a write that is rolled back, a row that is inserted and deleted again, a value that is changed and restored
-/// between two saves, and any write before an [`append_for`](crate::append_for) of its row.
+/// between two saves, and a new order within a JSON column. An [`append_for`](crate::append_for) accounts for any write of its row
+/// before it, and for a delete after it.
 ///
 /// # Errors
 ///
@@ -39,7 +41,12 @@ pub async fn watch_writes(db: &DatabaseConnection) -> Result<WriteWatch, DbErr> 
     table.table(journal::TABLE).if_not_exists();
     table.col(ColumnDef::new("id").big_integer().auto_increment().primary_key());
     db.execute(table.col(ColumnDef::new("entry").text())).await?;
-    Ok(WriteWatch { db: db.clone(), start: Snapshot::read(db).await?, ignored: Vec::new() })
+    Ok(WriteWatch {
+        db: db.clone(),
+        start: Snapshot::read(db).await?,
+        ignored: Vec::new(),
+        ignored_deletes: Vec::new(),
+    })
 }
 
 /// A database that [`watch_writes`] watches.
@@ -50,12 +57,20 @@ pub struct WriteWatch {
     start: Snapshot,
     /// The names of a table and of its column.
     ignored: Vec<(String, String)>,
+    /// The names of the tables whose rows may be deleted without a save.
+    ignored_deletes: Vec<&'static str>,
 }
 
 impl WriteWatch {
     /// Excludes a column, such as an `updated_at` that a trigger sets. A version column is always excluded.
     pub fn ignore(mut self, column: impl ColumnTrait) -> Self {
         self.ignored.push((column.entity_name().to_string(), column.as_str().to_owned()));
+        self
+    }
+
+    /// Excludes the deletes of an entity, such as a child that a foreign key deletes with its parent.
+    pub fn ignore_deletes(mut self, entity: impl EntityName) -> Self {
+        self.ignored_deletes.push(entity.table_name());
         self
     }
 
@@ -90,6 +105,8 @@ impl WriteWatch {
         let mut compare =
             |row: &RowId, known: Option<&Columns>, next: Option<&Columns>, may_be_deleted: bool| {
                 let Some(entity) = now.entities.get(&row.0) else { return };
+                let may_be_deleted =
+                    may_be_deleted || self.ignored_deletes.contains(&&*(entity.table)().name);
                 let change = match (known, next) {
                     (Some(known), Some(next)) => self.changed_columns(entity, known, next),
                     (None, Some(_)) => Some("inserted".to_owned()),
@@ -120,7 +137,7 @@ impl WriteWatch {
     fn changed_columns(&self, entity: &Registered, known: &Columns, next: &Columns) -> Option<String> {
         let table = (entity.table)().name;
         let is_ignored = |column: &str| {
-            entity.version_column == Some(column)
+            (entity.version_column)() == Some(column)
                 || self.ignored.iter().any(|own| own.0 == table && own.1 == column)
         };
         let changed =

@@ -20,6 +20,8 @@ for_each_database! {
     saves_of_all_forms_pass_also_in_other_tasks_and_after_rollbacks,
     a_column_that_a_trigger_sets_can_be_ignored,
     a_row_that_a_trigger_keeps_is_no_finding on [sqlite], // The code is the same for PostgreSQL, and MySQL can't keep one.
+    the_deletes_of_an_entity_can_be_ignored on [sqlite], // No statement is involved.
+    two_holders_of_a_shared_lock_append_without_a_deadlock on [mysql], // Only its foreign keys take that lock.
     another_database_and_a_mock_keep_their_results,
     a_database_without_the_tables_of_entities_fails_the_assertion,
 }
@@ -146,6 +148,27 @@ async fn a_row_that_a_trigger_keeps_is_no_finding(database: &TestDatabase) {
     let tx = db.begin().await.unwrap();
     without_events(ActiveModelTrait::delete(invoice(1, "old"), &tx)).await.unwrap();
     tx.commit().await.unwrap();
+    watch.assert_all_saved().await;
+}
+
+async fn the_deletes_of_an_entity_can_be_ignored(database: &TestDatabase) {
+    let watch = watch_fixtures(&database.db).await.ignore_deletes(invoice::Entity);
+    let sql = "DELETE FROM invoices WHERE id = 1; UPDATE invoices SET status = 'raw' WHERE id = 2; DELETE FROM desk_tickets";
+    database.db.execute_unprepared(sql).await.unwrap();
+    assert_eq!(findings(&watch).await, ["invoice 2: changed status", "ticket 1: deleted"]);
+}
+
+async fn two_holders_of_a_shared_lock_append_without_a_deadlock(database: &TestDatabase) {
+    let watch = watch_fixtures(&database.db).await;
+    let (first, second) = (database.db.begin().await.unwrap(), database.db.begin().await.unwrap());
+    for tx in [&first, &second] {
+        tx.execute_unprepared("SELECT id FROM invoices WHERE id = 1 LOCK IN SHARE MODE").await.unwrap();
+    }
+    let append = async |tx: sea_orm::DatabaseTransaction| {
+        append_for_invoice(&tx, 1).await;
+        tx.commit().await.unwrap();
+    };
+    tokio::join!(append(first), append(second));
     watch.assert_all_saved().await;
 }
 
