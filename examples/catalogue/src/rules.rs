@@ -23,12 +23,14 @@ pub async fn restock(db: &DatabaseConnection, ids: &[i32], stock: i32) -> Result
 #[outbox(name = "catalogue.stock-changed", version = 1)]
 pub struct StockChanged {
     product_id: i32,
+    stock: i32,
 }
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
 #[outbox(name = "catalogue.price-changed", version = 1)]
 pub struct PriceChanged {
     product_id: i32,
+    price: i32,
 }
 
 /// Raises each event only for a column that its handler doesn't write, so the handler's own save doesn't call it again.
@@ -39,10 +41,10 @@ pub fn product_changed(change: Change<'_, Model>, events: &mut EventBuffer<Model
         Change::Deleted(_) => return,
     };
     if before.is_none_or(|before| before.stock != after.stock) {
-        events.raise(StockChanged { product_id: after.id });
+        events.raise(StockChanged { product_id: after.id, stock: after.stock });
     }
     if before.is_none_or(|before| before.price != after.price) {
-        events.raise(PriceChanged { product_id: after.id });
+        events.raise(PriceChanged { product_id: after.id, price: after.price });
     }
 }
 
@@ -50,9 +52,7 @@ pub fn product_changed(change: Change<'_, Model>, events: &mut EventBuffer<Model
 async fn mark_sold_out(event: StockChanged, tx: &Tx) -> Result<(), HandlerError> {
     let tx = tx.begin().await?;
     if let Some(product) = Entity::find_by_id(event.product_id).lock_exclusive().one(tx).await? {
-        ActiveModel { is_sold_out: Set(product.stock == 0), ..product.into_active_model() }
-            .update(tx)
-            .await?;
+        ActiveModel { is_sold_out: Set(event.stock == 0), ..product.into_active_model() }.update(tx).await?;
     }
     Ok(())
 }
@@ -66,7 +66,7 @@ async fn mark_bargains(events: Batch<PriceChanged>, tx: &Tx) -> Result<(), Handl
     for (event, message) in events {
         if let Some(product) = Entity::find_by_id(event.product_id).lock_exclusive().one(tx).await? {
             let product =
-                ActiveModel { is_bargain: Set(product.price < BARGAIN_PRICE), ..product.into_active_model() };
+                ActiveModel { is_bargain: Set(event.price < BARGAIN_PRICE), ..product.into_active_model() };
             // The events of a batch have different users.
             message.scope(product.update(tx)).await?;
         }

@@ -93,7 +93,12 @@ impl ScanRequested {
 async fn scan(db: &DatabaseConnection, request: ScanRequested, cx: &MessageContext) -> Result<(), SaveError> {
     use product::{Column, Entity};
     let ScanRequested { product_id: after, scope } = request;
-    let brand = if let Scope::Brand(id) = scope { Some(Column::BrandId.eq(id)) } else { None };
+    let brand = match scope {
+        Scope::Brand(id) => Some(Column::BrandId.eq(id)),
+        // A later rebuild has replaced this one.
+        Scope::Rebuild(id) if last_rebuild(db).await?.is_some_and(|last| last.id > id) => return Ok(()),
+        Scope::Rebuild(_) => None,
+    };
     let page = Entity::find().filter(Condition::all().add(Column::Id.gt(after)).add_option(brand));
     let page = page.select_only().column(Column::Id).order_by_asc(Column::Id).limit(PAGE_SIZE);
     let ids: Vec<i32> = page.into_tuple().all(db).await?;
@@ -137,12 +142,9 @@ pub async fn build_once(db: &DatabaseConnection) -> Result<(), SaveError> {
     if last_rebuild(db).await?.is_none() { start_rebuild(db, 1).await } else { Ok(()) }
 }
 
-/// Indexes all products again, unless a rebuild is running.
+/// Indexes all products again. It replaces a running rebuild, which may have passed a row before that row changed.
 pub async fn rebuild(db: &DatabaseConnection) -> Result<(), SaveError> {
-    match last_rebuild(db).await? {
-        Some(last) if !last.is_finished => Ok(()),
-        last => start_rebuild(db, last.map_or(1, |last| last.id + 1)).await,
-    }
+    start_rebuild(db, last_rebuild(db).await?.map_or(1, |last| last.id + 1)).await
 }
 
 async fn start_rebuild(db: &DatabaseConnection, id: i32) -> Result<(), SaveError> {

@@ -13,6 +13,7 @@ use std::cell::Cell;
 for_each_empty_database! {
     a_rebuild_queues_about_one_page_shows_its_progress_and_resumes_after_a_kill,
     a_scan_does_not_deadlock_a_request_that_saves_two_rows on [postgres, mysql], // SQLite has one writer.
+    a_rebuild_replaces_one_that_has_passed_a_changed_row on [postgres, mysql], // A lock of one row holds the scan.
     a_search_takes_any_text_as_words on [sqlite],
 }
 
@@ -63,6 +64,31 @@ async fn a_scan_does_not_deadlock_a_request_that_saves_two_rows(database: &TestD
     replica.change("ann", "POST /rebuild", json!(null)).await;
     until_drained(database).await;
     site.assert_index_equals_tables().await;
+    drop(replica);
+    site.close().await;
+}
+
+async fn a_rebuild_replaces_one_that_has_passed_a_changed_row(database: &TestDatabase) {
+    let site = Site::with_old_products(database, 250).await;
+    outbox_seaorm::migrate(&database.db).await.unwrap();
+    let request = OutboxTransaction::begin(&database.db).await.unwrap();
+    product::ActiveModel { id: Set(150), name: Set("new".into()), ..Default::default() }
+        .update(&request)
+        .await
+        .unwrap();
+    let replica = site.start(true).await;
+    until("the first page is indexed", async || {
+        database.count("outbox WHERE event_type = 'search.product-outdated'").await == 149
+            && unfinished(database).await == 1
+    })
+    .await;
+    database.db.execute_unprepared("UPDATE products SET name = 'by SQL' WHERE id = 7").await.unwrap();
+    replica.change("ann", "POST /rebuild", json!(null)).await;
+    request.commit().await.unwrap();
+    until_drained(database).await;
+    site.assert_index_equals_tables().await;
+    assert_eq!(replica.get("/rebuild").await["is_finished"], true);
+    assert_eq!(database.count("search_rebuilds WHERE is_finished").await, 1, "the first scan has stopped");
     drop(replica);
     site.close().await;
 }

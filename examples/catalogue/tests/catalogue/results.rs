@@ -141,6 +141,20 @@ fn request_of(fields: &Value) -> Option<i64> {
     of_name.or(fields["price"]["to"].as_i64().or(fields["stock"]["to"].as_i64()).map(|value| value % 7_000))
 }
 
+/// Returns the change for which a handler has switched a flag. The flag's nth switch follows the nth change that requires one.
+fn cause_of<'a>(flag: &str, entry: &entry::Model, earlier: &'a [entry::Model]) -> &'a entry::Model {
+    let (followed, limit) = if flag == "is_bargain" { ("price", BARGAIN_PRICE.into()) } else { ("stock", 1) };
+    let of_row = || earlier.iter().filter(|own| (&own.entity, &own.row_id) == (&entry.entity, &entry.row_id));
+    let switches = of_row().filter(|own| own.action == "updated" && own.fields.get(flag).is_some()).count();
+    let is_set = |own: &entry::Model, side: &str| {
+        own.fields[followed][side].as_i64().is_some_and(|value| value < limit)
+    };
+    of_row()
+        .filter(|own| is_set(own, "from") != is_set(own, "to"))
+        .nth(switches)
+        .unwrap_or_else(|| panic!("{entry:?} has no cause"))
+}
+
 async fn assert_log_rebuilds_rows(database: &TestDatabase, mut rebuilt: Rows, succeeded: &[i32]) {
     let log = entry::Entity::find().order_by_asc(entry::Column::Id).all(&database.db).await.unwrap();
     let mut by_handlers = BTreeMap::<_, usize>::new();
@@ -158,12 +172,9 @@ async fn assert_log_rebuilds_rows(database: &TestDatabase, mut rebuilt: Rows, su
         } else if let Some(number) = request_of(&entry.fields) {
             vec![Some(user_of(number))]
         } else {
-            // A handler acts for a user who has changed the field that it follows.
-            let followed = if entry.fields.get("is_bargain").is_some() { "price" } else { "stock" };
-            *by_handlers.entry(followed).or_default() += 1;
-            let is_cause =
-                |own: &&entry::Model| own.row_id == entry.row_id && own.fields.get(followed).is_some();
-            log[..index].iter().filter(is_cause).map(|own| own.user_name.clone()).collect()
+            let flag = if entry.fields.get("is_bargain").is_some() { "is_bargain" } else { "is_sold_out" };
+            *by_handlers.entry(flag).or_default() += 1;
+            vec![cause_of(flag, entry, &log[..index]).user_name.clone()]
         };
         assert!(entry.user_name.is_some() && users.contains(&entry.user_name), "{entry:?}: {users:?}");
     }
