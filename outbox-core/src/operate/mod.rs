@@ -93,7 +93,8 @@ use std::future::Future;
 ///
 /// /// Replays the first page of dead letters, except those whose call may have had its effect.
 /// async fn replay_some(store: &impl OutboxOperator) -> Result<(), OperateError> {
-///     let filter = ListFilter { state: StateFilter::Replayable, ..ListFilter::default() };
+///     let mut filter = ListFilter::default();
+///     filter.state = StateFilter::Replayable;
 ///     for row in store.list(&ListRequest::new(&filter)).await?.rows {
 ///         if row.error_class.as_deref() != Some("uncertain") {
 ///             store.replay(row.id, "ann", Some("the mail server is back")).await?;
