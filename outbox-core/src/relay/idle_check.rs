@@ -30,7 +30,7 @@ impl Poll {
 #[derive(Debug, Default)]
 pub(super) struct IdleCheck {
     /// When each [`Poll`] was last sent.
-    polled_at: [Option<Instant>; 3],
+    last_polls: [Option<Instant>; 3],
     /// When a check has failed or reported rows, unless a claim has found rows since.
     suspended_at: Option<Instant>,
     /// When a check has last taken longer than [`SLOW_CHECK`].
@@ -42,7 +42,7 @@ impl IdleCheck {
     /// each poll is still sent every [`MAX_POLL_GAP`].
     pub(super) fn may_replace(&self, poll: Poll, shared: &RelayShared) -> bool {
         let interval = shared.config.poll_max.max(CONTROL_INTERVAL);
-        self.polled_at[poll.index()].is_some_and(|at| at.elapsed().saturating_add(interval) < MAX_POLL_GAP)
+        self.last_polls[poll.index()].is_some_and(|at| at.elapsed().saturating_add(interval) < MAX_POLL_GAP)
             && self.suspended_at.max(self.slow_at).is_none_or(|at| at.elapsed() >= MAX_POLL_GAP)
             && !matches!(shared.health.status(), HealthStatus::Failing { .. })
     }
@@ -82,7 +82,7 @@ impl IdleCheck {
 
     /// Records that a poll is sent.
     pub(super) fn begin_poll(&mut self, poll: Poll) {
-        self.polled_at[poll.index()] = Some(Instant::now());
+        self.last_polls[poll.index()] = Some(Instant::now());
     }
 
     /// Records that a claim from the outbox has succeeded, which makes up for a failed check.
