@@ -294,7 +294,8 @@ async fn without_strict_mode_a_set_updates_its_rows_and_a_new_model_locks_no_gap
     )
     .await;
     let (db, other) = (lax_session(database).await, lax_session(database).await);
-    upsert(&db, &Vec::from_iter((0..200).map(|number| ware(&format!("s{number}"), 5)))).await.unwrap();
+    let models: Vec<_> = (0..200).map(|number| ware(&format!("s{number}"), 5)).collect();
+    upsert(&db, &models).await.unwrap();
     assert_eq!((database.count("wares").await, database.count("wares WHERE price = 5").await), (200, 200));
 
     execute(&other, "SET innodb_lock_wait_timeout = 1").await;
