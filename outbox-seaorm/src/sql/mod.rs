@@ -29,6 +29,7 @@ pub(crate) use error_codes::{
     is_unknown_session, is_unknown_variable, lacks_default, lacks_named_locks, may_undo_transaction,
     refuses_lock, rejected_text, rejects_null, rejects_values, unconfirmed, undoes_transaction,
 };
+pub(crate) use postgres::count_in_one_request;
 #[cfg(feature = "postgres")]
 pub(crate) use session::own_session;
 

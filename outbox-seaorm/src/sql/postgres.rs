@@ -20,6 +20,14 @@ pub(super) const INDEX_PLANS: &str = "set_config('enable_seqscan', 'off', true),
     set_config('enable_sort', 'off', true), set_config('enable_hashjoin', 'off', true), \
     set_config('enable_mergejoin', 'off', true), set_config('jit', 'off', true)";
 
+/// Returns a text that runs a query with [`INDEX_PLANS`], and affects one row more than the query finds.
+///
+/// Statements in one text share an implicit transaction, but they take no bound values, and return only their total number of
+/// rows. With SERIALIZABLE as the default, the query's predicate locks would make the application's saves fail.
+pub(crate) fn count_in_one_request(query: &str) -> String {
+    format!("SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SELECT {INDEX_PLANS}; {query}")
+}
+
 /// Expands to the query for the first `:each` unfinished rows of each ordering key that no dead letter blocks.
 macro_rules! runs {
     () => {

@@ -4,7 +4,10 @@
 //! each event type and kind, as they do.
 
 use super::claim_unordered::DUE_EVENTS;
-use crate::{sql::template::Param, store::SeaOrmStore};
+use crate::{
+    sql::{count_in_one_request, template::Param},
+    store::SeaOrmStore,
+};
 use chrono::DateTime;
 use outbox_core::{EventName, spi::delivery::Table};
 use sea_orm::{ConnectionTrait, DbErr, Statement};
@@ -22,15 +25,10 @@ pub(in crate::store) async fn may_have_due_rows(
     if parts.is_empty() {
         return Ok(false);
     }
-    if let Some(index_plans) = store.dialect.index_plans {
-        // A transaction for the planner settings would take three more requests. Statements in one text share an implicit one, but
-        // they take no bound values, and return only their total number of rows. The settings are one row. With SERIALIZABLE
-        // as the default, the check's predicate locks would make the application's saves fail.
+    if store.dialect.index_plans.is_some() {
+        // A transaction for the planner settings would take three more requests.
         let parts: Vec<_> = parts.iter().map(Statement::to_string).collect();
-        let sql = format!(
-            "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SELECT {index_plans}; {}",
-            parts.join(" UNION ALL ")
-        );
+        let sql = count_in_one_request(&parts.join(" UNION ALL "));
         return Ok(store.db.execute_unprepared(&sql).await?.rows_affected() != 1);
     }
     let sql = parts.iter().map(|part| &*part.sql).collect::<Vec<_>>().join(" UNION ALL ");
