@@ -100,13 +100,16 @@ pub(super) async fn store<E: OnSaveEntity>(
 ) -> Result<(), SaveError> {
     let events = events_of::<E>(changes)?;
     #[cfg(feature = "testing")]
-    super::journal::record(tx, journal_entries(changes)).await?;
+    super::journal::record(tx, journal_entries(tx, changes)).await?;
     store_events(tx, E::TABLES, &events).await
 }
 
 /// Describes changes for the journal of a watched database. It returns none in a process that watches nothing.
 #[cfg(feature = "testing")]
-pub(super) fn journal_entries<M: ModelTrait>(changes: &[Change<'_, M>]) -> Vec<super::journal::Entry> {
+pub(super) fn journal_entries<M: ModelTrait>(
+    tx: &impl ConnectionTrait,
+    changes: &[Change<'_, M>],
+) -> Vec<super::journal::Entry> {
     let mut entries = Vec::new();
     for change in if super::journal::is_used() { changes } else { &[] } {
         let (before, after) = match *change {
@@ -115,9 +118,10 @@ pub(super) fn journal_entries<M: ModelTrait>(changes: &[Change<'_, M>]) -> Vec<s
             Change::Deleted(old) => (Some(old), None),
         };
         // Without events, a save on MySQL doesn't check whether its junction row exists already.
-        let may_be_link =
-            |row: &M| !matches!(row.get_primary_key_value(), sea_orm::sea_query::ValueTuple::One(_));
-        let is_appended = before.is_none() && scope::is_without_events() && after.is_some_and(may_be_link);
+        let is_appended = before.is_none()
+            && scope::is_without_events()
+            && tx.get_database_backend() == sea_orm::DbBackend::MySql
+            && after.is_some_and(|row| super::links::may_be_link(&row.get_primary_key_value()));
         entries.extend(
             super::journal::Entry::of(before, after)
                 .map(|entry| super::journal::Entry { is_appended, ..entry }),

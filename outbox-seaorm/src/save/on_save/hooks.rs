@@ -127,7 +127,7 @@ async fn store_unless_kept<E: OnSaveEntity>(
         return Ok(());
     }
     #[cfg(feature = "testing")]
-    super::journal::record(tx, super::change::journal_entries(&[Change::Deleted(model)])).await?;
+    super::journal::record(tx, super::change::journal_entries(tx, &[Change::Deleted(model)])).await?;
     store_events(tx, E::TABLES, &events).await
 }
 

@@ -5,11 +5,11 @@
 
 use crate::{
     save::{key::text_of, scope},
-    sql::entity_table::EntityTable,
+    sql::{Dialect, entity_table::EntityTable},
 };
 use sea_orm::{
-    Condition, ConnectionTrait, DbBackend, DbErr, EntityTrait, FromQueryResult, IdenStatic, Iterable,
-    ModelTrait, QueryFilter, QueryResult, QueryTrait, Value,
+    Condition, ConnectionTrait, DbErr, EntityTrait, FromQueryResult, IdenStatic, Iterable, ModelTrait,
+    QueryFilter, QueryResult, QueryTrait, Value,
     sea_query::{Query, SelectStatement, ValueTuple},
 };
 use serde::{Deserialize, Serialize};
@@ -120,9 +120,7 @@ pub(in crate::save) async fn record_appended<E: EntityTrait>(
     }
     let mut select = E::find().filter(by_key).build(tx.get_database_backend());
     // Only a locking read sees past MySQL's snapshot. The caller may hold just a shared lock, whose upgrade could deadlock.
-    if select.db_backend == DbBackend::MySql {
-        select.sql.push_str(" LOCK IN SHARE MODE");
-    }
+    select.sql.push_str(Dialect::of(select.db_backend)?.fragment("latest").unwrap_or_default());
     let entry = Entry::of(None, E::find().from_raw_sql(select).one(tx).await?.as_ref());
     insert(tx, entry.map(|entry| Entry { is_appended: true, ..entry }).as_slice()).await
 }

@@ -28,11 +28,15 @@ use sea_orm::{
 };
 use std::{any::TypeId, collections::HashSet, future::Future};
 
+/// Whether a row can be a junction row that exists already. SeaORM tolerates inserting one only if its primary key is composite.
+pub(super) fn may_be_link(key: &ValueTuple) -> bool {
+    !matches!(key, ValueTuple::One(_))
+}
+
 /// Returns the map key under which `before_save` records for `after_save` whether a many-to-many junction row already
-/// exists, or `None` if no check is needed. SeaORM tolerates inserting an existing junction row only if its primary key
-/// is composite.
+/// exists, or `None` if no check is needed.
 fn may_exist<E: OnSaveEntity>(tx: &impl ConnectionTrait, key: Option<ValueTuple>) -> Option<NoteKey> {
-    NoteKey::of::<E>(tx, key.filter(|key| !matches!(key, ValueTuple::One(_)))?)
+    NoteKey::of::<E>(tx, key.filter(may_be_link)?)
 }
 
 /// Records for `after_save` whether a many-to-many junction row already exists on MySQL, and takes a lock so that other
@@ -149,7 +153,7 @@ async fn with_events<P: ActiveModelTrait, J: EntityTrait>(
     #[cfg(feature = "testing")]
     {
         let changes: Vec<_> = links.iter().map(super::change::Change::Deleted).collect();
-        super::journal::record(tx, super::change::journal_entries(&changes)).await?;
+        super::journal::record(tx, super::change::journal_entries(tx, &changes)).await?;
     }
     store_events(tx, registered.tables, &events).await?;
     Ok(result)

@@ -1,5 +1,5 @@
-use super::{events, raise};
-use outbox_seaorm::prelude::*;
+use super::{events, raise, watch::findings};
+use outbox_seaorm::{prelude::*, testing::watch_writes, without_events};
 use outbox_tests::{
     database::{Backend, TestDatabase},
     for_each_database,
@@ -10,6 +10,8 @@ for_each_database! {
     a_link_has_one_event_when_it_is_added_and_one_when_it_is_removed,
     a_cascading_delete_raises_the_events_of_its_links,
     a_link_that_a_trigger_keeps_has_no_event on [sqlite, postgres], // MySQL's triggers can only fail a delete.
+    a_watch_accepts_an_existing_link_that_is_saved_without_events,
+    a_watch_finds_the_delete_of_a_link_that_was_added_without_events on [sqlite, postgres], // The guide names this limit on MySQL.
 }
 
 mod article {
@@ -135,6 +137,26 @@ async fn a_link_that_a_trigger_keeps_has_no_event(database: &TestDatabase) {
     db.execute_unprepared("INSERT INTO links VALUES (1, 3, NULL)").await.unwrap();
     Box::pin(article::Model { id: 1, title: "a".into() }.cascade_delete(db)).await.unwrap();
     assert_eq!(events(database).await[2..], ["link/1/2 -", "link/1/3 -"]);
+}
+
+async fn a_watch_accepts_an_existing_link_that_is_saved_without_events(database: &TestDatabase) {
+    let db = &database.db;
+    labelled(db).await;
+    let watch = watch_writes(db).await.unwrap();
+    without_events(Box::pin(with_label(2).save(db))).await.unwrap();
+    watch.assert_all_saved().await;
+    db.execute_unprepared("UPDATE links SET note = 'raw' WHERE label_id = 2").await.unwrap();
+    assert_eq!(findings(&watch).await, ["link 1/2: changed note"]);
+}
+
+async fn a_watch_finds_the_delete_of_a_link_that_was_added_without_events(database: &TestDatabase) {
+    let db = &database.db;
+    labelled(db).await;
+    db.execute_unprepared("DELETE FROM links").await.unwrap();
+    let watch = watch_writes(db).await.unwrap();
+    without_events(Box::pin(with_label(2).save(db))).await.unwrap();
+    db.execute_unprepared("DELETE FROM links").await.unwrap();
+    assert_eq!(findings(&watch).await, ["link 1/2: deleted"]);
 }
 
 async fn a_cascading_delete_raises_the_events_of_its_links(database: &TestDatabase) {

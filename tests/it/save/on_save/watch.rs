@@ -1,7 +1,7 @@
 use super::{Changed, create_tables, invoice, ticket};
 use futures_util::FutureExt;
 use outbox_seaorm::{
-    OutboxTransaction, Raise, WithEvents, append_for,
+    Change, EventBuffer, OutboxTransaction, Raise, WithEvents, append_for, on_save,
     testing::{WriteWatch, watch_writes},
     without_events,
 };
@@ -21,9 +21,30 @@ for_each_database! {
     a_column_that_a_trigger_sets_can_be_ignored,
     a_row_that_a_trigger_keeps_is_no_finding on [sqlite], // The code is the same for PostgreSQL, and MySQL can't keep one.
     the_deletes_of_an_entity_can_be_ignored on [sqlite], // No statement is involved.
+    a_version_is_ignored_under_the_name_of_its_column on [sqlite], // Only names are compared.
     two_holders_of_a_shared_lock_append_without_a_deadlock on [mysql], // Only its foreign keys take that lock.
     another_database_and_a_mock_keep_their_results,
     a_database_without_the_tables_of_entities_fails_the_assertion,
+}
+
+mod sheet {
+    use sea_orm::entity::prelude::*;
+
+    #[sea_orm::model]
+    #[derive(Clone, Debug, PartialEq, DeriveEntityModel)]
+    #[sea_orm(table_name = "watched_sheets")]
+    pub(super) struct Model {
+        #[sea_orm(primary_key)]
+        pub id: i32,
+        pub title: String,
+        #[sea_orm(column_name = "RowVersion")]
+        pub revision: i32,
+    }
+}
+
+#[on_save(entity = sheet, name = "watched-sheet", version = revision)]
+fn sheet_events(change: Change<'_, sheet::Model>, events: &mut EventBuffer<sheet::Model>) {
+    super::raise(change, events, |sheet| sheet.title.clone());
 }
 
 /// Returns the lines of the failed assertion that name a change.
@@ -156,6 +177,15 @@ async fn the_deletes_of_an_entity_can_be_ignored(database: &TestDatabase) {
     let sql = "DELETE FROM invoices WHERE id = 1; UPDATE invoices SET status = 'raw' WHERE id = 2; DELETE FROM desk_tickets";
     database.db.execute_unprepared(sql).await.unwrap();
     assert_eq!(findings(&watch).await, ["invoice 2: changed status", "ticket 1: deleted"]);
+}
+
+async fn a_version_is_ignored_under_the_name_of_its_column(database: &TestDatabase) {
+    let db = &database.db;
+    db.get_schema_builder().register(sheet::Entity).apply(db).await.unwrap();
+    let watch = watch_writes(db).await.unwrap();
+    sheet::ActiveModel { title: Set("a".into()), ..Default::default() }.insert(db).await.unwrap();
+    db.execute_unprepared("UPDATE watched_sheets SET title = 'raw', RowVersion = 9").await.unwrap();
+    assert_eq!(findings(&watch).await, ["watched-sheet 1: changed title"]);
 }
 
 async fn two_holders_of_a_shared_lock_append_without_a_deadlock(database: &TestDatabase) {
