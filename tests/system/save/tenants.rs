@@ -226,6 +226,7 @@ async fn without_strict_mode_a_required_tenant_that_nothing_sets_can_be_any(data
     for (column, definition, trigger) in [
         ("tenant", "tenant INT NOT NULL, UNIQUE (sku, tenant)", None),
         ("tenant", "tenant INT NOT NULL, UNIQUE (sku, tenant)", Some("name = lower(NEW.name)")),
+        ("tenant", "tenant INT NOT NULL, UNIQUE (sku, tenant)", Some("price = abs(NEW.price)")),
         ("shop", "tenant INT, shop VARCHAR(9) NOT NULL, UNIQUE (shop, sku)", None),
         ("tenant", conditional, None),
     ] {
@@ -271,12 +272,8 @@ async fn without_strict_mode_a_trigger_or_an_enum_selects_the_tenant(database: &
         if let Some(trigger) = trigger {
             add_trigger(database, trigger).await;
         }
-        for price in [1, 2] {
-            assert_eq!(
-                upsert(db, &[ware("a", price)]).await.is_ok(),
-                expected.is_some(),
-                "{shop} {trigger:?}"
-            );
+        for model in [ware("a", 1), ware("a", 3), partial("a", 2)] {
+            assert_eq!(upsert(db, &[model]).await.is_ok(), expected.is_some(), "{shop} {trigger:?}");
         }
         let own = format!("wares WHERE price = 2 AND shop = '{}'", expected.unwrap_or("9"));
         let counts = (database.count(&own).await, database.count("wares WHERE price = 0").await);

@@ -48,6 +48,13 @@ pub(super) async fn find<E: OnSaveEntity>(
         return Ok(Trial::New);
     };
     let search = Search { target, assigned, candidates, snapshot };
+    // Without strict mode, MariaDB can turn a NULL into a zero if a trigger runs and the INSERT omits another required column.
+    if target.catalogue.has_implicit_defaults
+        && !search.to_borrow(model).is_empty()
+        && let Trial::Met(row) = search.with_borrowed_values(tx, model).await?
+    {
+        return Ok(Trial::Met(row));
+    }
     match search.try_insert(tx, model).await? {
         Trial::Rejected => search.with_borrowed_values(tx, model).await,
         trial => Ok(trial),
@@ -75,6 +82,12 @@ impl<E: OnSaveEntity> Search<'_, E> {
             .collect()
     }
 
+    /// Returns the missing columns whose values a candidate can lend.
+    fn to_borrow(&self, model: &E::ActiveModel) -> Vec<E::Column> {
+        let others = self.missing(model).into_iter().filter(|missing| self.position(missing).is_none());
+        others.filter_map(|missing| self.target.column(&missing.name)).collect()
+    }
+
     /// Tries the values of two candidates, because a trigger can derive its value from a borrowed one.
     async fn with_borrowed_values(
         &self,
@@ -84,10 +97,8 @@ impl<E: OnSaveEntity> Search<'_, E> {
         let mut found = None::<E::Model>;
         for candidate in E::find().filter(self.candidates.clone()).limit(2).all(tx).await? {
             let mut complete = model.clone();
-            for missing in self.missing(model) {
-                if let (None, Some(column)) = (self.position(missing), self.target.column(&missing.name)) {
-                    complete.try_set(column, candidate.get(column))?;
-                }
+            for column in self.to_borrow(model) {
+                complete.try_set(column, candidate.get(column))?;
             }
             savepoint::begin(tx).await?;
             let Trial::Met(row) = self.try_insert(tx, &complete).await? else {
@@ -202,7 +213,6 @@ impl<E: OnSaveEntity> Search<'_, E> {
         }
         let insert = self.snapshot.insert::<E>(tx, model, Some(stop_at_conflict::<E>()));
         match savepoint::undone(tx, insert).await? {
-            Err(error) if rejects_null(&error) => Ok(Trial::Rejected),
             Err(error) if !is_out_of_range(&error) => Err(error),
             _ => Ok(Trial::Met(row)),
         }
