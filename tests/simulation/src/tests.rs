@@ -1,6 +1,6 @@
 //! The seeds of the ordinary test run.
 
-use crate::{Detail, Report, Scenario, history::Entry, run, shrink};
+use crate::{Detail, Report, Scenario, history::Entry, run, scenario::Outcome, shrink};
 use std::{ops::Range, time::Duration};
 
 /// Makes a test of each hundred seeds, so that they use all cores.
@@ -55,6 +55,25 @@ fn shows_a_given_up_delivery_as_not_recorded(report: &Report) -> bool {
         let Entry::Shown(shown) = entry else { return false };
         let given_up = Entry::GivenUp(shown.side, shown.event, [shown.handler].into());
         shown.state == "not-recorded" && entries().any(|entry| *entry == given_up)
+    })
+}
+
+/// Another handler delays the event, which is therefore kept for longer than its delivery.
+#[test]
+fn a_late_success_whose_delivery_is_purged_is_shown_as_finished() {
+    let report = first_timing_with(6_321, 0..2_000, shows_a_late_success_as_finished);
+    assert_eq!(report.violation, None, "{report}");
+}
+
+fn shows_a_late_success_as_finished(report: &Report) -> bool {
+    let entries = || report.history.iter().map(|(_, entry)| entry);
+    entries().any(|entry| {
+        let Entry::Shown(shown) = entry else { return false };
+        let is_its_error = |entry: &Entry| {
+            let Entry::Returned(_, handler, event, Outcome::Delayed(_)) = *entry else { return false };
+            (handler, event) == (shown.handler, shown.event)
+        };
+        (shown.state, shown.failed_calls) == ("finished", 0) && entries().any(is_its_error)
     })
 }
 

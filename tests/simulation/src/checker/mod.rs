@@ -118,7 +118,7 @@ impl Checker {
         while let Some((time, entry)) = history.get(self.read) {
             self.check_rate(*time, entry)?;
             self.guards.apply(entry)?;
-            self.reports.apply(entry, &self.builds)?;
+            self.reports.apply(*time, entry, &self.builds)?;
             self.times.apply(*time, entry)?;
             self.apply(*time, entry)?;
             self.check_wait(*time, entry)?;

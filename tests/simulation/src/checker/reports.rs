@@ -5,7 +5,10 @@ use crate::{
     history::{Entry, Process, Shown},
     scenario::{Build, Guard, Handler, Mode, Outcome, Settings, Side},
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 /// The calls of one handler with one event.
 #[derive(Clone, Copy, Debug, Default)]
@@ -14,6 +17,7 @@ struct Calls {
     /// The errors that calls outside of batches have returned.
     errors: u64,
     has_effect: bool,
+    last_returned_at: Duration,
 }
 
 pub(super) struct Reports {
@@ -36,6 +40,7 @@ impl Reports {
 
     pub(super) fn apply(
         &mut self,
+        time: Duration,
         entry: &Entry,
         builds: &BTreeMap<Process, Build>,
     ) -> Result<(), Violation> {
@@ -55,6 +60,7 @@ impl Reports {
                     Outcome::Transient | Outcome::Delayed(_) | Outcome::Terminal | Outcome::Unavailable
                 );
                 let calls = self.of(process, handler, event);
+                calls.last_returned_at = time;
                 calls.errors += u64::from(is_error && is_counted);
                 calls.has_effect |= outcome.takes_effect() && guard != Some(Guard::Tx);
             }
@@ -65,16 +71,28 @@ impl Reports {
             Entry::RepeatBegins(side, handler) | Entry::Retired(side, handler) => {
                 self.restarted.insert((side, handler));
             }
-            Entry::Shown(ref shown) => return self.check(shown),
+            Entry::Shown(ref shown) => return self.check(time, shown, builds),
             _ => {}
         }
         Ok(())
     }
 
-    fn check(&self, &Shown { side, event, handler, state, failed_calls }: &Shown) -> Result<(), Violation> {
+    fn check(
+        &self,
+        time: Duration,
+        &Shown { side, event, handler, state, failed_calls }: &Shown,
+        builds: &BTreeMap<Process, Build>,
+    ) -> Result<(), Violation> {
         let calls = self.calls.get(&(side, handler, event)).copied().unwrap_or_default();
         let claims_success = ["succeeded", "finished"].contains(&state);
-        let is_complete = !self.disturbed.contains(&side) && !self.restarted.contains(&(side, handler));
+        // A delivery's retention begins with its own success, which can be long before its event is dispatched.
+        let may_be_purged = (side, state) == (Side::Outbox, "finished")
+            && self.settings.retention.is_some_and(|kept| calls.last_returned_at + kept <= time)
+            && builds.iter().any(|(process, build)| {
+                process.program.side() == side && build.independent.contains(&handler)
+            });
+        let is_complete =
+            !self.disturbed.contains(&side) && !self.restarted.contains(&(side, handler)) && !may_be_purged;
         if (claims_success && !calls.has_effect)
             || failed_calls > calls.begun
             || (claims_success && is_complete && failed_calls < calls.errors)
