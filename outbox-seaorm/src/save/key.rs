@@ -1,4 +1,4 @@
-//! Writes a primary key as text, for `aggregate_id`.
+//! Primary keys: their text for `aggregate_id`, and what their shape says about a row.
 
 use super::{Aggregate, SaveError};
 use chrono::{DateTime, NaiveDateTime, NaiveTime};
@@ -17,6 +17,11 @@ pub(super) fn key_text<A: Aggregate>(saved: &A::Model) -> Result<String, SaveErr
 /// Formats a primary key as text. The error is the name of a column type that has no text form.
 pub(super) fn text_of(key: ValueTuple) -> Result<String, String> {
     key.into_iter().map(|value| part_text(&value)).collect::<Result<_, _>>().map(join)
+}
+
+/// Whether a row can be a junction row that exists already. SeaORM tolerates inserting one only if its primary key is composite.
+pub(super) fn may_be_link(key: &ValueTuple) -> bool {
+    !matches!(key, ValueTuple::One(_))
 }
 
 fn join(mut parts: Vec<String>) -> String {

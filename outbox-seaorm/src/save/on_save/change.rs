@@ -121,7 +121,7 @@ pub(super) fn journal_entries<M: ModelTrait>(
         let is_appended = before.is_none()
             && scope::is_without_events()
             && tx.get_database_backend() == sea_orm::DbBackend::MySql
-            && after.is_some_and(|row| super::links::may_be_link(&row.get_primary_key_value()));
+            && after.is_some_and(|row| crate::save::key::may_be_link(&row.get_primary_key_value()));
         entries.extend(
             super::journal::Entry::of(before, after)
                 .map(|entry| super::journal::Entry { is_appended, ..entry }),

@@ -18,6 +18,7 @@ use super::{
 use crate::save::{
     SaveError,
     insert::lock_keys,
+    key::may_be_link,
     root::{by_key, locked_rows},
 };
 use outbox_core::__private::inventory;
@@ -27,11 +28,6 @@ use sea_orm::{
     sea_query::{DynIden, ValueTuple},
 };
 use std::{any::TypeId, collections::HashSet, future::Future};
-
-/// Whether a row can be a junction row that exists already. SeaORM tolerates inserting one only if its primary key is composite.
-pub(super) fn may_be_link(key: &ValueTuple) -> bool {
-    !matches!(key, ValueTuple::One(_))
-}
 
 /// Returns the map key under which `before_save` records for `after_save` whether a many-to-many junction row already
 /// exists, or `None` if no check is needed.
