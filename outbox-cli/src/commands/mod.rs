@@ -17,6 +17,7 @@ mod rows;
 mod selection;
 mod show;
 mod status;
+mod uncertain;
 #[cfg(feature = "web")]
 mod web;
 

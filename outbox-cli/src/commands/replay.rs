@@ -3,7 +3,7 @@
 use super::{
     Context, filter, operator_name,
     rows::{RowResult, for_each_row, report},
-    selection,
+    selection, uncertain,
 };
 use crate::{
     args,
@@ -13,10 +13,11 @@ use crate::{
 };
 use outbox_core::{
     OutboxOperator,
-    operate::{ListFilter, ListedRow, OperateError, ReplayPlan, RowState},
+    operate::{ListFilter, OperateError, ReplayPlan, RowState},
 };
 use serde_json::json;
-use std::collections::BTreeMap;
+
+const ACTION: &str = "the replay";
 
 /// Requires exactly one of ids, filters and `--all`, so that nobody replays everything by accident.
 pub(super) fn check(args: &args::Replay) -> Result<(), Failure> {
@@ -44,12 +45,9 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::Replay) -> Resul
     }
     let selected = selection::of_ids(context, &args.ids, RowState::replay).await;
     match &selected {
-        Ok(selected) => warn_of_repeats(context, &selected.rows),
+        Ok(selected) => uncertain::warn_of_repeats(context, ACTION, &selected.rows),
         Err(_) if args.dry_run => {}
-        // A replay needs fewer privileges than its history.
-        Err(_) => {
-            context.console.print_error("warning: can't read whether a call of these rows is uncertain");
-        }
+        Err(_) => uncertain::warn_of_unread_history(context),
     }
     if args.dry_run {
         return selected?.print(context, "be replayed");
@@ -78,7 +76,7 @@ async fn replay_matching(context: &mut Context<'_>, args: &args::Replay, by: &st
     let found = plan.rows().len() as u64;
     let more = if plan.is_complete() { "" } else { "; more match than --limit" };
     filter::explain_result(context, &filter, plan.rows());
-    warn_of_repeats(context, plan.rows());
+    uncertain::warn_of_repeats(context, ACTION, plan.rows());
     if args.dry_run || found == 0 {
         let text = || match found {
             0 => "no matching dead letter can be replayed".to_owned(),
@@ -106,23 +104,6 @@ async fn replay_matching(context: &mut Context<'_>, args: &args::Replay, by: &st
     let results = reports.into_iter();
     let results = results.map(|done| RowResult { id: done.dead, result: done.replayed.map(Some) });
     report(context, "replayed", results.collect()).await
-}
-
-/// Names each uncertain handler that a replay of these rows calls again.
-fn warn_of_repeats(context: &mut Context<'_>, rows: &[ListedRow]) {
-    let mut repeated = BTreeMap::<_, Vec<_>>::new();
-    for row in rows {
-        for handler in &row.uncertain_handlers {
-            repeated.entry(handler).or_default().push(row.id.to_string());
-        }
-    }
-    for (handler, ids) in repeated {
-        context.console.print_error(&format!(
-            "warning: the replay calls {handler} again for {} ({}), whose effect may have happened already",
-            count(ids.len() as u64, "uncertain row"),
-            ids.join(", ")
-        ));
-    }
 }
 
 /// Prints how many uncertain dead letters the replay excludes: those of `filter`, and `others` that have another class.

@@ -3,6 +3,7 @@
 use super::{
     Context, filter, operator_name,
     selection::{self, Selection},
+    uncertain,
 };
 use crate::{
     args::{ProcessAgain, Release, RetryNow, Skip},
@@ -92,6 +93,7 @@ pub(super) async fn process_again(context: &mut Context<'_>, args: &ProcessAgain
     let by = operator_name(args.operator.by.as_deref())?;
     let reason = args.operator.reason.as_deref();
     OperateError::check_texts(&by, reason)?;
+    uncertain::warn_of_new_events(context, &args.ids).await;
     if !args.yes {
         confirm(context, &args.ids, &[], "processed again by all handlers, which can repeat their effects")
             .await?;

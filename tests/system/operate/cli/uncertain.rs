@@ -11,7 +11,7 @@ use outbox_tests::{
     database::TestDatabase,
     events::{OrderPlaced, placed_many},
     for_each_database,
-    handed_over::{pass_until, relay},
+    handed_over::{deliveries, pass_until, relay},
     subject::{Sql, Subject},
 };
 use outbox_web::{Console, Operator};
@@ -21,6 +21,8 @@ use tower::ServiceExt;
 for_each_database! {
     seeded_outcomes_and_filters_hide_no_uncertain_call,
     a_replay_and_each_confirmation_name_the_uncertain_handler,
+    processing_again_without_a_prompt_names_the_uncertain_handler,
+    an_uncertain_delivery_is_named_by_each_command_that_repeats_it,
 }
 
 const HANDLERS: [&str; 3] = ["audit.write", "mail.send", "pay.charge"];
@@ -204,4 +206,33 @@ async fn a_replay_and_each_confirmation_name_the_uncertain_handler(database: &Te
     assert!(
         outbox(database, &all).await.success().err.contains("calls pay.charge again for 1 uncertain row (3)")
     );
+}
+
+async fn processing_again_without_a_prompt_names_the_uncertain_handler(database: &TestDatabase) {
+    deliver(database, &[[Done, Rejected, Done], [Done, Rejected, Uncertain], [Done, Done, Uncertain]]).await;
+    outbox(database, &["skip", "3", "--yes"]).await.success();
+    assert_eq!(outbox(database, &["process-again", "1", "--yes"]).await.success().err, "");
+    let ended = outbox(database, &["process-again", "2", "--yes"]).await.success();
+    assert_eq!(ended.out, "2: processed again as 5\n");
+    let warning = "warning: the new event calls pay.charge again for 1 uncertain row (2)";
+    assert!(ended.err.starts_with(warning), "{ended:?}");
+    // An operator may have skipped it because the charge had happened.
+    let skipped = outbox(database, &["process-again", "3", "--yes"]).await.success();
+    assert!(skipped.err.contains("calls pay.charge again for 1 uncertain row (3)"), "{skipped:?}");
+}
+
+async fn an_uncertain_delivery_is_named_by_each_command_that_repeats_it(database: &TestDatabase) {
+    Sql::new(database).append(&placed_many(1)).await;
+    let charge = async |_: OrderPlaced, _: AtMostOnce| Uncertain.result(2);
+    let relay = relay(database, "shop", Router::builder().on("pay.charge", charge).independent("*"));
+    pass_until(database, &relay, "outbox_deliveries WHERE status = 'dead'", 1).await;
+    let delivery = deliveries(database, "pay.charge").await.remove(0);
+    let warning = format!("calls pay.charge again for 1 uncertain row ({delivery})");
+    // Only events can be processed again.
+    let refused = outbox(database, &["process-again", &delivery, "--yes"]).await;
+    assert_eq!((refused.code, &*refused.err), (Some(1), ""));
+    for command in [&["process-again", "1", "--yes"][..], &["replay", &delivery]] {
+        let ended = outbox(database, command).await.success();
+        assert!(ended.err.contains(&warning), "{ended:?}");
+    }
 }
