@@ -66,14 +66,16 @@ impl IdleCheck {
         let result =
             with_time_limit(STORE_TIMEOUT, shared.store.may_have_due_rows(&routes.concat(), shared.now))
                 .await;
-        if began.elapsed() > SLOW_CHECK {
+        let is_slow = began.elapsed() > SLOW_CHECK;
+        if is_slow {
             self.slow_at = Some(Instant::now());
         }
         match result {
             Ok(false) => return true,
             Ok(true) => {}
-            // The poll that follows reports an outage, unless it gets a working connection.
-            Err(error) if error.kind() == StoreErrorKind::Unavailable => {}
+            // The poll that follows reports an outage, unless it gets a working connection. A slow failure has delayed events
+            // either way.
+            Err(error) if error.kind() == StoreErrorKind::Unavailable && !is_slow => {}
             failed => drop(shared.record(OPERATION, failed)),
         }
         self.suspended_at = Some(Instant::now());

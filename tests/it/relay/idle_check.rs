@@ -229,3 +229,23 @@ async fn a_failed_check_is_followed_by_its_poll() {
     assert_eq!(idle.health.status(), HealthStatus::Working);
     idle.running.stop().await;
 }
+
+#[outbox_tests::test(start_paused = true)]
+async fn a_check_that_gets_no_answer_is_reported() {
+    let store = MemoryStore::default();
+    let unanswered = Interposed::without_answers(store.clone(), |asked| matches!(asked, Asked::Due));
+    let router = Router::builder().on("idle.note", async |_: OrderPlaced| Ok::<_, HandlerError>(()));
+    let relay = Relay::new(unanswered, router.build().unwrap());
+    let (health, running) = (relay.health(), Running::start(relay));
+    let mut errors = Vec::new();
+    for _ in 0..350 {
+        sleep(SECOND / 10).await;
+        if let HealthStatus::Failing { error, .. } = health.status() {
+            errors.push(error);
+        }
+    }
+    assert!(errors.first().is_some_and(|error| error.contains("did not respond within 30s")), "{errors:?}");
+    // The next claim has succeeded.
+    assert_eq!(health.status(), HealthStatus::Working);
+    running.stop().await;
+}
