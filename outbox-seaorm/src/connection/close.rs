@@ -98,7 +98,7 @@ pub(crate) async fn cancel_safe<F: Future>(backend: DbBackend, work: F) -> F::Ou
 
 /// Begins a transaction that can write, or a savepoint, on any kind of connection. Cancel safe on a pool.
 pub(crate) async fn begin_on<C: TransactionTrait>(db: &C) -> Result<Closing<C::Transaction>, DbErr> {
-    // The backend is unknown until the transaction exists.
+    // The backend is unknown until the transaction exists, so this can also close a connection to SQLite in memory.
     let mut begin = Closing::new(db.begin_with_options(immediate()), cfg!(feature = "mysql"));
     let tx = begin.finish().await.map_err(explain_begin)?;
     let closes = breaks_when_dropped(tx.get_database_backend());
