@@ -27,5 +27,8 @@ mod migration;
 /// `docs/stored-format.md` compared with the tables.
 mod documented;
 
+/// The `INSERT … SELECT` statements of hand-overs and replays compared with the tables.
+mod copies;
+
 /// Schemas, prefixes and unusual table names.
 mod names;
