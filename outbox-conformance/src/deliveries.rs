@@ -48,8 +48,8 @@ pub(super) fn handing(handlers: &[&str], then: Transition) -> Transition {
     }
 }
 
-/// Makes the store accept deliveries (per-handler copies of events) for the handlers `MAIL` and `SMS`. For this, it
-/// calls `catch_up` for each handler with a start time that matches no events.
+/// Makes the store accept deliveries for the handlers `MAIL` and `SMS`. For this, it calls `catch_up` for each handler
+/// with a start time that matches no events.
 pub(super) async fn open_queues(subject: &impl Subject) {
     for handler in [MAIL, SMS] {
         super::run_program(subject.store(), handler, handler).await;

@@ -56,7 +56,7 @@ pub(crate) fn event_name(event_type: &str, version: impl std::fmt::Display) -> M
     html! { span.event { (event_type) " " span.version { "v" (version.to_string()) } } }
 }
 
-/// Renders the handler's name as a second line if the row is a per-handler copy of an event, and otherwise nothing.
+/// Renders the handler's name as a second line if the row is a delivery, and otherwise nothing.
 pub(crate) fn recipient(row: &ListedRow) -> Markup {
     html! { @if let Some(handler) = &row.handler { span.second { "for " (handler) } } }
 }

@@ -32,7 +32,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &Show) -> Result<Exit, 
     Ok(Exit::Success)
 }
 
-/// Lists the rows of a message in the outbox, and then its deliveries (per-handler copies).
+/// Lists the rows of a message in the outbox, and then its deliveries.
 async fn rows_of(context: &Context<'_>, message: MessageId) -> Result<ListPage, Failure> {
     let mut filter = ListFilter::default();
     filter.message_id = Some(message);
@@ -40,7 +40,7 @@ async fn rows_of(context: &Context<'_>, message: MessageId) -> Result<ListPage, 
     Ok(context.target.store.list(&request).await?)
 }
 
-/// Finds the newest outbox row of a message, or a per-handler copy of the message if the outbox has no such row.
+/// Finds the newest outbox row of a message, or a delivery of the message if the outbox has no such row.
 async fn find(context: &Context<'_>, message: uuid::Uuid) -> Result<RowId, Failure> {
     let page = rows_of(context, message.into()).await?;
     let ids = page.rows.iter().map(|row| row.id).chain(page.unreadable.iter().map(|row| row.id));

@@ -31,12 +31,14 @@ pub(crate) async fn run_handler(run: &ErasedHandler, call: Call) -> CallResult {
     if call.messages().iter().any(|message| crate::clock::now() >= message.lease_ends()) {
         return Err(lease_failure("before the handler could start"));
     }
+
     // The tenant of a batch's first message mustn't be passed on to the events that are raised for the others.
     let cause = if batch.is_some() { Arc::default() } else { call.context().cause().clone() };
     let lease_end = wait_for_lease_end(&mut lease_ends, batch.as_deref().unwrap_or_default());
     let started = catch_panic(|| scope_sync(&cause, || run(&call).map_err(HandlerError::into_failure)))?;
     let verdicts = call.verdicts().clone();
     drop(call);
+
     let mut future = CatchUnwind { future: Some(started?), cause };
     let ended = tokio::select! {
         biased;
@@ -44,6 +46,7 @@ pub(crate) async fn run_handler(run: &ErasedHandler, call: Call) -> CallResult {
         () = deadline.passed() => Err(Failure::new(ErrorClass::Timeout, TIMED_OUT)),
         () = lease_end => Err(lease_failure("while the handler ran, so it was cancelled")),
     };
+
     // Dropping the future can panic as well, so it is part of the attempt.
     let CatchUnwind { future, cause } = future;
     let dropped = catch_panic(|| scope_sync(&cause, || drop(future)));

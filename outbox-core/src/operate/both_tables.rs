@@ -71,8 +71,8 @@ pub fn only_for_events(id: RowId, status: Status) -> OperateError {
     OperateError::State { id, status, problem }
 }
 
-/// Lists one page across both tables: the outbox and then the deliveries (per-handler copies of events), or the reverse
-/// with `newest_first`. The callback `page` lists one table, with row ids as they are stored.
+/// Lists one page across both tables: the outbox and then the deliveries, or the reverse with `newest_first`. The
+/// callback `page` lists one table, with row ids as they are stored.
 ///
 /// # Errors
 ///

@@ -38,8 +38,7 @@ pub enum OperateError {
         /// The event name as it was given, with its version.
         event: EventName,
     },
-    /// No running relay has the requested publication (a rule that sends events to a broker), or the publication
-    /// doesn't send the requested event.
+    /// No running relay has the requested publication, or the publication doesn't send the requested event.
     #[error("no live relay has a publication {id:?}{}; check the name, and start a relay with it",
         event.as_ref().map(|event| format!(" that sends {event}")).unwrap_or_default())]
     Publication {

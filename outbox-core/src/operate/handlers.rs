@@ -12,8 +12,7 @@ use crate::{
 use chrono::{DateTime, Utc};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The state and backlog of one handler or publication (a rule that sends events to a broker) that is registered, is
-/// running, or has queued events.
+/// The state and backlog of one handler or publication that is registered, is running, or has queued events.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HandlerSignals {
@@ -197,8 +196,8 @@ impl Control {
         )
     }
 
-    /// Returns the ids of the handlers whose subscriptions would end if `program` (a service or worker) were
-    /// unregistered with [`forget`](Self::forget).
+    /// Returns the ids of the handlers whose subscriptions would end if `program` were unregistered with
+    /// [`forget`](Self::forget).
     pub fn retired_with(&self, program: &str) -> Vec<&str> {
         let mut after = self.clone();
         after.forget(program);

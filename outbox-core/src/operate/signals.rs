@@ -33,8 +33,8 @@ pub struct Signals {
     pub pauses: Vec<PauseEntry>,
     /// Live relays.
     pub relays: Vec<LiveRelay>,
-    /// The handlers of each registered program (service or worker) that has no running relay, by program name. Events
-    /// wait for these handlers.
+    /// The handlers of each registered program that has no running relay, by program name. Events wait for these
+    /// handlers.
     pub away: BTreeMap<String, HandlerSets>,
     /// The recent dispatch rate.
     pub throughput: Throughput,

@@ -180,7 +180,7 @@ impl<P: Publisher> Publication<P> {
     }
 
     /// Returns a part of the id by which brokers drop duplicates. It stays the same across retries, and changes when an
-    /// operator replays or backfills the message.
+    /// operator replays the message, or sends it again with a catch-up.
     fn send_id(&self, cx: &MessageContext) -> u64 {
         let row = cx.row();
         // A row doesn't count how often it was published again, so each of these attempts is a send of its own.

@@ -38,14 +38,14 @@ pub(super) fn batching(shared: &RelayShared, task: &RowTask) -> Option<Batching>
     })
 }
 
-/// Returns how many rows at the front of `run` (the claimed rows of one ordering key) go into the next handler call.
+/// Returns how many rows at the front of `run` go into the next handler call.
 pub(super) fn next_call_len(run: &Run) -> usize {
     let Some(batching) = run.front().and_then(|first| first.batching) else { return 1 };
     let alike = run.iter().take(batching.max_rows).take_while(|row| row.batching == Some(batching)).count();
     if alike >= batching.min_rows { alike } else { 1 }
 }
 
-/// Packs runs (the claimed rows of one ordering key) into batches, in their order and without splitting a run.
+/// Packs runs into batches, in their order and without splitting a run.
 pub(super) struct Packer<K, R> {
     pub(super) batches: Vec<Vec<R>>,
     /// For each grouping key, the index of its latest batch and the number of rows in that batch.

@@ -44,11 +44,11 @@ pub struct RelayConfig {
     /// arguments. If the name is empty, as in Cargo tests and examples, other relays keep events for this relay's
     /// handlers only while this relay runs.
     pub program: String,
-    /// How long this relay leaves an event to another program (a service or worker on the same outbox) that has
-    /// stopped; default `None`: until that program is back. This applies if that program has all of this relay's
-    /// handlers for the event, and more. Waiting keeps the order between the handlers. After this time, this relay
-    /// calls its own handlers, and queues a copy of the event for each missing handler. Events always wait for about 30
-    /// s. After a crash, the wait can end up to a minute early.
+    /// How long this relay leaves an event to another program that has stopped; default `None`: until that program is
+    /// back. This applies if that program has all of this relay's handlers for the event, and more. Waiting keeps the
+    /// order between the handlers. After this time, this relay calls its own handlers, and queues a copy of the event
+    /// for each missing handler. Events always wait for about 30 s. After a crash, the wait can end up to a minute
+    /// early.
     pub wait_for_programs: Option<Duration>,
     /// The number of rows that a relay usually claims and keeps in memory; 1 to 1,000, default 100. During a backlog
     /// the relay holds up to twenty times as many rows (except on SQLite), provided that its handlers can finish those

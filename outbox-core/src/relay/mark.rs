@@ -1,10 +1,12 @@
 //! Step 6: batches marks and writes them in the background, so that a row which another transaction has locked delays no claim.
 //!
+//! A *mark* is the next state of a claimed row, with the lease token that allows writing it.
+//!
 //! A row whose mark is late or lost runs again. If later rows of its key were marked by then, a handler would see that
 //! old event last. So the marks of a run are written in order, by one write at a time, and not at all after a lost
 //! mark.
 
-use super::{gate::WaitTarget, log::log_failure, wake::Freed};
+use super::{gate::WaitTarget, log::log_failure, run_order::RunOrder, wake::Freed};
 use crate::{
     observe::AttemptResult,
     origin::{Origin, log},
@@ -19,56 +21,13 @@ use chrono::{DateTime, Utc};
 use std::{
     collections::{BTreeSet, HashMap},
     error::Error,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
-    },
+    sync::Arc,
 };
 use tokio::{
     task::{Id, JoinSet},
     time::Instant,
 };
 use tracing::Instrument;
-
-/// The shared state that ensures that the results of one ordering key's claimed rows are stored in order.
-#[derive(Debug, Default)]
-pub(super) struct RunOrder {
-    /// Whether results of this ordering key's rows are being written, or are blocked by a row lock.
-    is_writing: AtomicBool,
-    is_broken: AtomicBool,
-    /// Whether an event of this ordering key goes to a batch handler's queue. Later events must not overtake it through
-    /// a direct call of the handler.
-    has_deliveries: AtomicBool,
-    /// How many of the ordering key's first claimed rows were marked as dispatched by batch handlers' transactions.
-    committed: AtomicU64,
-}
-
-impl RunOrder {
-    /// Whether the result of a row may have been lost. Later claimed rows of its ordering key are then released.
-    pub(super) fn is_broken(&self) -> bool {
-        self.is_broken.load(SeqCst)
-    }
-
-    fn set_broken(&self) {
-        self.is_broken.store(true, SeqCst);
-    }
-
-    pub(super) fn has_deliveries(&self) -> bool {
-        self.has_deliveries.load(SeqCst)
-    }
-
-    pub(super) fn set_has_deliveries(&self) {
-        self.has_deliveries.store(true, SeqCst);
-    }
-
-    pub(super) fn committed(&self) -> u64 {
-        self.committed.load(SeqCst)
-    }
-
-    pub(super) fn add_committed(&self) {
-        self.committed.fetch_add(1, SeqCst);
-    }
-}
 
 /// The result of a row that has yet to be written to the store.
 pub(super) struct PendingMark {
@@ -148,14 +107,11 @@ fn freed_by(marks: &[PendingMark]) -> [Freed; 2] {
 }
 
 fn set_writing(marks: &[PendingMark], is_writing: bool) {
-    marks
-        .iter()
-        .flat_map(|pending| &pending.order)
-        .for_each(|order| order.is_writing.store(is_writing, SeqCst));
+    marks.iter().flat_map(|pending| &pending.order).for_each(|order| order.set_writing(is_writing));
 }
 
-/// Splits row results into those that can be written now, and those that wait for an earlier write of their ordering
-/// key. If an earlier result of the key was lost, the row is released instead, to be claimed again.
+/// Splits marks into those that can be written now, and those that wait for an earlier write of their ordering key. If
+/// an earlier mark of the key was lost, the row is released instead, to be claimed again.
 fn in_order(mut marks: Vec<PendingMark>) -> (Vec<PendingMark>, Vec<PendingMark>) {
     for pending in &mut marks {
         if pending.order.take_if(|order| order.is_broken()).is_some() {
@@ -163,12 +119,10 @@ fn in_order(mut marks: Vec<PendingMark>) -> (Vec<PendingMark>, Vec<PendingMark>)
             pending.result = None;
         }
     }
-    marks
-        .into_iter()
-        .partition(|pending| pending.order.as_ref().is_none_or(|order| !order.is_writing.load(SeqCst)))
+    marks.into_iter().partition(|pending| pending.order.as_ref().is_none_or(|order| !order.is_writing()))
 }
 
-/// Buffers the results of handled rows (*marks*), and writes them to the store in batches.
+/// Buffers marks, and writes them to the store in batches.
 pub(crate) struct Marks {
     store: DynStore,
     now: Option<DateTime<Utc>>,
@@ -177,7 +131,7 @@ pub(crate) struct Marks {
     /// Marks that can't be written until an earlier mark of their ordering key is written.
     behind: Vec<PendingMark>,
     flush_at: Instant,
-    /// Whether all buffered row results can be delayed by [`BUSY_MARK_DELAY`] beyond `flush_at`.
+    /// Whether all buffered marks can be delayed by [`BUSY_MARK_DELAY`] beyond `flush_at`.
     may_wait: bool,
     writes: JoinSet<WriteOutcome>,
     /// For each write task, the ordering state of the keys that it writes, and its number of rows.
@@ -333,10 +287,12 @@ impl Marks {
     /// safe.
     pub(crate) async fn next_written(&mut self) -> WriteOutcome {
         let Some(ended) = self.writes.join_next_with_id().await else { return std::future::pending().await };
+
+        // Let the next marks of these runs follow, or release them if the write has panicked.
         let id = ended.as_ref().map_or_else(tokio::task::JoinError::id, |(id, _)| *id);
         let (runs, _) = self.runs_of_write.remove(&id).unwrap_or_default();
         for order in runs {
-            order.is_writing.store(false, SeqCst);
+            order.set_writing(false);
             if ended.is_err() {
                 order.set_broken();
             }
@@ -349,6 +305,8 @@ impl Marks {
                 WriteOutcome::default()
             }
         };
+
+        // The marks of locked rows wait for a retry of their own, and hold up their runs.
         set_writing(&written.locked, true);
         if written.is_locked_retry || (self.retry_locked_at.is_none() && self.writes.is_empty()) {
             self.retry_locked_at = Some(Instant::now() + MARK_RETRY_DELAY);
@@ -361,6 +319,8 @@ impl Marks {
             );
         }
         self.locked.append(&mut written.locked);
+
+        // Failed marks join the next write.
         if !written.retry.is_empty() {
             self.postpone();
         }
@@ -374,11 +334,14 @@ impl Marks {
 async fn write_batch(store: &DynStore, marks: Vec<PendingMark>, now: Option<DateTime<Utc>>) -> WriteOutcome {
     let batch: Vec<_> = marks.iter().map(|pending| pending.mark.clone()).collect();
     let written = with_time_limit(LOCK_TIMEOUT, store.mark(&batch, now)).await;
+
+    // If some rows are locked, the store has written the other marks, although it returns an error.
     let held_up = written.as_ref().err().and_then(|error| error.source()?.downcast_ref::<MarksHeldUp>());
     let is_locked =
         |pending: &PendingMark| held_up.is_some_and(|locked| locked.rows.contains(&pending.mark.id));
     let (locked, marks): (Vec<_>, Vec<_>) = marks.into_iter().partition(is_locked);
     let lost_among_others = held_up.map(|locked| locked.lost);
+
     match written.map(|report| report.lost).or_else(|error| lost_among_others.ok_or(error)) {
         Ok(lost) => {
             // A retried mark without a lease was probably written by the earlier attempt.
@@ -402,9 +365,9 @@ async fn write_batch(store: &DynStore, marks: Vec<PendingMark>, now: Option<Date
     }
 }
 
-/// Returns the row results that are certainly stored. The store reports how many were `lost`, but not which. After a
-/// loss, later claimed rows of all the written ordering keys are therefore released, and only dead letters are looked
-/// up, because they trigger alerts.
+/// Returns the results that are certainly stored. The store reports how many were `lost`, but not which. After a loss,
+/// later claimed rows of all the written ordering keys are therefore released, and only dead letters are looked up,
+/// because they trigger alerts.
 async fn stored_results(store: &DynStore, marks: Vec<PendingMark>, lost: u64) -> Vec<AttemptResult> {
     if lost > 0 {
         marks.iter().flat_map(|pending| &pending.order).for_each(|order| order.set_broken());
@@ -448,6 +411,7 @@ async fn write_one_by_one(
             written.retry.push(pending);
             continue;
         }
+
         let written_alone = store.mark(std::slice::from_ref(&pending.mark), now);
         let error = match with_time_limit(LOCK_TIMEOUT, written_alone).await {
             Ok(report) => {
@@ -456,6 +420,7 @@ async fn write_one_by_one(
             }
             Err(error) => error,
         };
+
         if error.is_transient() {
             written.retry.extend(retries(std::iter::once(pending).chain(marks).collect()));
             written.error = Some(error);

@@ -35,6 +35,7 @@ mod rate_limit;
 mod report;
 mod row;
 mod run;
+mod run_order;
 mod shared;
 mod shutdown;
 mod span;
@@ -261,8 +262,8 @@ impl<S: OutboxStore> Relay<S> {
     }
 
     /// Makes a single pass: recovers rows of crashed relays, then claims one batch, runs its handlers and stores the
-    /// results. It does the same with one batch of deliveries (copies of events that are queued for one handler). A row
-    /// that is suspected of causing crashes runs alone after that.
+    /// results. It does the same with one batch of deliveries. A row that is suspected of causing crashes runs alone
+    /// after that.
     ///
     /// A pass is meant for tests, and for callers with their own schedule. Don't loop until it claims nothing, which may
     /// never happen; run a relay for a fixed time instead.

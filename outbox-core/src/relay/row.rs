@@ -3,7 +3,7 @@
 use super::{
     gate::{Role, Slots, WaitTarget, not_started},
     leases::HeldLease,
-    mark::RunOrder,
+    run_order::RunOrder,
     shared::RelayShared,
 };
 use crate::{
@@ -32,7 +32,7 @@ pub(super) struct Row {
     /// The row's sequence number, assigned per table as the relay starts rows. Rows of one ordering key and claim have
     /// consecutive numbers.
     pub(super) number: u64,
-    /// The id of the row's run (the claimed rows of its ordering key): the sequence number of the run's first row.
+    /// The id of the row's run: the sequence number of the run's first row.
     pub(super) run: u64,
     /// The state that orders the writes of results for the row's ordering key. `None` if the row was its key's only row
     /// in the claim.
@@ -50,20 +50,19 @@ pub(super) struct Row {
     pub(super) results: Mutex<Results>,
 }
 
-/// A claimed row, with the handlers to call and the handlers that get a queued copy of the event instead.
+/// A claimed row, with the handlers to call and the handlers that get a delivery instead.
 pub(super) struct RowTask {
-    /// The row that the store returned. For a copy from a handler's queue, the event name and the ordering key are
-    /// those of the original event.
+    /// The row that the store returned. For a delivery, the event name and the ordering key are those of the original
+    /// event.
     pub(super) claimed: Arc<ClaimedRow>,
     pub(super) token: LeaseToken,
     /// The handlers to call, as indexes into the router. Publications come first.
     pub(super) handlers: Vec<usize>,
-    /// The id of the handler, if the row is a delivery: a copy of an event that is queued for that handler alone.
+    /// The id of the handler, if the row is a delivery.
     pub(super) delivery_of: Option<String>,
-    /// The ids of the handlers for which a copy of the event is queued when the row's result is stored.
+    /// The ids of the handlers that get a delivery when the row is marked.
     pub(super) hand_over: Vec<String>,
-    /// Whether this is a first try: a direct call of a batch handler before the event is queued for it. A failed first
-    /// try doesn't count as an attempt.
+    /// Whether this is a first try, whose failure doesn't count as an attempt.
     pub(super) is_first_try: bool,
 }
 

@@ -34,8 +34,8 @@ pub(super) async fn handle_run(shared: Arc<RelayShared>, mut run: Run) {
     }
 }
 
-/// Handles several runs (each the claimed rows of one ordering key) in one call of a batch handler. Runs that get no
-/// result are sent back to the relay's main loop, to be handled separately.
+/// Handles several runs in one call of a batch handler. Runs that get no result are sent back to the relay's main loop,
+/// to be handled separately.
 pub(super) async fn handle_batch(shared: Arc<RelayShared>, runs: Vec<Run>) {
     let mut rows: Vec<_> = runs.into_iter().flatten().collect();
     rows.sort_by_key(|owned| owned.row.task.claimed.id.0.unsigned_abs());

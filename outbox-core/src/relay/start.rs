@@ -1,4 +1,7 @@
 //! Step 3: splits a claim into runs, and decides which handlers each row needs.
+//!
+//! A row that doesn't start gets its mark immediately. The later rows of its key are then released too, unless the row
+//! was only too late.
 
 use super::{
     batch::batching,
@@ -45,11 +48,13 @@ pub(super) async fn start(peers: &Peers, in_flight: &mut InFlight, claim: ClaimR
     observe(shared, &claimed, sent_at);
     in_flight.count(&claimed, token);
     let Claimed { rows, unreadable, .. } = claimed;
+
     // If the plan or the open deliveries can't be read, no row is started.
     let mut hand_overs = match &plan {
         Some(plan) => HandOvers::read(shared, plan, table, &rows).await,
         None => None,
     };
+
     let mut runs = Vec::<Vec<NewRow>>::new();
     let mut run_of_key = HashMap::new();
     let mut ended_keys = HashSet::new();
@@ -59,6 +64,8 @@ pub(super) async fn start(peers: &Peers, in_flight: &mut InFlight, claim: ClaimR
         let can_start = hand_overs.as_ref().is_some_and(|known| !known.is_deferred(&row))
             && !is_behind(&row, &unreadable)
             && !key.as_ref().is_some_and(|key| ended_keys.contains(key));
+
+        // Choose the handlers that get deliveries. The others are called, unless they are done already.
         let delivery_of = if table == Table::Deliveries { take_handler(&mut row.envelope) } else { None };
         let is_too_late = row.time_left == Some(Duration::ZERO);
         let hand_over = match (&mut hand_overs, route) {
@@ -68,6 +75,8 @@ pub(super) async fn start(peers: &Peers, in_flight: &mut InFlight, claim: ClaimR
             _ => Vec::new(),
         };
         let handlers = shared.router.pending(table, route, &row);
+
+        // End the row here if no handler may be called.
         let kills_relays =
             !handlers.is_empty() && isolation(row.crashes, shared.config.max_crashes).is_none();
         let unstarted = if is_too_late || (kills_relays && can_start) {
@@ -84,6 +93,8 @@ pub(super) async fn start(peers: &Peers, in_flight: &mut InFlight, claim: ClaimR
             in_flight.skip(&task, transition);
             continue;
         }
+
+        // Add the row to the run of its key.
         let run = key.map_or(runs.len(), |key| *run_of_key.entry(key).or_insert(runs.len()));
         if run == runs.len() {
             runs.push(Vec::new());
@@ -91,6 +102,7 @@ pub(super) async fn start(peers: &Peers, in_flight: &mut InFlight, claim: ClaimR
         let report = without_handlers(&shared.router, table, route, &task.claimed);
         runs[run].push(NewRow { batching: batching(shared, &task), task, route, report, roles: Vec::new() });
     }
+
     choose_probes(&shared.gates, &mut runs);
     // The lease counts from before the claim was sent, so ours ends no later than the database's.
     in_flight.start(runs, sent_at + shared.config.lease);
@@ -147,8 +159,7 @@ fn without_handlers(
     Some(HandlerReport { handler: None, result })
 }
 
-/// Lets each open circuit breaker choose rows for its test calls (probes). Only the first row of each run (the claimed
-/// rows of one ordering key) is eligible.
+/// Lets each open circuit breaker choose rows for its probes. Only the first row of each run is eligible.
 ///
 /// The runs of a handler with an open circuit are sorted last, from newest to oldest. If a probe succeeds, the new rows
 /// then get slots before the older rows, which are more likely to fail.

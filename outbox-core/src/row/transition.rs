@@ -97,8 +97,8 @@ impl FailedAttempt {
 pub enum Transition {
     /// All handlers have succeeded.
     Dispatched,
-    /// All handlers have succeeded, and the row is deleted because finished rows aren't retained. A delivery (a
-    /// handler's copy of an event) that didn't succeed at its first attempt is kept instead, as dispatched and resolved.
+    /// All handlers have succeeded, and the row is deleted because finished rows aren't retained. A delivery that
+    /// didn't succeed at its first attempt is kept instead, as dispatched and resolved.
     Deleted,
     /// The row is retried later.
     Retry {
@@ -241,6 +241,7 @@ pub fn decide(row: &ClaimedRow, reports: &[HandlerReport], policy: &RetryPolicy,
         // No handler could start.
         return Transition::Release;
     }
+
     let outcome = outcome(row, reports);
     let failures = || reports.iter().filter_map(|report| report.result.as_ref().err());
     let is_retryable = outcome.failed.iter().any(|failed| !failed.class.is_final());
@@ -253,6 +254,7 @@ pub fn decide(row: &ClaimedRow, reports: &[HandlerReport], policy: &RetryPolicy,
     // Cap the delay at the event's expiry, so that it is given up on time.
     let cap_at_expiry = |delay: Duration| row.time_left.map_or(delay, |left| left.min(delay));
     let all_done = outcome.progress.values().all(|state| *state != HandlerState::Refused);
+
     if is_retryable || is_unhandled {
         if row.attempts < policy.max_attempts {
             Transition::Retry {

@@ -18,10 +18,10 @@ use crate::{
 use chrono::{DateTime, SecondsFormat, TimeDelta, Utc};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of event ids that a catch-up (a backfill of past events) reports for the events that it omitted.
+/// Maximum number of event ids that a catch-up reports for the events that it omitted.
 const MAX_LISTED_OMISSIONS: usize = 100;
 
-/// The state of a stored event or of its copy for one handler, as read by a catch-up (a backfill of past events).
+/// The state of a stored event or of its copy for one handler, as read by a catch-up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Past {
     /// The row is claimed. An expired lease counts too, because the relay can still write its result.
@@ -52,7 +52,7 @@ impl Past {
     }
 }
 
-/// A message's original row and the state of its latest replay, as read by a catch-up (a backfill of past events).
+/// A message's original row and the state of its latest replay, as read by a catch-up.
 #[derive(Clone, Debug)]
 pub struct PastRow {
     /// The id of the row.
@@ -75,7 +75,7 @@ pub struct PastRow {
     pub progress: Progress,
 }
 
-/// How far one step of a catch-up (a backfill of past events) got in its scan of the outbox.
+/// How far one step of a catch-up got in its scan of the outbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reached {
     /// The step read its full number of rows, so more may follow.
@@ -129,11 +129,10 @@ impl Repeats {
     }
 }
 
-/// The input and result of one step of a catch-up, which scans a limited number of rows. A catch-up backfills past
-/// events for a handler.
+/// The input and result of one step of a catch-up, which scans a limited number of rows.
 #[derive(Clone, Debug)]
 pub struct Step {
-    /// The filters, cursor and counters of the catch-up (a backfill of past events).
+    /// The filters, cursor and counters of the catch-up.
     pub job: Job,
     /// Whether the current state of the job is stored in the database.
     pub is_stored: bool,
@@ -158,7 +157,7 @@ pub struct Step {
 }
 
 impl Step {
-    /// Creates the next step of a catch-up (a backfill of past events), whose `job` is new or read from the store.
+    /// Creates the next step of a catch-up, whose `job` is new or read from the store.
     pub fn new(job: Job, control: &Control, now: Option<DateTime<Utc>>) -> Self {
         let is_stored = !job.token.is_empty();
         let mut step = Self {

@@ -18,7 +18,7 @@ use std::{
 };
 
 /// The name of a fictitious service that keeps relays of release 0.1.1 from claiming events. Those relays can't read
-/// deliveries (copies of events for single handlers), and would overtake them.
+/// deliveries, and would overtake them.
 ///
 /// The service is stored with a handler for every event and never runs, so those relays leave all events to it.
 pub const FENCE: &str = "newer-library";
@@ -173,7 +173,7 @@ pub struct Control {
     pub registry: Registry,
     /// The ids of the handlers that have their own queue of event copies. Relays claim copies only for these handlers.
     pub queues: BTreeSet<String>,
-    /// The names of live relays that are too old to support deliveries (copies of events for single handlers).
+    /// The names of live relays that are too old to support deliveries.
     pub old_relays: BTreeSet<String>,
     /// The names of live relays whose library version ignores [`Pause::Header`].
     #[doc(hidden)]
@@ -184,7 +184,7 @@ pub struct Control {
     /// The placeholder handlers stored under [`FENCE`]. They keep relays of release 0.1.1 from claiming events while
     /// any handler has its own queue.
     pub fence: HandlerSets,
-    /// The unfinished catch-ups, which backfill past events for a handler.
+    /// The unfinished catch-ups.
     #[doc(hidden)]
     pub catch_ups: Vec<Job>,
     /// The handler subscriptions of live relays with an empty service name. They apply only while those relays run.
@@ -297,7 +297,7 @@ impl Control {
         (self.at - time).to_std().unwrap_or_default()
     }
 
-    /// Returns the catch-ups (backfills of past events) that have stored no progress for `ABANDONED_AFTER`.
+    /// Returns the catch-ups that have stored no progress for `ABANDONED_AFTER`.
     pub(crate) fn abandoned_catch_ups(&self) -> impl Iterator<Item = &Job> {
         self.catch_ups.iter().filter(|job| self.age(job.stored_at) >= ABANDONED_AFTER)
     }
@@ -325,8 +325,8 @@ impl Control {
         self.queues.iter().filter(is_idle).cloned().collect()
     }
 
-    /// Returns the ranges of deliveries (copies of events for single handlers) that a store must delete, because the
-    /// handler no longer subscribes to that event type or version.
+    /// Returns the ranges of deliveries that a store must delete, because the handler no longer subscribes to that
+    /// event type or version.
     pub fn ended(&self) -> Vec<Ended> {
         let queued = self.registry.handlers.iter().filter(|(id, _)| self.queues.contains(*id));
         let persistent = queued.filter(|(id, _)| !self.strays.handlers.contains_key(*id));

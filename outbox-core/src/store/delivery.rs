@@ -1,4 +1,4 @@
-//! Deliveries: events that were handed over to a single handler.
+//! Deliveries: copies of events that were handed over to a single handler.
 //!
 //! They are rows of a second table with the columns of the outbox, so the same code claims, marks and lists both. Three things
 //! distinguish deliveries from events:
@@ -22,7 +22,7 @@ pub enum Table {
     /// The table of events.
     #[default]
     Outbox,
-    /// The table of deliveries: copies of events for single handlers.
+    /// The table of deliveries.
     Deliveries,
 }
 
@@ -53,7 +53,7 @@ impl Table {
         claimed
     }
 
-    /// Returns the row results in `marks` that belong to this table, with ids converted to primary keys and sorted.
+    /// Returns the marks that belong to this table, with ids converted to primary keys and sorted.
     pub fn marks(self, marks: &[Mark]) -> Vec<Mark> {
         let own = marks.iter().filter(|mark| Self::of(mark.id) == self);
         let mut own: Vec<_> = own.map(|mark| Mark { id: self.id(mark.id), ..mark.clone() }).collect();
@@ -63,7 +63,7 @@ impl Table {
 }
 
 /// Returns the stored event name of a delivery, `@handler:name`. An empty `name` gives the prefix of all deliveries of
-/// the handler. A delivery is a copy of an event for one handler.
+/// the handler.
 pub fn queue_name(handler: &str, name: &str) -> String {
     format!("@{handler}:{name}")
 }
@@ -84,19 +84,18 @@ pub fn event_type_of(stored: &str) -> &str {
 }
 
 /// Returns the stored ordering key of a delivery: the event's key, prefixed with a hash of the handler id. The hash
-/// keeps the key short enough for MySQL's indexes, and must never change. A delivery is a copy of an event for one
-/// handler.
+/// keeps the key short enough for MySQL's indexes, and must never change.
 pub fn queue_key(handler: &str, key: &str) -> String {
     format!("@{:016x}:{key}", xxh3_64(handler.as_bytes()))
 }
 
-/// Strips the handler prefix from the stored ordering key of a delivery (a copy of an event for one handler).
+/// Strips the handler prefix from the stored ordering key of a delivery.
 pub(crate) fn key_of(stored: &str) -> &str {
     stored.split_once(':').map_or(stored, |(_, key)| key)
 }
 
 /// Strips the handler prefixes from a delivery's event name and ordering key, and returns the handler id. Returns
-/// `None` if the envelope isn't a delivery. A delivery is a copy of an event for one handler.
+/// `None` if the envelope isn't a delivery.
 pub fn take_handler(envelope: &mut Envelope) -> Option<String> {
     let (handler, name) = split_queue_name(&envelope.event_type)?;
     let handler = handler.to_owned();
@@ -115,11 +114,11 @@ pub struct MarkedRow {
     pub is_leased: bool,
 }
 
-/// Returns the row results (`marks`) of one claim that a store may write, and the number of discarded results. `marks`
-/// must be sorted by id. `row` returns `None` for a row that was deleted.
+/// Returns the marks of one claim that a store may write, and the number of discarded ones. `marks` must be sorted by
+/// id. `row` returns `None` for a row that was deleted.
 ///
-/// A result is discarded if its lease was lost, or if it copies the event for a handler that isn't in `queues`. The row
-/// then runs again, so the later rows of its ordering key are released too. Otherwise a handler would receive the
+/// A mark is discarded if its lease was lost, or if it hands the event over to a handler that isn't in `queues`. The
+/// row then runs again, so the later rows of its ordering key are released too. Otherwise a handler would receive the
 /// earlier event last.
 pub fn writable_marks(
     marks: &[&Mark],
@@ -137,12 +136,15 @@ pub fn writable_marks(
             lost += 1;
             continue;
         };
+
         let is_behind = key.as_ref().is_some_and(|key| any_broken || broken.contains(key));
         let has_queues = mark.transition.handed_over().iter().all(|handler| queues.contains(handler));
         if is_leased && !(has_result && (is_behind || !has_queues)) {
             writable.push((*mark).clone());
             continue;
         }
+
+        // The mark is discarded. A row that still has its lease is released instead.
         lost += 1;
         if has_result {
             broken.extend(key);

@@ -6,8 +6,7 @@ use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
 
-/// The filters, cursor and counters of an unfinished catch-up. A store keeps them as JSON. A catch-up backfills past
-/// events for a handler.
+/// The filters, cursor and counters of an unfinished catch-up. A store keeps them as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Job {
@@ -25,7 +24,7 @@ pub struct Job {
     pub since: DateTime<Utc>,
     /// Selects the events that were dispatched until this time.
     pub until: Option<DateTime<Utc>>,
-    /// The operator who started the catch-up (a backfill of past events).
+    /// The operator who started the catch-up.
     pub by: String,
     /// The reason that the operator gave for starting the job.
     pub reason: Option<String>,
@@ -59,7 +58,7 @@ impl Job {
     }
 }
 
-/// The reason why a catch-up (a backfill of past events) omits an event that is still stored.
+/// The reason why a catch-up omits an event that is still stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]

@@ -232,8 +232,8 @@ pub trait OutboxStore: Send + Sync + 'static {
         false
     }
 
-    /// Runs one step of a catch-up (a backfill of past events): reads the next rows, copies the chosen events into the
-    /// handler's queue, and [stores the job](catch_up::Step::advance).
+    /// Runs one step of a catch-up: reads the next rows, copies the chosen events into the handler's queue, and [stores
+    /// the job](catch_up::Step::advance).
     #[doc(hidden)]
     fn catch_up_step(
         &self,
@@ -269,9 +269,9 @@ pub trait OutboxStore: Send + Sync + 'static {
     -> impl Future<Output = Result<Control, StoreError>> + Send;
 
     /// Changes the stored subscriptions of handlers, while no other change or new relay announcement can happen. The
-    /// same transaction deletes a batch of deliveries (copies of events for single handlers) whose subscriptions have
-    /// [ended](Control::ended), closes empty [idle queues](Control::idle_queues), and writes the
-    /// [entry](Control::next_fence) that holds back relays of release 0.1.1. Returns the number of deleted deliveries.
+    /// same transaction deletes a batch of deliveries whose subscriptions have [ended](Control::ended), closes empty
+    /// [idle queues](Control::idle_queues), and writes the [entry](Control::next_fence) that holds back relays of
+    /// release 0.1.1. Returns the number of deleted deliveries.
     ///
     /// Default: nothing is stored. Subscriptions then exist only while their handlers or programs are announced, and
     /// relays don't dispatch events for which they lack a handler.
@@ -287,8 +287,7 @@ pub trait OutboxStore: Send + Sync + 'static {
     }
 
     /// Returns the subset of these [delivery keys](delivery::queue_key) that have an unfinished delivery or an
-    /// unresolved dead letter. Default: all keys, which is always safe. A delivery is a copy of an event for one
-    /// handler.
+    /// unresolved dead letter. Default: all keys, which is always safe.
     ///
     /// # Errors
     ///
@@ -363,7 +362,7 @@ pub trait OutboxStore: Send + Sync + 'static {
     }
 
     /// Returns the events that have unfinished rows, and the [stored names](delivery::queue_name) of unfinished
-    /// deliveries. A delivery is a copy of an event for one handler.
+    /// deliveries.
     ///
     /// # Errors
     ///
@@ -384,9 +383,9 @@ pub trait OutboxStore: Send + Sync + 'static {
         std::future::ready(Ok(0))
     }
 
-    /// Returns how long ago a row was stored, or `None` if the row doesn't exist. A copy that backfills a past event
-    /// for a handler has the timestamps of that event, so the copy's age counts from its first failure. `now` replaces
-    /// the clock in tests. Default: always `None`.
+    /// Returns how long ago a row was stored, or `None` if the row doesn't exist. A delivery that a catch-up has made
+    /// has the timestamps of its event, so its age counts from its first failure. `now` replaces the clock in tests.
+    /// Default: always `None`.
     ///
     /// # Errors
     ///

@@ -63,7 +63,7 @@ pub(crate) struct Subscription {
     pub(crate) retired: bool,
 }
 
-/// A range of deliveries (copies of events for one handler) to delete, because the handler has unsubscribed.
+/// A range of deliveries to delete, because the handler has unsubscribed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ended {
     /// The inclusive range of stored event names.

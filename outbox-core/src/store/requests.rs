@@ -167,6 +167,6 @@ pub struct Purge {
 pub struct PurgeReport {
     /// The number of deleted rows.
     pub rows: u64,
-    /// Whether the purge did nothing, because another purge or a catch-up (a backfill of past events) was running.
+    /// Whether the purge did nothing, because another purge or a catch-up was running.
     pub busy: bool,
 }

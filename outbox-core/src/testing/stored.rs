@@ -20,8 +20,8 @@ pub trait Inspect: OutboxStore {
     /// The database's error, or a row that this version cannot read.
     fn all_rows(&self) -> impl Future<Output = Result<Vec<OutboxRow>, StoreError>> + Send;
 
-    /// Returns all deliveries (per-handler copies of events), oldest first. Their event names include the handler id,
-    /// and their ordering keys include a hash of that id.
+    /// Returns all deliveries, oldest first. Their event names include the handler id, and their ordering keys include
+    /// a hash of that id.
     ///
     /// # Errors
     ///

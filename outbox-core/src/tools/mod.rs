@@ -35,9 +35,9 @@ pub trait OutboxTools: OutboxOperator + Clone + fmt::Debug {
     /// The database's error.
     fn purgeable(&self, purge: &Purge) -> impl Future<Output = Result<u64, StoreError>> + Send;
 
-    /// Unregisters a decommissioned program (a service or worker), so that no event waits for it. Handlers that only
-    /// this program has registered are [retired](OutboxOperator::retire): their subscriptions end. Returns whether the
-    /// program was known.
+    /// Unregisters a decommissioned program, so that no event waits for it. Handlers that only this program has
+    /// registered are [retired](OutboxOperator::retire): their subscriptions end. Returns whether the program was
+    /// known.
     ///
     /// # Errors
     ///
@@ -145,8 +145,8 @@ pub trait OutboxTools: OutboxOperator + Clone + fmt::Debug {
     }
 }
 
-/// Removes `program` (a service or worker) from the stored handler subscriptions, for [`OutboxTools::forget_program`].
-/// Returns whether the program is known, in which case the store must then delete the program's entry.
+/// Removes `program` from the stored handler subscriptions, for [`OutboxTools::forget_program`]. Returns whether the
+/// program is known, in which case the store must then delete the program's entry.
 ///
 /// # Errors
 ///

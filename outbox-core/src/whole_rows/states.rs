@@ -50,8 +50,8 @@ fn is_delivery(row: &OutboxRow) -> bool {
     split_queue_name(&row.envelope.event_type).is_some()
 }
 
-/// Whether a row is a delivery (a handler's copy of an event) that has failed, waited or been replayed. Such a row is
-/// kept after its success, which it records.
+/// Whether a row is a delivery that has failed, waited or been replayed. Such a row is kept after its success, which it
+/// records.
 pub(super) fn has_history(row: &OutboxRow) -> bool {
     is_delivery(row) && (row.last_error.is_some() || row.replay > 0 || row.attempts > 1)
 }
@@ -125,8 +125,7 @@ pub fn locked(row: &OutboxRow, now: DateTime<Utc>) -> LockedRow {
     }
 }
 
-/// Converts the original row of a message to the input of a catch-up. `newest` is its last replay, or the row itself. A
-/// catch-up backfills past events for a handler.
+/// Converts the original row of a message to the input of a catch-up. `newest` is its last replay, or the row itself.
 pub fn past_row(row: &OutboxRow, newest: &OutboxRow, has_header: bool) -> PastRow {
     let is_dead = row.status == Status::Dead;
     PastRow {
@@ -142,7 +141,7 @@ pub fn past_row(row: &OutboxRow, newest: &OutboxRow, has_header: bool) -> PastRo
     }
 }
 
-/// Classifies the state of a row for a catch-up (a backfill of past events).
+/// Classifies the state of a row for a catch-up.
 pub fn past(row: &OutboxRow) -> Past {
     let class = row.last_error.as_ref().map(|(class, _)| *class);
     Past::of(row.lease.is_some(), !is_open(row), class, row.operated.as_ref().map(|action| &*action.by))

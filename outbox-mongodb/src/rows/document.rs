@@ -74,7 +74,7 @@ impl Stored {
     }
 
     /// Returns the rows in `all` with the same message id and event name as `row`: the original and its replays. The
-    /// name is compared because the per-handler copies of an event share its message id.
+    /// name is compared because the deliveries of an event share its message id.
     pub(crate) fn copies<'a>(all: &'a [Self], row: &OutboxRow) -> Vec<&'a OutboxRow> {
         let is_copy = |copy: &&OutboxRow| {
             copy.envelope.message_id == row.envelope.message_id

@@ -36,8 +36,8 @@ pub(crate) async fn insert_events(tx: &Db, events: Vec<Envelope>) -> Result<Vec<
     tx.insert(Name::Rows(Table::Outbox), documents).await.map(|()| ids)
 }
 
-/// Inserts copies of existing rows, such as replays of dead letters or per-handler copies of events, and returns their
-/// ids. A replay doesn't wait for earlier rows of its ordering key, so its key isn't locked.
+/// Inserts copies of existing rows, such as replays of dead letters or deliveries, and returns their ids. A replay
+/// doesn't wait for earlier rows of its ordering key, so its key isn't locked.
 pub(crate) async fn insert(tx: &Db, table: Table, rows: Vec<OutboxRow>) -> Result<Vec<RowId>> {
     if rows.is_empty() {
         return Ok(Vec::new());

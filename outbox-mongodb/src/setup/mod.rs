@@ -24,8 +24,7 @@ pub(crate) const FORMAT: i64 = 1;
 /// The id of the `outbox_control` document that holds the format version and the id counter of each table.
 pub(crate) const FORMAT_ID: &str = "format";
 
-/// The id of the `outbox_control` document that holds the registry (the list of events that each handler must get),
-/// related routing state, and a version counter.
+/// The id of the `outbox_control` document that holds the registry, related routing state, and a version counter.
 pub(crate) const REGISTRY_ID: &str = "registry";
 
 /// The wire version of MongoDB 7.0, the oldest supported server.

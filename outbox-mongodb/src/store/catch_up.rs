@@ -178,8 +178,8 @@ async fn claimed_keys(tx: &Db, keys: &BTreeSet<String>) -> Result<BTreeSet<Strin
     Ok(leased.into_keys().chain(replaying).collect())
 }
 
-/// Returns the ordering keys among `keys` for which the handler has an unfinished delivery (its own copy of an event)
-/// that doesn't match `header`. The result is empty if `header` is `None`.
+/// Returns the ordering keys among `keys` for which the handler has an unfinished delivery that doesn't match `header`.
+/// The result is empty if `header` is `None`.
 async fn mixed_keys(
     tx: &Db,
     handler: &str,
@@ -207,8 +207,8 @@ async fn mixed_keys(
     Ok(keys.iter().filter(|key| found.contains(&queue_key(handler, key))).cloned().collect())
 }
 
-/// Returns the handler's existing deliveries (its own copies) of these outbox rows, including replayed copies, grouped
-/// by the id of the outbox row.
+/// Returns the handler's existing deliveries of these outbox rows, including replayed copies, grouped by the id of the
+/// outbox row.
 async fn deliveries_of(tx: &Db, handler: &str, rows: &[Stored]) -> Result<BTreeMap<RowId, Vec<Stored>>> {
     let events: BTreeMap<_, _> =
         rows.iter().map(|stored| (stored.row.envelope.message_id, &stored.row)).collect();

@@ -33,7 +33,7 @@ pub(super) async fn exclude_hand_overs(tx: &Db) -> Result<()> {
     lock(tx, stripes.iter().map(String::as_str).collect()).await
 }
 
-/// Inserts deliveries (per-handler copies of events), except where the handler already has a copy of the message.
+/// Inserts deliveries, except where the handler already has a copy of the message.
 pub(super) async fn add(tx: &Db, mut new: Vec<OutboxRow>, now: Time) -> Result<()> {
     if new.is_empty() {
         return Ok(());
@@ -81,9 +81,9 @@ pub(super) async fn add(tx: &Db, mut new: Vec<OutboxRow>, now: Time) -> Result<(
     insert(tx, Table::Deliveries, new).await.map(drop)
 }
 
-/// Assigns new message ids to deliveries (per-handler copies of events) whose ids were reused by new events after a
-/// purge. The records of at-most-once handler calls are copied to the new ids. An at-most-once handler without such a
-/// record then runs only with an operator's consent.
+/// Assigns new message ids to deliveries whose ids were reused by new events after a purge. The records of at-most-once
+/// handler calls are copied to the new ids. An at-most-once handler without such a record then runs only with an
+/// operator's consent.
 async fn reassign_message_ids(tx: &Db, deliveries: Vec<Stored>, now: Time) -> Result<()> {
     let mut by_message: BTreeMap<MessageId, Vec<Stored>> = BTreeMap::new();
     for stored in deliveries {

@@ -21,7 +21,7 @@ use outbox_core::{
 use std::collections::{BTreeSet, HashMap};
 
 /// Returns the id of the document that stores a lease's renewed expiry time. `row` is the id as operators see it, which
-/// is negative for a delivery (a per-handler copy of an event).
+/// is negative for a delivery.
 fn lease_id(row: RowId, token: LeaseToken) -> String {
     format!("{row}:{}", token.0)
 }

@@ -51,8 +51,8 @@ fn by_token<'a>(marks: impl IntoIterator<Item = &'a Mark>) -> BTreeMap<LeaseToke
     claims
 }
 
-/// Writes marks (the results of claimed rows) without reading the rows: the fast path for when all rows succeeded and
-/// no lease was lost. Returns `false`, having written nothing, in any other case.
+/// Writes marks without reading the rows: the fast path for when all rows succeeded and no lease was lost. Returns
+/// `false`, having written nothing, in any other case.
 async fn write_successes(db: &Db, table: Table, marks: &[Mark], now: Time) -> Result<bool> {
     let are_all =
         |transition: Transition| marks.iter().all(|mark| mark.transition == transition && !mark.is_replay);
@@ -91,8 +91,8 @@ async fn write_successes(db: &Db, table: Table, marks: &[Mark], now: Time) -> Re
     }
 }
 
-/// Writes marks (the results of claimed rows), in several transactions if they copy too many bytes into per-handler
-/// queues. Returns the number of dropped results, and the rows whose marks must be retried.
+/// Writes marks, in several transactions if they copy too many bytes into per-handler queues. Returns the number of
+/// dropped results, and the rows whose marks must be retried.
 ///
 /// Within an ordering key, marks after a locked row are deferred. Rows after a result that may have been dropped are
 /// released instead of marked.
@@ -134,8 +134,8 @@ async fn write_in_chunks(db: &Db, table: Table, marks: &[Mark], now: Time) -> Re
     Ok((lost, held_up))
 }
 
-/// Splits marks (the results of claimed rows), sorted by id, into chunks that each copy at most
-/// [`MAX_TRANSACTION_BYTES`] into per-handler queues. A mark that copies more gets its own chunk.
+/// Splits marks, sorted by id, into chunks that each copy at most [`MAX_TRANSACTION_BYTES`] into per-handler queues. A
+/// mark that copies more gets its own chunk.
 fn chunks(marks: &[Mark], rows: &BTreeMap<RowId, &Stored>) -> Vec<Vec<Mark>> {
     let mut marks = marks.to_vec();
     marks.sort_by_key(|mark| mark.id);

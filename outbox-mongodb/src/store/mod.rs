@@ -62,7 +62,7 @@ pub struct MongoStore {
 /// The in-memory state that all clones of a store share.
 #[derive(Default)]
 struct Shared {
-    /// The in-memory state that claims share, for each of the two tables: events, and their per-handler copies.
+    /// The in-memory state that claims share, for each of the two tables: events and deliveries.
     claims: [claim::ClaimState; 2],
     deletions: purge::Deletions,
     /// Whether the store records the ids of received events in the inbox, for deduplication.

@@ -243,8 +243,8 @@ pub(super) async fn deleted_until(db: &Db) -> Result<Option<Time>> {
 pub(super) struct Deletions(Mutex<Option<(Time, bool)>>);
 
 impl Deletions {
-    /// Prepares marks (the results of claimed rows) that would delete their events. If events must be archived, the
-    /// marks become `Dispatched`, which keeps the rows for a purge. Otherwise the deletion time is recorded.
+    /// Prepares marks that would delete their events. If events must be archived, the marks become `Dispatched`, which
+    /// keeps the rows for a purge. Otherwise the deletion time is recorded.
     pub(super) async fn before_marks<'a>(
         &self,
         db: &Db,

@@ -4,13 +4,13 @@ use super::{CheckResult, Finding, SqlDoctorContext};
 use crate::sql::template::Params;
 use outbox_core::RowId;
 
-/// Maximum number of deliveries (per-handler copies of events) that are checked for a deleted original event.
+/// Maximum number of deliveries that are checked for a deleted original event.
 const MAX_READ: i64 = 200_000;
 const MAX_NAMED: i64 = 20;
 
-/// Selects deliveries (per-handler copies of events) whose original event is missing, although its retention can't have
-/// expired. That holds if the event is newer than every recorded time up to which rows were deleted. It also holds if
-/// the event was stored after a remaining row was dispatched, because purges delete the oldest rows first.
+/// Selects deliveries whose original event is missing, although its retention can't have expired. That holds if the
+/// event is newer than every recorded time up to which rows were deleted. It also holds if the event was stored after a
+/// remaining row was dispatched, because purges delete the oldest rows first.
 const ERASED: &str = "SELECT{deliveries_by_message d} d.id,
         CASE WHEN d.resolved_at IS NULL AND (SELECT{deliveries_by_message r} 1 FROM {deliveries} AS r WHERE {open_replay d}) IS NULL
              THEN d.id END AS open_id

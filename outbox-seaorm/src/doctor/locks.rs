@@ -58,8 +58,7 @@ pub(super) async fn idle_sessions(cx: &SqlDoctorContext<'_>, sql: &Sessions) -> 
     Ok(findings)
 }
 
-/// Returns the ids of the event rows, and of the lanes (hash buckets of ordering keys), that are locked in two
-/// consecutive checks.
+/// Returns the ids of the event rows, and of the lanes, that are locked in two consecutive checks.
 async fn locked(cx: &SqlDoctorContext<'_>) -> Result<(LockIds, LockIds), DbErr> {
     let [outbox, deliveries] = Table::ALL.map(|table| cx.store.of(table));
     let db = &cx.store.db;

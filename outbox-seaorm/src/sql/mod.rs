@@ -173,7 +173,7 @@ const SHARED_FRAGMENTS: &[(&str, &str)] = &[
     ),
 ];
 
-/// Selects the newest row of a message: its last replay (a copy that redelivers a dead letter), if there is one.
+/// Selects the newest row of a message: its last replay, if there is one.
 pub(crate) const NEWEST: &str = "WHERE message_id = :message_id ORDER BY replay DESC LIMIT 1";
 
 /// Caps ages at 1,000 years: MySQL rejects dates before the year 1000.

@@ -141,8 +141,7 @@ const fn has_nul(text: &str) -> bool {
 pub(crate) struct QuotedNames {
     names: TableNames,
     quote: char,
-    /// Selects whether SQL placeholders such as `{outbox}` refer to the outbox table, or to the table of deliveries
-    /// (per-handler copies of events).
+    /// Selects whether SQL placeholders such as `{outbox}` refer to the outbox table, or to the table of deliveries.
     pub(crate) table: Table,
 }
 

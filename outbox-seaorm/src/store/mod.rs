@@ -60,8 +60,7 @@ pub struct SeaOrmStore {
     control_cache: Arc<control::control_rows::ControlCache>,
     /// A fixed time that replaces the database's clock, for tests.
     pinned: Option<DateTime<Utc>>,
-    /// The state that is kept between claims: one for the outbox table, and one for the table of deliveries
-    /// (per-handler copies of events).
+    /// The state that is kept between claims: one for the outbox table, and one for the table of deliveries.
     claims: Arc<[ClaimState; 2]>,
     /// When this store last advanced the deletion watermark (the time up to which rows may have been deleted), and
     /// whether the outbox had an archive then.
@@ -199,12 +198,11 @@ impl SeaOrmStore {
         self.db.own_pools().map_or_else(|| self.db.unwatched(), |pools| &pools.application)
     }
 
-    /// Unregisters a program (a service that runs relays) whose relays never come back, so that no event waits for it.
-    /// The handlers that only this program has registered are [retired](outbox_core::OutboxOperator::retire). Returns
-    /// whether it was known.
+    /// Unregisters a program whose relays never come back, so that no event waits for it. The handlers that only this
+    /// program has registered are [retired](outbox_core::OutboxOperator::retire). Returns whether it was known.
     ///
-    /// The special entry `newer-library` holds back relays of releases that don't support deliveries (per-handler
-    /// copies of events). Forgetting it lets them work again.
+    /// The special entry `newer-library` holds back relays of releases that don't support deliveries. Forgetting it
+    /// lets them work again.
     ///
     /// # Errors
     ///

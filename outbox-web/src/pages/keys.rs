@@ -172,8 +172,7 @@ fn table(
     }
 }
 
-/// Whether `row` was stored after `head` in the same table. In the table of per-handler copies of events, ids are
-/// negative and decrease.
+/// Whether `row` was stored after `head` in the same table. In the table of deliveries, ids are negative and decrease.
 fn is_behind(row: RowId, head: RowId) -> bool {
     row.is_delivery() == head.is_delivery() && row.0.unsigned_abs() > head.0.unsigned_abs()
 }

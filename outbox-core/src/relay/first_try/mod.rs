@@ -45,14 +45,13 @@ struct FinishedRow {
     lease: Option<HeldLease>,
 }
 
-/// Makes *first tries*: direct calls of batch handlers which, if they succeed, avoid queueing copies of the events. The
-/// results of the rows are held back meanwhile. Each *round* is a task that takes the rows collected so far.
+/// Makes first tries, and holds back the marks of their rows meanwhile. Each *round* is a task that takes the rows
+/// collected so far.
 pub(super) struct FirstTries {
     shared: Arc<RelayShared>,
-    /// The concurrency slots for events from handlers' own queues. A direct call of a batch handler takes such a slot
-    /// too, because it replaces a call from the queue.
+    /// The slots for deliveries. A first try takes such a slot too, because it replaces the call with a delivery.
     slots: Arc<Slots>,
-    /// Maps the index of each batch handler that can be called directly to the index of its concurrency quota.
+    /// Maps the index of each batch handler that gets first tries to the index of its concurrency quota.
     handlers: BTreeMap<usize, usize>,
     waiting: Vec<FinishedRow>,
     /// When to pass the collected rows to their batch handlers. The delay lets more rows join the batches.
@@ -63,7 +62,7 @@ pub(super) struct FirstTries {
     /// The signal that aborts the running calls of batch handlers.
     is_interrupted: watch::Sender<bool>,
     rows_of_round: HashMap<Id, Vec<FinishedRow>>,
-    /// The number of rows that wait for batch handlers in each run (the claimed rows of one ordering key), by run id.
+    /// The number of rows that wait for batch handlers in each run, by run id.
     runs: HashMap<u64, usize>,
     rows: usize,
     payload_bytes: u64,
@@ -107,8 +106,8 @@ impl FirstTries {
         self.rows >= batches * config.batch_size as usize || self.payload_bytes >= config.max_payload_bytes
     }
 
-    /// Holds back `mark`, the unwritten result of a row, until the row's batch handlers have been tried. Returns the
-    /// mark instead if it can be written now.
+    /// Holds back a mark until the row's batch handlers have been tried. Returns the mark instead if it can be written
+    /// now.
     pub(super) fn push(&mut self, mark: PendingMark, row: Arc<Row>) -> Option<PendingMark> {
         if self.handlers.is_empty() || !mark.transition().has_result() {
             return Some(mark);
@@ -129,7 +128,7 @@ impl FirstTries {
         None
     }
 
-    /// Returns the batch handlers that can be called directly, and would otherwise get a queued copy of this row.
+    /// Returns the batch handlers with first tries that this row is handed over to.
     fn handed_over_to<'a>(&'a self, finished: &'a FinishedRow) -> impl Iterator<Item = usize> + 'a {
         let ids = finished.mark.transition().handed_over();
         let is_handed =
@@ -137,9 +136,8 @@ impl FirstTries {
         self.handlers.keys().copied().filter(is_handed)
     }
 
-    /// Whether a batch handler can be called with this row directly, instead of getting a queued copy. A row that has
-    /// failed or was in a crash is excluded, because it could fail the whole batch. The row's lease must also last
-    /// until its next renewal.
+    /// Whether a batch handler can get a first try with this row. A row that has failed or was in a crash is excluded,
+    /// because it could fail the whole batch. The row's lease must also last until its next renewal.
     fn may_try(&self, row: &Row, handler: usize) -> bool {
         let claimed = &row.task.claimed;
         let routes = self.shared.router.routes_in(Table::Outbox);
@@ -155,8 +153,8 @@ impl FirstTries {
             && !self.slots.is_closed()
     }
 
-    /// Returns a row's held-back result for writing, and records whether that write queues copies of the event for
-    /// batch handlers. Later rows of the ordering key must not overtake these copies, which aren't in the store yet.
+    /// Returns a held-back mark for writing, and records whether it hands the row over to batch handlers. Later rows of
+    /// the run must not overtake these deliveries, which aren't in the store yet.
     fn release_mark(&self, finished: FinishedRow) -> PendingMark {
         if let Some(order) = &finished.row.order
             && self.handed_over_to(&finished).next().is_some()
@@ -173,14 +171,16 @@ impl FirstTries {
         may_start.then(|| if is_idle { self.start_at - MARK_DELAY } else { self.start_at })
     }
 
-    /// Spawns a task that passes the collected rows to their batch handlers. A row keeps waiting while such a task has
-    /// earlier rows of its ordering key.
+    /// Spawns a round with the collected rows. A row keeps waiting while another round has earlier rows of its run.
     pub(super) fn start(&mut self) {
         let busy: BTreeSet<_> =
             self.rows_of_round.values().flatten().map(|finished| finished.row.run).collect();
         let (behind, rows): (Vec<_>, Vec<_>) =
             self.waiting.drain(..).partition(|finished| busy.contains(&finished.row.run));
         self.behind.extend(behind);
+
+        // Once a row of a run can't be tried for a handler, its later rows can't either: they would overtake the
+        // delivery.
         let mut candidates = Vec::new();
         let mut ended_runs = BTreeSet::new();
         for (index, finished) in rows.iter().enumerate() {
@@ -201,6 +201,7 @@ impl FirstTries {
                 }
             }
         }
+
         if !rows.is_empty() {
             let round = Round { shared: self.shared.clone(), slots: self.slots.clone() };
             let task =
@@ -209,12 +210,13 @@ impl FirstTries {
         }
     }
 
-    /// Waits until a task that calls batch handlers ends. Returns the row results that are left to write, and the
-    /// outcome for the rows whose results the handlers' transactions have committed. Cancel safe.
+    /// Waits until a round ends. Returns the marks that are left to write, and the outcome for the rows whose marks the
+    /// handlers' transactions have committed. Cancel safe.
     pub(super) async fn next(&mut self) -> (Vec<PendingMark>, WriteOutcome) {
         let Some(joined) = self.rounds.join_next_with_id().await else { return std::future::pending().await };
         let id = joined.as_ref().map_or_else(JoinError::id, |(id, _)| *id);
         let mut rows = self.rows_of_round.remove(&id).unwrap_or_default();
+
         let mut committed = BTreeSet::new();
         for FirstTryOutcome { index, handler, tried } in
             joined.map(|(_, outcomes)| outcomes).unwrap_or_default()
@@ -222,6 +224,8 @@ impl FirstTries {
             committed.extend(matches!(tried, FirstTryResult::Marked).then_some(index));
             apply(&mut rows[index].mark, &self.shared.router.entry(handler).id, tried);
         }
+
+        // Stop counting these rows, and let those behind them join the next round.
         for FinishedRow { row, .. } in &rows {
             self.rows -= 1;
             self.payload_bytes -= row.task.claimed.envelope.payload.len() as u64;
@@ -231,6 +235,7 @@ impl FirstTries {
             }
         }
         self.waiting.splice(..0, self.behind.drain(..));
+
         let mut left = Vec::new();
         let mut marked = Vec::new();
         for (index, finished) in rows.into_iter().enumerate() {
@@ -240,15 +245,14 @@ impl FirstTries {
         (left, WriteOutcome::by_handlers(marked))
     }
 
-    /// Aborts the running direct calls of batch handlers, whose events are then queued for those handlers. The results
-    /// of finished calls are kept.
+    /// Aborts the running first tries, whose events are then handed over. The results of finished calls are kept.
     pub(super) fn interrupt(&self) {
         self.is_interrupted.send_replace(true);
     }
 }
 
-/// Updates a row's unwritten result after a direct call of a batch handler. After a success, no copy of the event is
-/// queued for the handler. If the call's outcome is unknown, its error is stored with the copy.
+/// Updates a mark after a first try. After a success, the handler gets no delivery. If the call's outcome is unknown,
+/// its error is stored with the delivery.
 fn apply(mark: &mut PendingMark, handler: &str, tried: FirstTryResult) {
     let transition = mark.transition_mut();
     let Transition::HandOver { handlers, then } = transition else { return };

@@ -29,7 +29,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// A row, and a batch handler that can be called with it directly instead of getting a queued copy.
+/// A row, and a batch handler that can get a first try with it.
 pub(super) struct Candidate {
     /// The index of the row among the rows that this task passes to batch handlers.
     pub(super) index: usize,
@@ -47,7 +47,7 @@ pub(super) struct FirstTryOutcome {
     pub(super) tried: FirstTryResult,
 }
 
-/// The result for one row of a first try: a direct call of a batch handler before the event is queued for it.
+/// The result for one row of a first try.
 pub(super) enum FirstTryResult {
     /// The handler succeeded, and its transaction also marked the row as dispatched.
     Marked,
@@ -79,6 +79,8 @@ impl Round {
                 () = sleep(SLOW_CALL_THRESHOLD + MAX_FIRST_TRY_TIME + ROLLBACK_TIMEOUT) => {}
             }
         });
+
+        // Leave out the rows that would overtake a delivery.
         let behind = tokio::select! {
             biased;
             () = &mut give_up => None,
@@ -89,6 +91,7 @@ impl Round {
             candidates.retain(|candidate| self.queue_key(candidate).is_none_or(|key| !behind.contains(&key)));
         }
         candidates.iter_mut().for_each(Candidate::detach_row);
+
         // The calls get separate tasks, so that a handler that blocks its thread doesn't keep the marks from being
         // written.
         let mut calls = JoinSet::new();
@@ -101,6 +104,7 @@ impl Round {
                 first_incomplete,
             )));
         }
+
         tokio::select! {
             biased;
             () = async { while calls.join_next().await.is_some() {} } => {}
@@ -116,8 +120,8 @@ impl Round {
         ))
     }
 
-    /// Returns the candidates' queue keys (handler and ordering key) for which earlier events are still queued. A
-    /// direct call of the handler must not overtake those events. `None` if the store fails.
+    /// Returns the candidates' queue keys that have open deliveries, which a first try must not overtake. `None` if the
+    /// store fails.
     async fn open_keys(&self, candidates: &[Candidate]) -> Option<BTreeSet<String>> {
         let keys: BTreeSet<_> = candidates.iter().filter_map(|candidate| self.queue_key(candidate)).collect();
         if keys.is_empty() {

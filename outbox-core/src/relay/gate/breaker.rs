@@ -184,8 +184,8 @@ impl Breaker {
     }
 }
 
-/// Whether a row was claimed before and put back without using an attempt. For a delivery (a copy of an event for one
-/// handler), the count of claims includes the claim of the original event.
+/// Whether a row was claimed before and put back without using an attempt. For a delivery, the count of claims includes
+/// the claim of the original event.
 pub(super) fn was_postponed(row: &ClaimedRow) -> bool {
     row.claims > i64::from(row.attempts) + i64::from(row.id.is_delivery())
 }

@@ -14,7 +14,7 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// Counts the probes (test calls through an open circuit) that are planned or running. Each probe holds a clone.
+/// Counts the probes that are planned or running. Each probe holds a clone.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ProbeCounter(Arc<()>);
 

@@ -104,7 +104,7 @@ pub(super) struct Gate {
     /// broker.
     has_tenant_slots: bool,
     state: Mutex<GateState>,
-    /// Notified when a probe (a test call through the open circuit) has ended.
+    /// Notified when a probe has ended.
     probed: Notify,
     pub(super) permits: PermitRequests,
     pub(super) degradation: Degradation,
@@ -244,6 +244,8 @@ impl Gate {
     ) -> Result<(), Failure> {
         let GateState { is_paused, paused_headers, breaker, search, tenants, rejected_rows, .. } =
             &mut *self.lock();
+
+        // An operator can pause the handler, or the events with a header.
         if *is_paused {
             return Err(breaker.waits.add(Wait::Paused));
         }
@@ -254,12 +256,16 @@ impl Gate {
             *rejected_rows += 1;
             return Err(breaker.waits.add(Wait::Paused));
         }
+
+        // With `circuit_by`, only the tenant's circuit counts.
         if let Some(tenant) = &ticket.tenant {
             let (probe, counted) = tenants.admit(tenant, row).inspect_err(|_| *rejected_rows += 1)?.unzip();
             ticket.role = probe.map(Role::Probe);
             ticket.tenant_probe = counted;
             return Ok(());
         }
+
+        // While the handler's circuit is open, only a probe passes.
         let (Some(circuit), Some(search)) = (&mut breaker.circuit, search) else { return Ok(()) };
         if ticket.role.is_none() && !ticket.is_batch {
             ticket.role = circuit.scheduled_probe().map(Role::Probe);
@@ -290,6 +296,7 @@ impl Gate {
         if let Some(since) = tenant.and_then(|tenant| tenants.record(tenant, &call, result, &self.policy)) {
             retries.request(Some(since));
         }
+
         *destination_error = None;
         match result {
             Ok(()) => {
@@ -314,6 +321,8 @@ impl Gate {
                 }
             }
         }
+
+        // Probes are searched for only while the circuit is open.
         if breaker.circuit.is_none() {
             *search = None;
         } else {
@@ -323,6 +332,7 @@ impl Gate {
                 search.mark_tried(row);
             }
         }
+
         if call.probe.is_some() {
             drop(call);
             self.probed.notify_waiters();

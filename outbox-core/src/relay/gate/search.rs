@@ -32,8 +32,8 @@ pub(in crate::relay) enum Role {
     Follower(OpenPeriod),
 }
 
-/// A sort key that orders rows from the oldest event to the newest. Deliveries (copies of events for one handler) are
-/// ordered by event time and then message id, because their row ids only reflect when they were copied.
+/// A sort key that orders rows from the oldest event to the newest. Deliveries are ordered by event time and then
+/// message id, because their row ids only reflect when they were copied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::relay) enum Rank {
     Delivery(DateTime<Utc>, MessageId),

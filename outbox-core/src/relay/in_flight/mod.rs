@@ -11,10 +11,11 @@ use super::{
     config::RelayConfig,
     gate::{Role, Slots, not_started},
     log::{log_recovery, log_transition},
-    mark::{PendingMark, RunOrder},
+    mark::PendingMark,
     report::PassReport,
     row::{Batching, OwnedRow, Results, Row, RowTask, Run, TaskMessage},
     run::{handle_batch, handle_run},
+    run_order::RunOrder,
     shared::RelayShared,
 };
 use crate::{
@@ -138,8 +139,8 @@ impl InFlight {
         self.skipped.push_back(mark);
     }
 
-    /// Spawns a task for each run (the claimed rows of one ordering key). Small runs of a batch handler share a task
-    /// and a single call, so no batch waits for another key.
+    /// Spawns a task for each run. Small runs of a batch handler share a task and a single call, so no batch waits for
+    /// another key.
     pub(super) fn start(&mut self, runs: Vec<Vec<NewRow>>, lease_ends: Instant) {
         if !runs.is_empty() {
             self.groups.decay_throughput();
@@ -162,16 +163,19 @@ impl InFlight {
         }
     }
 
+    /// Numbers the rows of a run, counts them against the relay's capacity, and returns the handles for their task.
     fn track(&mut self, rows: Vec<NewRow>, lease_ends: Instant) -> Run {
         let run = self.next_number;
         let end = self.next_number + rows.len() as u64;
         self.next_number = end;
         let order = (rows.len() > 1).then(Arc::<RunOrder>::default);
+
         let group_of_run = rows[0].route.map(|route| self.group_of_route[route]);
         let now = crate::clock::now();
         if let Some(group) = group_of_run {
             self.groups.add_run(group, rows.len(), now);
         }
+
         let own = |(number, NewRow { task, route, report, batching, roles })| {
             self.payload_bytes += task.claimed.envelope.payload.len() as u64;
             self.suspects += usize::from(task.claimed.crashes > 0);
@@ -227,6 +231,7 @@ impl InFlight {
         }
     }
 
+    /// Frees the capacity of a row that has ended, and returns its mark.
     fn end(&mut self, row: &Row, transition: Option<Transition>) -> PendingMark {
         self.payload_bytes -= row.task.claimed.envelope.payload.len() as u64;
         self.suspects -= usize::from(row.task.claimed.crashes > 0);
@@ -241,6 +246,7 @@ impl InFlight {
                 crate::clock::now(),
             );
         }
+
         let is_busy = row.group.is_some_and(|group| self.slots.are_all_taken(group));
         let may_wait = is_busy && transition == Transition::Dispatched;
         let mut mark = self.mark(&row.task, transition);
@@ -270,10 +276,11 @@ impl InFlight {
         row.decide(&self.shared)
     }
 
-    /// Logs and counts a finished row, and builds the result to write to the store.
+    /// Logs and counts a finished row, and builds its mark, which includes its hand-over.
     fn mark(&mut self, task: &RowTask, mut transition: Transition) -> PendingMark {
         let RowTask { claimed: row, token, delivery_of, hand_over, .. } = task;
         log_transition(row, &transition);
+
         let is_dispatched = transition == Transition::Dispatched;
         // A delivery is only a copy, so its success isn't observed as a dispatch. The store keeps it if it has failed.
         let is_copy = is_dispatched && delivery_of.is_some();
@@ -282,12 +289,14 @@ impl InFlight {
         if let Some(AttemptResult::Dead(letter)) = &mut result {
             letter.handler.clone_from(delivery_of);
         }
+
         if is_copy || (is_dispatched && self.shared.config.retention.deletes_immediately()) {
             transition = Transition::Deleted;
         }
         if !hand_over.is_empty() && transition.has_result() {
             transition = Transition::HandOver { handlers: hand_over.clone(), then: Box::new(transition) };
         }
+
         self.report.count_transition(&transition);
         let mark = Mark { id: row.id, token: *token, transition, is_replay: row.replay > 0 };
         PendingMark::new(mark, result, row.envelope.ordering_key.is_some())

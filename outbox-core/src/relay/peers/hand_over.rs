@@ -1,5 +1,17 @@
 //! Chooses the handlers of claimed rows that get deliveries instead of calls.
 //!
+//! A *delivery* is a copy of an event that waits for one handler, in a second table. A *hand-over* writes it, and counts
+//! as that handler's success for the event's own row. It has these steps:
+//!
+//! 1. `plan` lists the handlers that always get deliveries: independent ones, and those that this relay lacks.
+//! 2. After a claim, [`HandOvers::read`] finds the handlers that are *behind*: they still have an open delivery with the
+//!    ordering key of a claimed row. A call would overtake that delivery, so they get another one.
+//! 3. [`HandOvers::take`] chooses the handlers of each row. The relay calls only the others.
+//! 4. When the row ends, `in_flight` wraps its next state in `Transition::HandOver`. A successful `first_try` removes a
+//!    batch handler from it again.
+//! 5. The store inserts the deliveries in the transaction that marks the row, so a crash leaves both or neither.
+//! 6. A relay that has the handler claims, calls and marks the delivery like any other row.
+//!
 //! Nothing waits for a handler that is behind. That would need an order across both tables, and let its dead letter
 //! block the others.
 
@@ -16,18 +28,18 @@ use crate::{
 };
 use std::collections::BTreeSet;
 
-/// Decides, for the rows of one claim, which handlers get a queued copy of the event instead of a direct call.
+/// Decides, for the rows of one claim, which handlers get a delivery instead of a call.
 pub(in crate::relay) struct HandOvers<'a> {
     plan: &'a Plan,
     router: &'a Router,
-    /// The queue keys (handler and ordering key) that have queued events, or will have once earlier rows of this claim
-    /// are finished. Later events of such a key are queued too, which keeps their order.
+    /// The [`queue_key`] of each handler and ordering key that has an open delivery, or will have one when the earlier
+    /// rows of this claim are marked.
     open_keys: BTreeSet<String>,
 }
 
 impl<'a> HandOvers<'a> {
-    /// Queries which handlers still have queued events with the ordering keys of these rows. Earlier rows were finished
-    /// before the claim, so their queued copies are visible. Returns `None` if the store fails.
+    /// Queries which handlers are behind for these rows. Earlier rows were marked before the claim, so their deliveries
+    /// are visible. Returns `None` if the store fails.
     pub(in crate::relay) async fn read(
         shared: &'a RelayShared,
         plan: &'a Plan,
@@ -49,8 +61,7 @@ impl<'a> HandOvers<'a> {
         !self.plan.deferred.is_empty() && self.plan.deferred.contains_key(&row.envelope.event_name())
     }
 
-    /// Returns the queue keys (handler and ordering key) for which a direct call with these rows could overtake an
-    /// event in the handler's queue.
+    /// Returns the queue keys for which a call with these rows could overtake a delivery.
     fn keys_to_check(&self, rows: &[ClaimedRow]) -> BTreeSet<String> {
         let mut keys = BTreeSet::new();
         if self.plan.queues.is_empty() {
@@ -67,28 +78,38 @@ impl<'a> HandOvers<'a> {
         keys
     }
 
+    /// Returns this relay's handlers of an event that have a queue, and so can be behind.
     fn with_queues(&self, route: usize) -> impl Iterator<Item = &str> {
         self.router.readers(&self.router.routes()[route]).filter(|id| self.plan.queues.contains(*id))
     }
 
-    /// Returns the handlers that get a queued copy of this row, and records them in `row` as done, so that they aren't
-    /// called directly. Rows must be passed in order.
+    /// Returns the handlers that get a delivery of this row, and records them in `row` as done, so that they aren't
+    /// called. Rows must be passed in order.
     pub(in crate::relay) fn take(&mut self, route: usize, row: &mut ClaimedRow) -> Vec<String> {
         if self.plan.queues.is_empty() {
             return Vec::new();
         }
+
+        // Begin with the handlers that always get deliveries, and those that are behind.
         let key = row.envelope.ordering_key.as_deref();
         let is_behind = |id: &&str| key.is_some_and(|key| self.open_keys.contains(&queue_key(id, key)));
         let always = self.plan.hand_over[route].iter().map(String::as_str);
         let mut handlers: BTreeSet<_> = self.with_queues(route).filter(is_behind).chain(always).collect();
+
+        // Keep those that are still owed the row. After `publish-again`, only the publications with the state `Again`
+        // are.
         let only_again = row.progress.values().any(|state| *state == HandlerState::Again);
         handlers
             .retain(|id| row.progress.get(*id).map_or(!only_again, |state| *state == HandlerState::Again));
         let handlers: Vec<_> = handlers.into_iter().map(str::to_owned).collect();
+
+        // Without its `Again`, the row would be owed to all other handlers, so they count as done too.
         let mut done = handlers.clone();
         if only_again && !handlers.is_empty() {
             done.extend(self.router.readers(&self.router.routes()[route]).map(str::to_owned));
         }
+
+        // The chosen handlers are behind for the later rows of this key.
         self.open_keys.extend(key.iter().flat_map(|key| handlers.iter().map(|id| queue_key(id, key))));
         row.progress.extend(done.into_iter().map(|id| (id, HandlerState::Done)));
         handlers

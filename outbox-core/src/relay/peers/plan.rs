@@ -19,23 +19,22 @@ use std::{
     time::Duration,
 };
 
-/// A relay's routing decisions: which event types it claims, and which handlers get queued copies instead of direct
-/// calls. A plan is valid for one version of the stored handler subscriptions.
+/// A relay's routing decisions: which event types it claims, and which handlers get deliveries instead of calls. A plan
+/// is valid for one version of the stored handler subscriptions.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
     pub(super) version: String,
-    /// For each event type of the router, the ids of the handlers that always get a queued copy instead of a call.
+    /// For each event type of the router, the ids of the handlers that always get a delivery instead of a call.
     pub(super) hand_over: Vec<Vec<String>>,
-    /// The ids of the handlers that currently have their own queue of events.
+    /// The ids of the handlers that have a queue.
     pub(in crate::relay) queues: BTreeSet<String>,
-    /// The ids of the handlers for which this relay has to queue events, because they are configured as `independent`
-    /// or are missing from its router.
+    /// The ids of the handlers that need a queue, because they are `independent` or are missing from its router.
     pub(in crate::relay) needed: BTreeSet<String>,
     /// Events that this relay doesn't claim, and why.
     pub(super) deferred: BTreeMap<EventName, String>,
     /// The event types that this relay leaves to another service or worker that isn't running, each with the reason.
     pub(super) awaited: BTreeMap<EventName, String>,
-    /// Whether a catch-up (a job that queues past events for a handler) has stalled, so that a relay has to finish it.
+    /// Whether a catch-up has stalled, so that a relay has to finish it.
     pub(in crate::relay) has_abandoned_catch_up: bool,
     /// The event types that this relay claims from each table.
     open: [Vec<OpenRoute>; 2],
@@ -68,10 +67,14 @@ impl Planner<'_> {
             router.subscribers().filter(|own| own.is_independent).map(|own| own.id).collect();
         plan.needed.extend(independent.iter().map(|id| (*id).to_owned()));
         let has_queue = |id: &&str| control.queues.contains(*id);
+
         for (index, route) in router.routes().iter().enumerate() {
             let names = router.names_of(route);
             let ours: HandlerIds<'_> = router.readers(route).collect();
             let missing = &control.owed(&names, route.version) - &ours;
+
+            // Leave the event to relays that have the missing handlers. Without such relays, those handlers need
+            // queues.
             let awaited = self.defer_to_stopped_program(route, &ours, &missing);
             plan.awaited.extend(awaited.clone().map(|reason| (route.clone(), reason)));
             let mut reason = awaited.or_else(|| self.defer_to_other_relay(route, &ours, &missing));
@@ -79,6 +82,7 @@ impl Planner<'_> {
                 plan.needed.extend(missing.iter().map(|id| (*id).to_owned()));
                 reason = missing.iter().find(|id| !has_queue(id)).map(|id| self.missing_queue_reason(id));
             }
+
             // Without a queue, an independent handler is called like any other.
             let handed = ours.intersection(&independent).copied().filter(has_queue).chain(missing);
             let handed: Vec<_> = handed.map(str::to_owned).collect();
@@ -88,6 +92,8 @@ impl Planner<'_> {
                     .push(OpenRoute { route: index, hands_over: !handed.is_empty() }),
             }
             plan.hand_over.push(handed);
+
+            // Claim the deliveries of this relay's handlers, even if the event itself is left to others.
             let deliveries = router.routes_in(Table::Deliveries);
             let queued = ours
                 .into_iter()

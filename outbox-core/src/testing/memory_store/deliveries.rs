@@ -13,8 +13,8 @@ use crate::{
 use chrono::{DateTime, Utc};
 
 impl MemoryStore {
-    /// Returns the deliveries (per-handler copies of events), oldest first. Their event names include the handler id,
-    /// and their ordering keys include a hash of that id.
+    /// Returns the deliveries, oldest first. Their event names include the handler id, and their ordering keys include
+    /// a hash of that id.
     pub fn deliveries(&self) -> Vec<OutboxRow> {
         let public = |row: &OutboxRow| OutboxRow { id: Table::Deliveries.id(row.id), ..row.clone() };
         self.table(Table::Deliveries).rows.values().map(public).collect()
@@ -43,8 +43,8 @@ impl MemoryStore {
 }
 
 impl Tables {
-    /// Assigns a new message id to the deliveries (per-handler copies) of a different event that has the same message
-    /// id as `row`. Returns the new id and the handlers of those deliveries, or `None` without a collision.
+    /// Assigns a new message id to the deliveries of a different event that has the same message id as `row`. Returns
+    /// the new id and the handlers of those deliveries, or `None` without a collision.
     pub(super) fn reassign_colliding_id(&mut self, row: &OutboxRow) -> Option<(MessageId, Vec<String>)> {
         let new_id = MessageId::new();
         let mut handlers = Vec::new();

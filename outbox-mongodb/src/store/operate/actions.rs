@@ -36,7 +36,7 @@ impl Locked {
     }
 
     /// Inserts a row derived from the locked row, such as its replay. Returns the new id as operators see it, which is
-    /// negative for a delivery (a per-handler copy of an event).
+    /// negative for a delivery.
     async fn insert(&self, row: OutboxRow) -> Result<RowId> {
         // Copying a row that this version can't fully parse would lose data.
         self.stored.clone().into_row()?;

@@ -152,6 +152,7 @@ pub(super) fn events_of<E: OnSaveEntity>(
     }
     let version = version_column::<Raising<E>>()?;
     let is_version = |column: E::Column| version.is_some_and(|version| version.as_str() == column.as_str());
+
     let mut all = Vec::new();
     for change in changes {
         let (model, operation) = match *change {
@@ -164,6 +165,7 @@ pub(super) fn events_of<E: OnSaveEntity>(
             Change::Inserted(model) | Change::Updated { after: model, .. } => (model, Operation::Save),
             Change::Deleted(model) => (model, Operation::Delete),
         };
+
         let mut events = EventBuffer::default();
         E::ActiveModel::raise_events(*change, &mut events);
         let envelopes = envelopes::<Raising<E>>(&events, model, operation);

@@ -1,5 +1,13 @@
 //! Events on each save of an entity: what the code of `#[on_save]` calls.
 //!
+//! `order.insert(&db)` goes through these steps:
+//!
+//! 1. `methods::call` begins a transaction or a savepoint, with the code that also saves aggregates;
+//! 2. `row::insert` writes the row through SeaORM;
+//! 3. `change::events_of` passes the [`Change`] to the application's function, and collects the events that it raises;
+//! 4. `change::store_events` inserts them, with `save::insert`;
+//! 5. `methods::call` commits, and wakes the relays of this process.
+//!
 //! | module | caller |
 //! | --- | --- |
 //! | `methods` | the methods that hide SeaORM's, and begin a transaction |

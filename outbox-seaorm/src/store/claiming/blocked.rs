@@ -45,8 +45,8 @@ pub(in crate::store) async fn blocked_keys(
     found.await.map(|(keys, _)| keys).map_err(|error| store_error("list blocked keys", error))
 }
 
-/// Returns the blocked ordering keys of the outbox and the deliveries (per-handler copies of events), and whether the
-/// list is complete. Keys that a dead letter blocks come first.
+/// Returns the blocked ordering keys of the outbox and the deliveries, and whether the list is complete. Keys that a
+/// dead letter blocks come first.
 pub(in crate::store) async fn scan_both_tables(
     store: &SeaOrmStore,
     control: &Control,

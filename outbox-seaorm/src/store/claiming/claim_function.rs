@@ -28,6 +28,7 @@ pub(in crate::store) async fn claim(
         return Ok(None);
     }
     let Some(sql) = store.dialect.claim_function else { return Ok(None) };
+
     let number = |number: usize| i32::try_from(number).unwrap_or(i32::MAX);
     let params = store
         .claim_params(request)
@@ -48,6 +49,7 @@ pub(in crate::store) async fn claim(
         }
         rows => rows.map_err(failed)?,
     };
+
     // Only the last row shows the outcome: after an error, rolled-back rows can precede the final row without an id.
     let Some(last) = rows.last() else { return Ok(Some(Claimed::default())) };
     let mut claimed = Claimed { oldest: last.try_get("", "oldest").map_err(failed)?, ..Claimed::default() };
@@ -55,6 +57,7 @@ pub(in crate::store) async fn claim(
         let is_declined: bool = last.try_get("", "is_declined").map_err(failed)?;
         return Ok((!is_declined).then_some(claimed));
     }
+
     rows.sort_by_cached_key(|row| row.try_get_by_index::<i64>(0).ok());
     for row in &rows {
         add_claimed(&mut claimed, row, claimed_row(row))?;

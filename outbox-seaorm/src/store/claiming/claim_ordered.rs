@@ -2,7 +2,7 @@
 //!
 //! Rows wait in a queue, sorted by `turn_at`. The first row of each key has its turn there; a row behind another one
 //! gives its turn back (`turn_at` moves a day ahead) once a claim has scanned it, and gets it again when it is the
-//! first.
+//! first. A *lane* is one of 256 rows of `outbox_lanes`, which serves as the lock for all keys that hash to it.
 //!
 //! 1. Without locks, read the oldest rows of the queue.
 //! 2. In a READ COMMITTED transaction, lock those of their keys' lanes that are free, so that no other relay claims these
@@ -68,8 +68,8 @@ const LARGE_CLAIM_ROWS: usize = 200;
 /// a few rows, and one of the most rows allowed.
 const MAX_PROBE_SCANS: usize = 2;
 
-/// Number of claims that lock only half of the lanes (hash buckets of ordering keys) after contention with another
-/// relay. Claims with fewer than [`MIN_LANES_TO_SHARE`] lanes still lock all of them.
+/// Number of claims that lock only half of the lanes after contention with another relay. Claims with fewer than
+/// [`MIN_LANES_TO_SHARE`] lanes still lock all of them.
 const SHARED_CLAIMS: u8 = 20;
 const MIN_LANES_TO_SHARE: usize = 16;
 
@@ -120,6 +120,8 @@ pub(in crate::store) async fn claim(
     if is_paused(store) {
         return Ok(claimed);
     }
+
+    // Usually the function claims the rows in one round trip.
     let limit = request.limit as usize;
     let first_window =
         if limit > LARGE_CLAIM_ROWS { (limit / 2).clamp(LARGE_CLAIM_ROWS, MAX_WINDOW) } else { window };
@@ -128,7 +130,9 @@ pub(in crate::store) async fn claim(
     {
         return Ok(claimed);
     }
-    // On PostgreSQL, the function has tried the first window.
+
+    // Otherwise scan the queue, and widen the window until a scan yields rows. On PostgreSQL, the function has tried the
+    // first window.
     if store.dialect.claim_function.is_none() {
         window = first_window;
     }
@@ -144,6 +148,7 @@ pub(in crate::store) async fn claim(
             has_moved = moved;
             claimed.extend(part);
         }
+
         if !is_full || !claimed.rows.is_empty() || !claimed.unreadable.is_empty() || is_paused(store) {
             break;
         }
@@ -175,6 +180,7 @@ async fn claim_by_key_scan(
         if keys.is_empty() || is_paused(store) {
             break;
         }
+
         let params = keys_params(store, keys.iter(), &[]);
         let mut free = store
             .search(FREE_HEADS, &params)
@@ -184,6 +190,7 @@ async fn claim_by_key_scan(
         if free.is_empty() {
             continue;
         }
+
         free.sort_unstable_by_key(|(_, id)| *id);
         let keys = free.into_iter().map(|(index, _)| keys[index].clone()).collect();
         let (claimed, _) = claim_keys(store, request, recovery, &Queue::of_keys(keys)).await?;
@@ -194,7 +201,7 @@ async fn claim_by_key_scan(
     Ok(Claimed::default())
 }
 
-/// Reads the oldest `window` due rows that have an ordering key, without locks.
+/// Reads the oldest `window` due rows that have an ordering key, without locks: step 1.
 async fn scan_queue(store: &SeaOrmStore, request: &ClaimRequest<'_>, window: usize) -> Result<Queue, DbErr> {
     let Some(sql) = store.dialect.queue else { return scan_queue_in_steps(store, request, window).await };
     let params = store
@@ -271,8 +278,8 @@ fn queue_of(rows: &[QueryResult], heads: &HashMap<String, i64>) -> Result<Queue,
     Ok(queue)
 }
 
-/// Claims the first unfinished rows of the ordering keys in `queue`, in one transaction. Also returns whether it
-/// postponed rows that can't be claimed yet, in which case another scan can find rows behind them.
+/// Claims the first unfinished rows of the ordering keys in `queue`, in one transaction: steps 2 to 6. Also returns
+/// whether it postponed rows that can't be claimed yet, in which case another scan can find rows behind them.
 async fn claim_keys(
     store: &SeaOrmStore,
     request: &ClaimRequest<'_>,
@@ -280,6 +287,8 @@ async fn claim_keys(
     queue: &Queue,
 ) -> Result<(Claimed, bool), StoreError> {
     let mut claimed = Claimed::default();
+
+    // Step 2: lock the lanes.
     let timeouts = TransactionTimeouts {
         has_lock_timeout: store.dialect.claim_function.is_some(),
         ..TransactionTimeouts::DEFAULT
@@ -298,12 +307,16 @@ async fn claim_keys(
         }
         lanes => lanes.map_err(failed)?,
     };
+
+    // Steps 3 and 4: read and lock the first rows of each key.
     let is_locked = |key: &&String| lanes.contains(&i64::from(lane(key)));
     let mut keys: Vec<&String> = queue.keys.iter().filter(is_locked).take(request.limit as usize).collect();
     let each = rows_per_key(request.limit, keys.len()).min(MAX_RUN);
     let (rows, held) = first_rows(&tx, store, request, &keys, &queue.replays, each).await.map_err(failed)?;
     keys.retain(|key| !held.contains(*key));
     let locked = rows.iter().map(|row| row.id.0).collect();
+
+    // Step 5: choose the runs, and claim them.
     let mut selection = Selection::new(request, recovery);
     selection.choose(&keys, rows, each);
     if !selection.blocked.is_empty() {
@@ -320,6 +333,8 @@ async fn claim_keys(
     for row in &found {
         add_claimed(&mut claimed, row, claimed_row(row))?;
     }
+
+    // Step 6: pass the turns.
     let waiting = keys.into_iter().chain(queue.behind.iter().filter(is_locked));
     let waiting: Vec<&String> =
         waiting.filter(|key| !held.contains(*key) && !selection.has_emptied(key, queue)).collect();
@@ -328,8 +343,8 @@ async fn claim_keys(
     Ok((claimed, has_moved))
 }
 
-/// Locks and returns the lanes (hash buckets) of the keys in `queue`, skipping lanes that are already locked. After
-/// contention it tries only a random half, so that relays can claim concurrently.
+/// Locks and returns the lanes of the keys in `queue`, skipping lanes that are already locked. After contention it
+/// tries only a random half, so that relays can claim concurrently.
 async fn lock_lanes(
     tx: &GuardedTransaction,
     store: &SeaOrmStore,
@@ -372,6 +387,8 @@ async fn first_rows(
     let params = keys_params(store, keys.iter().copied(), request.proceed)
         .with("each", i64::try_from(each + 1).unwrap_or(i64::MAX))
         .with("columns", Param::Each(STATE, vec![store.now()]));
+
+    // On PostgreSQL, one statement is enough if it could lock all the rows.
     if let Some(sql) = store.dialect.lock_runs {
         let params = params.clone().with("others", store.dialect.ids(replays.clone()));
         let rows = tx.query_all_raw(store.statement(sql, &params)).await?;
@@ -380,6 +397,8 @@ async fn first_rows(
             return Ok((read(&rows)?, BTreeSet::new()));
         }
     }
+
+    // Otherwise, find the rows first.
     let mut wanted = BTreeMap::new();
     if !keys.is_empty() {
         for row in tx.query_all_raw(store.statement(store.dialect.runs, &params)).await? {
@@ -390,6 +409,8 @@ async fn first_rows(
     if ids.is_empty() {
         return Ok(<_>::default());
     }
+
+    // Lock them. Those that remain in `wanted` couldn't be locked.
     let params = params.with("ids", store.dialect.ids(ids.into_iter()));
     let rows = read(&tx.query_all_raw(store.statement(LOCK_ROWS, &params)).await?)?;
     for row in &rows {

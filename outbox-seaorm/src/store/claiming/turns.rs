@@ -53,12 +53,16 @@ pub(super) async fn pass_turns(
         }
         store.execute(tx, sql, &params.with("ids", store.dialect.ids(rows.iter().copied()))).await
     };
+
+    // Lock the scanned rows of the keys from which this claim took nothing.
     let stuck: Vec<_> = keys.iter().copied().filter(|key| !selection.served.contains(*key)).collect();
     try_lock_rows(tx, store, queue.rows_of(&stuck).map(|id| id.0), &mut locked).await?;
     let mut behind: QueuedIds =
         queue.rows_behind(&stuck).map(|id| id.0).filter(|id| locked.contains(id)).collect();
     // Reset the rows that a crashed relay had claimed and not started.
     write(&format!("{RESET} AND lease_expires_at <= :now"), &behind, store.now()).await?;
+
+    // Find the first waiting row of each key. It gets the turn, unless a dead letter blocks the key.
     let params = keys_params(store, keys.iter().copied(), &[]);
     let first = first_rows_of(tx, store, NEXT, &params, keys.len()).await?;
     try_lock_rows(tx, store, first.iter().map(|(_, id)| *id), &mut locked).await?;
@@ -77,6 +81,7 @@ pub(super) async fn pass_turns(
             blocked.insert(id);
         }
     }
+
     write(GIVE_TURN, &next, store.now()).await?;
     let mut moved = 0;
     for (rows, delay) in [(behind, WITHOUT_TURN), (blocked, BLOCKED)] {
@@ -128,8 +133,8 @@ pub(in crate::store) fn ids_by_key_index(rows: &[QueryResult]) -> Result<Vec<(us
 }
 
 impl SeaOrmStore {
-    /// Locks the lane (hash bucket) of an ordering key, which excludes claims of that key. Call it before unblocking
-    /// the key by finishing a dead letter or skipping a row.
+    /// Locks the lane of an ordering key, which excludes claims of that key. Call it before unblocking the key by
+    /// finishing a dead letter or skipping a row.
     pub(in crate::store) async fn lock_key(
         &self,
         tx: &GuardedTransaction,
@@ -141,8 +146,7 @@ impl SeaOrmStore {
         tx.query_all_raw(self.statement(sql, &params)).await.map(drop)
     }
 
-    /// Locks lanes (hash buckets of ordering keys), waiting if necessary. No claim can then see a partial change of
-    /// their keys.
+    /// Locks lanes, waiting if necessary. No claim can then see a partial change of their keys.
     pub(in crate::store) async fn lock_lanes(
         &self,
         tx: &GuardedTransaction,
@@ -157,7 +161,7 @@ impl SeaOrmStore {
     }
 
     /// Makes the first unclaimed row of each ordering key visible to claims, by resetting its `turn_at` (the time from
-    /// which claims scan a row). The caller must have locked the lanes (hash buckets) of the keys.
+    /// which claims scan a row). The caller must have locked the lanes of the keys.
     pub(in crate::store) async fn give_turns(
         &self,
         tx: &GuardedTransaction,

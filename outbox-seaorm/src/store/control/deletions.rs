@@ -25,9 +25,9 @@ const DISPATCHED_UNTIL: &str =
     "SELECT updated_at FROM {control} WHERE kind = {kind deleted} AND name IN ('purge', 'marks')
     ORDER BY updated_at DESC LIMIT 1";
 
-/// Prepares handler results (`marks`) for writing, and returns the results to write. If a result deletes its event,
-/// this advances the recorded time up to which rows may have been deleted. If the outbox has an archive, such events
-/// are kept as dispatched instead, so that a purge archives them.
+/// Prepares `marks` for writing, and returns those to write. If a mark deletes its event, this advances the recorded
+/// time up to which rows may have been deleted. If the outbox has an archive, such events are kept as dispatched
+/// instead, so that a purge archives them.
 pub(in crate::store) async fn before_marks<'a>(
     store: &SeaOrmStore,
     marks: &'a [Mark],

@@ -5,8 +5,8 @@ use outbox_core::spi::catch_up::Step;
 use sea_orm::{ConnectionTrait, DbErr};
 use serde_json::json;
 
-/// Takes the purge lock, and waits for it. A purge holds this lock while it checks for catch-up jobs (backfills of past
-/// events for a handler) and deletes, so it can't delete events that a job's first step has read.
+/// Takes the purge lock, and waits for it. A purge holds this lock while it checks for catch-up jobs and deletes, so it
+/// can't delete events that a job's first step has read.
 pub(in crate::store) const LOCK_PURGES: &str =
     "SELECT name FROM {control} WHERE kind = {kind lock} AND name = 'purge'{lock}";
 
@@ -25,8 +25,8 @@ fn params(store: &SeaOrmStore, step: &Step) -> Params {
     store.now().with("id", &*step.job.id).with("token", &*step.job.token)
 }
 
-/// Locks the stored job of a catch-up (a backfill of past events for a handler) before its next step. If the job isn't
-/// stored yet, locks out purges instead. Returns `false` if another process has already run the step.
+/// Locks the stored job of a catch-up before its next step. If the job isn't stored yet, locks out purges instead.
+/// Returns `false` if another process has already run the step.
 pub(in crate::store) async fn lock(
     store: &SeaOrmStore,
     tx: &impl ConnectionTrait,
@@ -36,8 +36,7 @@ pub(in crate::store) async fn lock(
     Ok(tx.query_one_raw(store.statement(sql, &params(store, step))).await?.is_some() || !step.is_stored)
 }
 
-/// Stores the progress of a catch-up (a backfill of past events for a handler) after a step, or deletes its record
-/// after its last step.
+/// Stores the progress of a catch-up after a step, or deletes its record after its last step.
 pub(in crate::store) async fn write(
     store: &SeaOrmStore,
     tx: &impl ConnectionTrait,

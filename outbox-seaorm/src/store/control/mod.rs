@@ -42,7 +42,7 @@ struct StoredAnnouncement {
     publications: BTreeSet<String>,
     #[serde(default)]
     proceed: BTreeSet<String>,
-    /// Whether the relay's version supports deliveries (per-handler copies of events).
+    /// Whether the relay's version supports deliveries.
     #[serde(default)]
     deliveries: bool,
     /// Whether the relay's version supports pausing events by header.
@@ -280,8 +280,8 @@ fn add(control: &mut Control, row: ControlRow) -> Result<(), DbErr> {
     Ok(())
 }
 
-/// Returns the tables that can have unfinished rows: the outbox, and the table of deliveries (per-handler copies of
-/// events) if any handler currently uses it.
+/// Returns the tables that can have unfinished rows: the outbox, and the table of deliveries if any handler currently
+/// uses it.
 pub(super) fn tables(control: &Control) -> impl Iterator<Item = Table> + use<> {
     Table::ALL.into_iter().take(if control.queues.is_empty() { 1 } else { 2 })
 }

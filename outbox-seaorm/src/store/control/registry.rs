@@ -23,8 +23,8 @@ const LOCK: &str = "SELECT name FROM {control} WHERE kind = {kind version} AND n
 const LOCK_QUEUE: &str = "SELECT name FROM {control} WHERE kind = {kind queue} AND name = :name{skip_locked}";
 const CLOSE_QUEUE: &str = "DELETE FROM {control} WHERE kind = {kind queue} AND name = :name";
 
-/// Selects the deliveries (per-handler copies of events) that are unfinished, or are dead letters that still need
-/// attention, in a range of event names and versions. If `:only_free` is 1, it omits rows under an active lease.
+/// Selects the deliveries that are unfinished, or are dead letters that still need attention, in a range of event names
+/// and versions. If `:only_free` is 1, it omits rows under an active lease.
 const OPEN: &str = "SELECT * FROM (
         SELECT id, ordering_key FROM {outbox} {live_index}
          WHERE finished_at IS NULL AND event_type >= :first AND event_type <= :last AND event_version BETWEEN :oldest AND :newest
@@ -90,8 +90,7 @@ async fn write(
     Ok(())
 }
 
-/// Returns up to `limit` unfinished deliveries (per-handler copies of events) and up to `limit` dead-lettered
-/// deliveries, with their ordering keys.
+/// Returns up to `limit` unfinished deliveries and up to `limit` dead-lettered deliveries, with their ordering keys.
 async fn open_rows(
     store: &SeaOrmStore,
     tx: &GuardedTransaction,
@@ -104,9 +103,8 @@ async fn open_rows(
     rows.iter().map(|row| Ok((row.try_get("", "id")?, row.try_get("", "ordering_key")?))).collect()
 }
 
-/// Deletes a batch of deliveries (per-handler copies of events) whose handler no longer subscribes to their event type,
-/// and returns their number. Makes the next delivery of each key claimable, because it may belong to another event
-/// type.
+/// Deletes a batch of deliveries whose handler no longer subscribes to their event type, and returns their number.
+/// Makes the next delivery of each key claimable, because it may belong to another event type.
 async fn delete(store: &SeaOrmStore, tx: &GuardedTransaction, ended: &[Ended]) -> Result<u64, DbErr> {
     let mut rows = Vec::new();
     let limit = RegistryUpdate::MAX_DELETED;

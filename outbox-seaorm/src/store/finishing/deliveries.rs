@@ -1,5 +1,7 @@
 //! Adds deliveries, and finds the keys that have open ones. `outbox_core::spi::delivery` describes how they are stored.
 //!
+//! A *delivery* is a copy of an event for one handler. `mark::lock_and_hand_over` calls these functions in their order.
+//!
 //! A delivery can outlive its event. Keeping the event instead would make each purge read past all events that have
 //! deliveries.
 
@@ -45,8 +47,8 @@ const SET_UNCERTAIN: &str = "UPDATE {deliveries} SET handler_progress = {json :p
        AND event_type = (SELECT {queue_name o.event_type} FROM {outbox} AS o WHERE o.id = :id)
        AND status IN ('pending', 'claimed')";
 
-/// Selects the outbox rows that reuse the message id of a purged event whose deliveries (per-handler copies) still
-/// exist, and those with a delivery that has succeeded.
+/// Selects the outbox rows that reuse the message id of a purged event whose deliveries still exist, and those with a
+/// delivery that has succeeded.
 const REUSED: &str = "SELECT o.id, o.message_id, (
         SELECT e.handler_id FROM {effects} AS e WHERE e.message_id = o.message_id LIMIT 1) IS NOT NULL AS has_effects
       FROM {outbox} AS o{by_id} WHERE o.id {ids} AND (
@@ -68,8 +70,8 @@ const RENAMED: &str = "SELECT event_type FROM {deliveries} WHERE message_id = :n
 const COPY_EFFECTS: &str = "INSERT INTO {effects} (message_id, handler_id, state, token, replay, receipt, started_at)
     SELECT :new, handler_id, state, token, replay, receipt, started_at FROM {effects} WHERE message_id = :old";
 
-/// Selects, with a shared lock, the listed handlers whose queue is open, meaning that it accepts deliveries
-/// (per-handler copies of events). The lock keeps a queue from being closed before its new deliveries are committed.
+/// Selects, with a shared lock, the listed handlers whose queue is open, meaning that it accepts deliveries. The lock
+/// keeps a queue from being closed before its new deliveries are committed.
 const QUEUES: &str = "SELECT name FROM {control} WHERE kind = {kind queue} AND name IN (:handlers){share}";
 
 /// Selects an unfinished row or a dead letter that was neither skipped nor successfully replayed, of each listed
@@ -80,8 +82,8 @@ const OPEN: &str = "SELECT {bigint r.n} AS n, COALESCE(
         (SELECT d.id FROM {outbox} AS d WHERE {unresolved d} AND {same_key r.k} ORDER BY d.ordering_key, d.id LIMIT 1)) AS id
       FROM {key_list}";
 
-/// Returns the handlers whose queue accepts deliveries (per-handler copies of events), and locks those queues against
-/// closing until the transaction ends.
+/// Returns the handlers whose queue accepts deliveries, and locks those queues against closing until the transaction
+/// ends.
 pub(in crate::store) async fn open_queues(
     store: &SeaOrmStore,
     tx: &GuardedTransaction,
@@ -98,10 +100,9 @@ pub(in crate::store) async fn open_queues(
         .collect()
 }
 
-/// Assigns new message ids to leftover deliveries (per-handler copies) of purged events whose ids `rows` reuse. Call it
-/// before creating deliveries of `rows`, or the leftovers would be mistaken for those. The records of at-most-once
-/// calls are copied to the new id. Any further such call needs an operator's consent, because both events may be the
-/// same request.
+/// Assigns new message ids to leftover deliveries of purged events whose ids `rows` reuse. Call it before creating
+/// deliveries of `rows`, or the leftovers would be mistaken for those. The records of at-most-once calls are copied to
+/// the new id. Any further such call needs an operator's consent, because both events may be the same request.
 ///
 /// Returns whether any of the rows may have a delivery that has succeeded; see [`delete_delivered`].
 pub(in crate::store) async fn reassign_reused_ids(
@@ -112,6 +113,7 @@ pub(in crate::store) async fn reassign_reused_ids(
     if rows.is_empty() {
         return Ok(false);
     }
+
     let params = Params::default().with("ids", store.dialect.ids(rows.iter().map(|id| id.0)));
     let found = tx.query_all_raw(store.statement(REUSED, &params)).await?;
     for row in &found {
@@ -123,6 +125,7 @@ pub(in crate::store) async fn reassign_reused_ids(
         if store.execute(tx, RENAME, &params).await? == 0 {
             continue;
         }
+
         if row.try_get("", "has_effects")? {
             store.execute(tx, COPY_EFFECTS, &params).await?;
         }
@@ -186,7 +189,7 @@ pub(in crate::store) async fn hand_over(
     store.execute(tx, COPY, &params).await.map(drop)
 }
 
-/// Flags a handler's new copy of a row as possibly handled already, so that the handler isn't called again; see
+/// Flags a new delivery as possibly handled already, so that the handler isn't called again; see
 /// `Transition::Uncertain`.
 pub(super) async fn set_uncertain(
     store: &SeaOrmStore,
@@ -203,8 +206,8 @@ pub(super) async fn set_uncertain(
     store.execute(tx, SET_UNCERTAIN, &params).await.map(drop)
 }
 
-/// Returns the ordering keys with a delivery (a handler's copy of an event) that is unfinished, or is a dead letter
-/// that still needs attention. `store` must target the deliveries table.
+/// Returns the ordering keys with a delivery that is unfinished, or is a dead letter that still needs attention.
+/// `store` must target the deliveries table.
 pub(in crate::store) async fn open_keys(
     store: &SeaOrmStore,
     keys: &BTreeSet<String>,

@@ -1,9 +1,11 @@
-//! Writes the results of deliveries. Each statement checks the lease token, so a relay can't mark a row that it lost.
+//! Writes marks: the next states of claimed rows. Each statement checks the lease token, so a relay can't mark a row that
+//! it lost.
 //!
 //! A statement waits at most a second for a row that another transaction has locked. Then the other rows are marked without
 //! it, and the relay tries it again later.
 //!
 //! Usually one statement dispatches all rows of a claim, or none. Everything else is a transaction, which first locks the rows.
+//! That includes a *hand-over*, whose deliveries are stored together with the mark of their event: [`lock_and_hand_over`].
 
 use super::deliveries::{delete_delivered, hand_over, open_queues, reassign_reused_ids, set_uncertain};
 use crate::{
@@ -39,8 +41,8 @@ const MAX_FAILED: usize = 50;
 /// Number of rows in one write from which the store assumes a backlog, and forces index scans.
 const BACKLOG_THRESHOLD: usize = 20;
 
-/// Maximum number of retries of a write of handler results. Each retry omits the rows that were found locked. Further
-/// rows can become locked between retries.
+/// Maximum number of retries of a write of marks. Each retry omits the rows that were found locked. Further rows can
+/// become locked between retries.
 const MAX_LOCK_RETRIES: u32 = 3;
 
 pub(crate) const DISPATCHED: &str = "UPDATE {outbox}{by_id}
@@ -69,14 +71,14 @@ const GIVEN_UP: &str = "UPDATE {outbox}{by_id}
            attempts = CASE WHEN attempts > 0 THEN attempts - 1 ELSE 0 END
      WHERE id {ids} AND lease_token = :token{and_wait_briefly}";
 
-/// Locks the rows that still have the claim's lease token, so that failure history, per-handler copies and new states
-/// are written for the same rows.
+/// Locks the rows that still have the claim's lease token, so that failure history, deliveries and new states are
+/// written for the same rows.
 const LOCK_LEASED: &str = "SELECT id, {text handler_progress} AS handler_progress FROM {with_ids outbox} AND lease_token = :token ORDER BY id{lock}";
 
 const KEYS: &str = "SELECT id, ordering_key, lease_token FROM {outbox} WHERE id {ids} ORDER BY id";
 
-/// The handler results (marks) of one table that remain to be written, and the number of results discarded so far, such
-/// as after a lost lease. Ids are those stored in the table.
+/// The marks of one table that remain to be written, and the number discarded so far, such as after a lost lease. Ids
+/// are those stored in the table.
 struct RemainingMarks {
     marks: Vec<Mark>,
     lost: u64,
@@ -110,8 +112,7 @@ pub(in crate::store) async fn mark(store: &SeaOrmStore, marks: &[Mark]) -> Resul
         .with_source(MarksHeldUp { rows: held, lost }))
 }
 
-/// Writes the handler results (marks) of one table. The marks of rows that another transaction has locked remain in
-/// `remaining`.
+/// Writes the marks of one table. The marks of rows that another transaction has locked remain in `remaining`.
 async fn mark_unlocked(store: &SeaOrmStore, remaining: &mut RemainingMarks) -> Result<(), DbErr> {
     let mut held = BTreeSet::new();
     let mut tries = 0;
@@ -177,13 +178,14 @@ fn params_of(store: &SeaOrmStore, marks: &[&Mark]) -> Params {
     store.now().with("ids", store.dialect.ids(ids)).with("token", token).with("too_late", TOO_LATE)
 }
 
-/// Writes handler results (`marks`), which must be sorted by row id, and removes them from `remaining`. All
-/// transactions lock rows in that order, which avoids deadlocks.
+/// Writes `marks`, which must be sorted by row id, and removes them from `remaining`. All transactions lock rows in
+/// that order, which avoids deadlocks.
 async fn mark_all(store: &SeaOrmStore, marks: &[Mark], remaining: &mut RemainingMarks) -> Result<(), DbErr> {
     let mut claims: BTreeMap<LeaseToken, Vec<&Mark>> = BTreeMap::new();
     for mark in marks {
         claims.entry(mark.token).or_default().push(mark);
     }
+
     for marks in claims.into_values() {
         let is_finished =
             |mark: &Mark| matches!(mark.transition.of_row(), Transition::Dispatched | Transition::Deleted);
@@ -191,6 +193,8 @@ async fn mark_all(store: &SeaOrmStore, marks: &[Mark], remaining: &mut Remaining
             marks.into_iter().partition(|mark| mark.is_replay && is_finished(mark));
         let is_uncalled = |mark: &&Mark| matches!(mark.transition, Transition::Release | Transition::TooLate);
         let (uncalled, mut results): (Vec<_>, Vec<_>) = marks.into_iter().partition(is_uncalled);
+
+        // The usual case: all successes are alike, and one statement writes them.
         let plain = results.iter().all(|mark| mark.transition.handed_over().is_empty());
         let finished: Vec<_> = results.iter().copied().filter(|mark| is_finished(mark)).collect();
         if let Some(first) = finished.first()
@@ -201,12 +205,17 @@ async fn mark_all(store: &SeaOrmStore, marks: &[Mark], remaining: &mut Remaining
             remaining.remove(&finished, 0);
             results.retain(|mark| !is_finished(mark));
         }
+
+        // Failures, hand-overs, and successes that this statement has left, share a transaction. Each replay has its
+        // own.
         if !results.is_empty() {
             remaining.remove(&results, mark_locked(store, &results).await?);
         }
         for replay in replays {
             remaining.remove(&[replay], 1 - retried(|| mark_replay(store, replay)).await?);
         }
+
+        // Rows that weren't called are written last, after the results of the rows before them.
         for sql in [RELEASED, GIVEN_UP] {
             let marks = with_statement(uncalled.iter().copied(), sql);
             if !marks.is_empty() {
@@ -244,8 +253,8 @@ async fn finish_all(store: &SeaOrmStore, marks: &[&Mark]) -> Result<u64, DbErr> 
     tx.commit().await.map(|()| marked)
 }
 
-/// Marks a replay (a copy that redelivers a dead letter) as dispatched. The same transaction records that the message's
-/// earlier dead letters need no more attention. Returns 1, or 0 if the result was discarded, as after a lost lease.
+/// Marks a replay as dispatched. The same transaction records that the message's earlier dead letters need no more
+/// attention. Returns 1, or 0 if the result was discarded, as after a lost lease.
 async fn mark_replay(store: &SeaOrmStore, mark: &Mark) -> Result<u64, DbErr> {
     let tx = store.begin_with_lock_timeout().await?;
     let mut is_marked = false;
@@ -268,8 +277,8 @@ async fn mark_replay(store: &SeaOrmStore, mark: &Mark) -> Result<u64, DbErr> {
     Ok(u64::from(is_marked))
 }
 
-/// Writes handler results (`marks`) in one transaction, and returns how many were discarded, as after a lost lease. If
-/// the database's encoding rejects an error text, it retries with escaped or truncated texts.
+/// Writes `marks` in one transaction, and returns how many were discarded, as after a lost lease. If the database's
+/// encoding rejects an error text, it retries with escaped or truncated texts.
 async fn mark_locked(store: &SeaOrmStore, marks: &[&Mark]) -> Result<u64, DbErr> {
     let written = retried(|| write_locked(store, marks)).await;
     let Some(rejected) = written.as_ref().err().and_then(rejected_text) else { return written };
@@ -308,6 +317,7 @@ fn fit(error: &mut String, rejected: RejectedText) {
 async fn write_locked(store: &SeaOrmStore, marks: &[&Mark]) -> Result<u64, DbErr> {
     let tx = store.begin_with_lock_timeout().await?;
     let (writable, lost) = lock_and_hand_over(store, &tx, marks).await?;
+
     for sql in [DISPATCHED, DELETED, RELEASED] {
         let marks = with_statement(&writable, sql);
         if marks.is_empty() {
@@ -319,6 +329,7 @@ async fn write_locked(store: &SeaOrmStore, marks: &[&Mark]) -> Result<u64, DbErr
             store.execute(&tx, &with_own_plan(KEPT), &params).await?;
         }
     }
+
     let failed: Vec<_> = writable.iter().filter(|mark| statement_of(&mark.transition).is_none()).collect();
     // Each handler can add two texts of 2,000 characters, and MySQL's packets can be limited to 4 MiB.
     for part in failed.chunks(MAX_FAILED) {
@@ -330,18 +341,19 @@ async fn write_locked(store: &SeaOrmStore, marks: &[&Mark]) -> Result<u64, DbErr
         let params = params_of(store, part).with("marks", Value::Array(rows).to_string());
         store.execute(&tx, store.dialect.mark_failed, &params).await?;
     }
+
     tx.commit().await?;
     Ok(lost)
 }
 
-/// Locks the rows of one claim, and copies them into the queues of the handlers that will process them separately.
-/// Returns the row results to write, and how many are discarded because the lease was lost or a queue no longer accepts
-/// rows.
+/// Locks the rows of one claim, and inserts the deliveries of their hand-overs. Returns the marks to write, and how
+/// many are discarded because the lease was lost or a queue no longer accepts rows.
 async fn lock_and_hand_over(
     store: &SeaOrmStore,
     tx: &GuardedTransaction,
     marks: &[&Mark],
 ) -> Result<(Vec<Mark>, u64), DbErr> {
+    // Lock the rows that still have the lease, and the queues that are still open.
     let params = params_of(store, marks);
     let mut leased = BTreeMap::new();
     for row in tx.query_all_raw(store.statement(LOCK_LEASED, &params)).await? {
@@ -350,6 +362,8 @@ async fn lock_and_hand_over(
     }
     let handlers: BTreeSet<_> = marks.iter().flat_map(|mark| mark.transition.handed_over()).collect();
     let queues = open_queues(store, tx, &handlers).await?;
+
+    // Discard the marks that lack either, and release the rows behind them.
     let mut keys: BTreeMap<i64, Option<String>> = leased.keys().map(|id| (id.0, None)).collect();
     // The keys matter only if a result is lost.
     if leased.len() < marks.len() || queues.len() < handlers.len() {
@@ -361,8 +375,12 @@ async fn lock_and_hand_over(
         keys.get(&id.0).map(|key| MarkedRow { key: key.clone(), is_leased: leased.contains_key(&id) })
     };
     let (writable, lost) = writable_marks(marks, row, &queues);
+
+    // Move aside the deliveries of purged events that had the same message ids.
     let handed = writable.iter().filter(|mark| !mark.transition.handed_over().is_empty());
     let has_earlier = reassign_reused_ids(store, tx, &handed.map(|mark| mark.id).collect::<Vec<_>>()).await?;
+
+    // Find the rows that each handler is owed. Handlers with the same rows share an INSERT.
     let mut handlers_of = BTreeMap::<Vec<RowId>, Vec<&str>>::new();
     let mut uncertain = Vec::new();
     for handler in &queues {
@@ -381,6 +399,8 @@ async fn lock_and_hand_over(
             owed.iter().filter_map(|mark| Some((handler, mark.id, mark.transition.uncertain(handler)?))),
         );
     }
+
+    // Insert the deliveries, and flag those whose first try may have had its effect.
     for (rows, handlers) in handlers_of {
         hand_over(store, tx, &handlers, &rows, None).await?;
     }

@@ -29,20 +29,19 @@ use std::{
 };
 use tokio::time::{Instant, sleep};
 
-/// How long a catch-up (a backfill of past events for a handler) blocks claims of ordered rows while it waits for
-/// claimed rows to finish. Without this wait, it could never get past an ordering key that always has a claimed row.
+/// How long a catch-up blocks claims of ordered rows while it waits for claimed rows to finish. Without this wait, it
+/// could never get past an ordering key that always has a claimed row.
 const BUSY_KEYS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Selects the lowest outbox id that a catch-up (a backfill of past events for a handler) from the time `:since` can
-/// cover. `id + 0` makes the planner use the indexes of the timestamps instead of the primary key.
+/// Selects the lowest outbox id that a catch-up from the time `:since` can cover. `id + 0` makes the planner use the
+/// indexes of the timestamps instead of the primary key.
 const FIRST: &str = "SELECT MIN(id) AS id FROM (
         SELECT MIN(id + 0) AS id FROM {outbox} {live_index} WHERE finished_at >= :since
          UNION ALL SELECT MIN(id + 0) FROM {outbox} WHERE resolved_at >= :since
          UNION ALL SELECT MIN(id + 0) FROM {outbox} {live_index}
                     WHERE finished_at IS NULL AND (claims > 0 OR handler_progress IS NOT NULL)) AS firsts";
 
-/// Selects the next page of outbox rows that aren't replays (copies that redeliver a dead letter), each with the state
-/// of its latest replay, if any.
+/// Selects the next page of outbox rows that aren't replays, each with the state of its latest replay, if any.
 const ROWS: &str = "SELECT o.id, o.event_type, o.event_version, o.ordering_key, o.status = 'dead' AS is_dead, o.finished_at,
         o.resolved_at, n.lease_token IS NOT NULL AS leased, n.status = 'dispatched' OR n.resolved_at IS NOT NULL AS ended,
         n.status = 'dead' AND n.resolved_at IS NULL AS is_dead_letter, n.error_class, n.operated_by,
@@ -60,14 +59,13 @@ const LEASED: &str = "SELECT {bigint r.n} AS n, (
          WHERE finished_at IS NULL AND {same_key r.k} AND lease_token IS NOT NULL ORDER BY ordering_key, id LIMIT 1) AS id
       FROM {key_list}";
 
-/// Selects, for each listed ordering key, an unfinished delivery (a handler's copy of an event) that lacks the header
-/// by which a catch-up (a backfill of past events for a handler) filters.
+/// Selects, for each listed ordering key, an unfinished delivery that lacks the header by which a catch-up filters.
 const MIXED: &str = "SELECT {bigint r.n} AS n, (
         SELECT id FROM {outbox} {live_key_index}
          WHERE finished_at IS NULL AND {same_key r.k} AND NOT (:has_header) ORDER BY ordering_key, id LIMIT 1) AS id
       FROM {key_list}";
 
-/// Selects a handler's existing deliveries (its own copies) of the listed outbox rows.
+/// Selects a handler's existing deliveries of the listed outbox rows.
 const DELIVERIES: &str = "SELECT{deliveries_by_message d} o.id, d.id AS delivery, d.lease_token IS NOT NULL AS leased, d.error_class,
         d.resolved_at IS NOT NULL AS ended, d.operated_by
       FROM {outbox} AS o{by_id}
@@ -78,8 +76,7 @@ const DELETE: &str = "{delete outbox} FROM {with_ids outbox} AND lease_token IS 
 
 const KEPT: &str = "SELECT id FROM {outbox} WHERE id {ids}";
 
-/// A handler's deliveries (its own copies of events) by outbox row: the state of the latest delivery, and the ids of
-/// the delivery and its replays.
+/// A handler's deliveries by outbox row: the state of the latest delivery, and the ids of the delivery and its replays.
 type Deliveries = BTreeMap<RowId, (Past, Vec<i64>)>;
 
 pub(in crate::store) async fn step(store: &SeaOrmStore, step: &mut Step) -> Result<(), StoreError> {
@@ -112,8 +109,8 @@ async fn before_first(store: &SeaOrmStore, step: &Step) -> Result<Option<i64>, D
     Ok(first.flatten().map(|id| id - 1))
 }
 
-/// Runs one step of a catch-up (a backfill of past events for a handler) in a transaction, and returns the next step.
-/// `seen` holds the step's rows as read without locks.
+/// Runs one step of a catch-up in a transaction, and returns the next step. `seen` holds the step's rows as read
+/// without locks.
 async fn run_step(
     store: &SeaOrmStore,
     mut step: Step,
@@ -158,7 +155,7 @@ async fn run_step(
 }
 
 /// Blocks all claims of ordered rows and reloads `rows`. Returns the ordering keys that have a claimed row, and the
-/// handler's existing deliveries (its own copies of these rows). A dry run only reads the deliveries.
+/// handler's existing deliveries. A dry run only reads the deliveries.
 async fn lock_and_reload(
     store: &SeaOrmStore,
     tx: &GuardedTransaction,
@@ -193,10 +190,9 @@ async fn lock_and_reload(
     }
 }
 
-/// Adds deliveries (per-handler copies of events) for the events that a catch-up (a backfill of past events for a
-/// handler) has chosen, replacing existing ones. Returns `false` if an event whose delivery was replaced has been
-/// deleted meanwhile, which leaves it without a delivery. Purges of earlier releases can cause that, because they
-/// ignore catch-ups.
+/// Adds deliveries for the events that a catch-up has chosen, replacing existing ones. Returns `false` if an event
+/// whose delivery was replaced has been deleted meanwhile, which leaves it without a delivery. Purges of earlier
+/// releases can cause that, because they ignore catch-ups.
 async fn replace(
     store: &SeaOrmStore,
     tx: &GuardedTransaction,
@@ -231,9 +227,8 @@ async fn leased_keys(
     Ok(leased.into_iter().map(|(index, _)| keys[index].clone()).collect())
 }
 
-/// Returns the ordering keys that have both a delivery (a handler's copy of an event) that this step of a catch-up (a
-/// backfill of past events for a handler) could replace, and an unfinished delivery without the header by which the
-/// catch-up filters.
+/// Returns the ordering keys that have both a delivery that this step of a catch-up could replace, and an unfinished
+/// delivery without the header by which the catch-up filters.
 async fn mixed_keys(
     store: &SeaOrmStore,
     tx: &GuardedTransaction,

@@ -17,8 +17,8 @@ use sea_orm::{ConnectionTrait, DbErr, QueryResult};
 use std::collections::BTreeSet;
 use uuid::Uuid;
 
-/// Selects an aggregate's rows with the listed message ids. It checks the aggregate, because a per-handler copy of a
-/// purged event can share its message id with another aggregate's event.
+/// Selects an aggregate's rows with the listed message ids. It checks the aggregate, because a delivery of a purged
+/// event can share its message id with another aggregate's event.
 const ROWS: &str =
     "SELECT id, message_id, ordering_key, COALESCE(lease_expires_at > :now, FALSE) AS is_held FROM {outbox}
      WHERE message_id IN (:messages) AND aggregate_type = :type AND aggregate_id = :id :lock";

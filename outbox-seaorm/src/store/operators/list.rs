@@ -305,7 +305,7 @@ async fn attempts(store: &SeaOrmStore, id: RowId) -> Result<Vec<ListedAttempt>, 
     store.search(sql, &params).await?.iter().rev().map(attempt).collect()
 }
 
-/// Returns the rows of a message: the original one, then its replays (copies that redeliver a dead letter).
+/// Returns the rows of a message: the original one, then its replays.
 async fn chain(store: &SeaOrmStore, row: &ListedRow) -> Result<Vec<RowId>, DbErr> {
     let sql =
         "SELECT id FROM {outbox} WHERE message_id = :message_id AND event_type = :event_type ORDER BY replay";

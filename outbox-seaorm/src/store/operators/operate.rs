@@ -81,7 +81,7 @@ const RELEASE: &str = "UPDATE {outbox}
 /// The columns that identify a row's message, with its replay number (0 for the original row) and ordering key.
 pub(in crate::store) struct RowMessage {
     id: MessageId,
-    /// The event name as stored. For a delivery (a handler's copy of an event), the name includes the handler's id.
+    /// The event name as stored. For a delivery, the name includes the handler's id.
     event_type: String,
     replay: i16,
     pub(in crate::store) key: Option<String>,
@@ -134,7 +134,7 @@ impl SeaOrmStore {
 
     /// Forbids repeating at-most-once handler calls with an unknown outcome again, when an operator skips the replay
     /// (redelivery) that would have repeated them. An operator's consent to repeat such a call covers only that replay;
-    /// otherwise a later backfill could repeat the effect.
+    /// otherwise a later catch-up could repeat the effect.
     async fn withdraw_consent(
         &self,
         tx: &GuardedTransaction,

@@ -141,8 +141,7 @@ async fn old_sizes(store: &SeaOrmStore, purge: &Purge) -> Result<Vec<(i64, i32)>
     Ok(sizes)
 }
 
-/// Whether the purge would delete events that a catch-up (a backfill of past events for a handler) may still have to
-/// read.
+/// Whether the purge would delete events that a catch-up may still have to read.
 async fn waits_for_catch_up(
     store: &SeaOrmStore,
     db: &impl ConnectionTrait,

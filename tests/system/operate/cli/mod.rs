@@ -1,5 +1,5 @@
 mod actions;
-mod backfill;
+mod catch_up_repeats;
 mod causes;
 mod connection;
 mod deliveries;

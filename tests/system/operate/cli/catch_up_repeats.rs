@@ -81,7 +81,7 @@ async fn the_repeats_of_an_unnamed_program_are_unknown(database: &TestDatabase) 
     relay.shutdown().await.unwrap();
 }
 
-async fn assert_exact_backfill(database: &TestDatabase, build: StartOptions) {
+async fn assert_exact_catch_up(database: &TestDatabase, build: StartOptions) {
     deploy(database, old_build(), &[1, 2]).await.shutdown().await.unwrap();
     outbox(database, &["pause", "--handler", "sales.count"]).await.success();
     let relay = deploy(database, build, &[3]).await;
@@ -93,9 +93,9 @@ async fn assert_exact_backfill(database: &TestDatabase, build: StartOptions) {
 }
 
 async fn a_handler_that_is_paused_before_its_deploy_counts_each_event_once(database: &TestDatabase) {
-    assert_exact_backfill(database, new_build()).await;
+    assert_exact_catch_up(database, new_build()).await;
 }
 
 async fn a_paused_independent_handler_counts_each_event_once(database: &TestDatabase) {
-    assert_exact_backfill(database, new_build().router(|router| router.independent("sales.*"))).await;
+    assert_exact_catch_up(database, new_build().router(|router| router.independent("sales.*"))).await;
 }
