@@ -121,4 +121,7 @@ fn the_code_map_lists_each_path_under_its_own_folder() {
         }
     }
     none("in the code map of ARCHITECTURE.md, but not in the repository", &missing);
+
+    let long: Vec<_> = map.lines().filter(|line| line.chars().count() > 120).map(str::to_owned).collect();
+    none("longer than 120 characters, in a block that doesn't wrap", &long);
 }
