@@ -3,6 +3,7 @@
 #
 #   scripts/checks.sh full [CHECK…]           all of these, or the named ones, with a table of their times and results
 #   scripts/checks.sh readme                  the README's two commands, without the features that `.ci/run` adds to dependencies
+#   scripts/checks.sh repeats                 the tests that `.ci/run` runs on fewer databases, on the others
 #   scripts/checks.sh seeds                   further seeds of the simulation, in memory and on each database
 #   scripts/checks.sh handlers                2,000 random handlers with `Tx` on each database
 #   scripts/checks.sh saves                   2,000 random programs of saves on each database, with and without events
@@ -31,7 +32,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/programs.sh
 
-checks=(readme seeds handlers saves mysql postgres rabbitmq releases apalis generated semver features licences advisories msrv oldest newest outside providers drivers parallel packages docsrs spelling links)
+checks=(readme repeats seeds handlers saves mysql postgres rabbitmq releases apalis generated semver features licences advisories msrv oldest newest outside providers drivers parallel packages docsrs spelling links)
 
 # For builds with other features or versions than the tests. Nothing in them runs, or runs for long, so C libraries aren't
 # optimised. That flag would make cargo build the dependencies of the tests again, if both had the same directory.
@@ -67,6 +68,10 @@ full() {
 readme() {
   cargo run --locked --example quickstart -p outbox-examples
   cargo test --locked
+}
+
+repeats() {
+  scripts/test.sh repeats
 }
 
 seeds() {

@@ -21,4 +21,4 @@ python=${CARGO_TARGET_DIR:-target}/tools/python
 python3 -m venv "$python"
 "$python/bin/pip" install --quiet --disable-pip-version-check 'ruff==0.17.8' 'mypy==1.18.2'
 "$python/bin/ruff" check --no-cache .
-"$python/bin/mypy" --strict --cache-dir=/dev/null scripts/tutorial.py
+"$python/bin/mypy" --strict --cache-dir=/dev/null scripts/{module_times,tutorial}.py

@@ -3,7 +3,8 @@
 # `cargo test` runs the main tests that need none.
 #
 #   scripts/test.sh             all tests
-#   scripts/test.sh rest        all tests that `cargo test` doesn't run
+#   scripts/test.sh rest        for CI: all tests that `cargo test` doesn't run, except the repeats
+#   scripts/test.sh repeats     tests that don't depend on a dialect, on the servers on which `rest` doesn't run them
 #   scripts/test.sh quick       for daily work: unit tests, 300 seeds, and the fast tests on SQLite and PostgreSQL
 #   scripts/test.sh databases   saves, relays, stores and commands on all databases, with kills and failovers
 #   scripts/test.sh mysql       saves, costs, connection limits and the conformance suite on MySQL 8.4; other areas use MariaDB
@@ -34,6 +35,16 @@ follows_cargo_test=false
 if [ "$area/$#" = rest/0 ]; then area=all follows_cargo_test=true; fi
 export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-1}
 
+# These modules test logic above the store, whose statements the conformance suite checks on each database. So `rest` runs them
+# only on SQLite. None of their tests may be declared for servers alone.
+on_sqlite='compat::old_names|consume::(consumer|local|shared_tables)|event|handler::(at_most_once|sets)|testing|workers'
+on_sqlite+='|operate::(archive|observe|one_customer|repairs|doctor::(delivery|handlers))'
+on_sqlite+='|operate::cli::(actions|backfill|deliveries|handlers|history|inspect|replay|skip_hints|uncertain)'
+on_sqlite+='|relay::(deploy|idle|independent|rates|tenants)'
+# These also have tests of concurrent writers or of wake-ups, so they keep one server.
+on_postgres='handler::tower|relay::(crash|leases|processes|recurring|run|side_by_side|wakeups)'
+repeats="test(/^($on_sqlite)::.*::(postgres|mysql)\$/) | test(/^($on_postgres)::.*::mysql\$/)"
+
 # All areas give the dependencies the features of the whole workspace, so that each is built once.
 packages=(--workspace --exclude outbox-benches) targets=() only=() with=() profile=default
 case $area in
@@ -44,6 +55,7 @@ case $area in
     packages=(--package=outbox-{seaorm-core,seaorm,derive,contracts,web,cli,simulation,tests,system-tests,broker-tests,mongodb-tests,release-tests})
     ;;
   databases) servers='postgres pgbouncer mysql' targets=(--test it --test system --test log) ;;
+  repeats) servers='postgres mysql' targets=(--test it --test system) only=(-E "$repeats") ;;
   mysql)
     servers=mysql profile=mysql targets=(--test it --test system) with=(scripts/servers/with.sh mysql 8.4)
     ;;
@@ -126,7 +138,7 @@ test_docs() {
 
 # No filter of nextest selects ignored tests, so it takes two runs.
 run_rest() {
-  local code=0 default_members
+  local code=0 default_members unwanted="$unwanted | $repeats"
   default_members="$(cargo tree --locked --depth 0 --prefix none | awk 'NF { printf "package(=%s) | ", $1 }')none()"
   if [ "$ignored" = all ]; then
     timed 'Ignored by cargo test' nextest ignored only -E "($default_members) - ($unwanted)" || code=$?
@@ -135,8 +147,18 @@ run_rest() {
   return "$code"
 }
 
+# Prints the time of each module, from the reports that are newer than the file $1.
+print_module_times() {
+  local report reports=()
+  for report in target/nextest/*/junit.xml; do
+    if [ "$report" -nt "$1" ]; then reports+=("$report"); fi
+  done
+  if [ ${#reports[@]} != 0 ]; then scripts/module_times.py "${reports[@]}"; fi
+}
+
 run() {
-  local code=0
+  local code=0 started
+  started=$(mktemp)
   export OUTBOX_TEST_PACKAGES=${packages[*]}
   leave_out_what_lacks_a_server
   if [[ $area =~ all|upgrade ]] && ! timed 'Build of the releases' scripts/release.sh build; then
@@ -152,6 +174,8 @@ run() {
   fi
   join_beside || code=$?
   if [ "$area/$#/$ignored" = all/0/all ]; then timed 'Tests on MySQL' env -u OUTBOX_TIMES scripts/test.sh mysql || code=$?; fi
+  if [ "$area/$#" = all/0 ]; then print_module_times "$started" || code=$?; fi
+  rm "$started"
   if [ ${#left_out[@]} != 0 ]; then
     printf "test: didn't run %s\n" "${left_out[@]}" >&2
     return 1

@@ -56,6 +56,7 @@ jobs:
       matrix:
         include:
           - { check: readme }
+          - { check: repeats, tool: nextest }
           - { check: seeds, tool: nextest }
           - { check: handlers, tool: nextest }
           - { check: saves, tool: nextest }
