@@ -1,7 +1,7 @@
 //! Input and output of a command.
 
 use crate::{failure::Failure, redact::redact_credentials};
-use outbox_core::spi::visible;
+use outbox_core::spi::{one_line, visible};
 use std::{
     fmt,
     io::{self, BufRead, ErrorKind, IsTerminal, Write},
@@ -15,6 +15,10 @@ pub struct Console {
     is_interactive: bool,
     /// The first error while writing output.
     output_error: Option<io::Error>,
+    /// The progress bar that was shown last.
+    bar: String,
+    /// The reason for a wait that was shown last.
+    wait: Option<String>,
 }
 
 impl fmt::Debug for Console {
@@ -38,7 +42,7 @@ impl Console {
         errors: Box<dyn Write + Send>,
         is_interactive: bool,
     ) -> Self {
-        Self { input, output, errors, is_interactive, output_error: None }
+        Self { input, output, errors, is_interactive, output_error: None, bar: String::new(), wait: None }
     }
 
     /// Writes a line of output, with terminal control characters escaped. Write errors are deferred to
@@ -53,6 +57,32 @@ impl Console {
     pub(crate) fn print_error(&mut self, text: &str) {
         // An error here can't be reported anywhere.
         drop(writeln!(self.errors, "{}", visible(&redact_credentials(text))));
+    }
+
+    /// Shows a progress bar on standard error, and each new reason for a wait above it. A terminal redraws the bar in one line. A log
+    /// gets a line whenever the bar's filled part changes.
+    pub(crate) fn show_progress(&mut self, bar: &str, wait: Option<&str>) {
+        if let Some(reason) = wait.filter(|_| wait != self.wait.as_deref()) {
+            self.end_progress();
+            self.print_error(&format!("waiting, because {}", one_line(reason)));
+        }
+        self.wait = wait.map(str::to_owned);
+
+        let filled = |bar: &str| bar.matches('#').count();
+        if self.is_interactive {
+            let width = self.bar.len();
+            drop(write!(self.errors, "\r{bar:width$}").and_then(|()| self.errors.flush()));
+        } else if filled(bar) > filled(&self.bar) {
+            self.print_error(bar);
+        }
+        bar.clone_into(&mut self.bar);
+    }
+
+    /// Removes the progress bar from a terminal.
+    pub(crate) fn end_progress(&mut self) {
+        if self.is_interactive {
+            drop(write!(self.errors, "\r{}\r", " ".repeat(self.bar.len())));
+        }
     }
 
     /// Flushes the output and reports the first write error. A closed pipe (`outbox list | head`) is not an error.

@@ -5,8 +5,8 @@ use outbox_core::doctor::Diagnosis;
 use outbox_core::{
     RowId,
     operate::{
-        BlockCause, BlockedKey, CatchUp, CatchUpReport, EventSignals, HandlerHistory, HandlerSignals,
-        ListPage, ListedAttempt, ListedRow, Pause, PauseEntry, RowDetails, Signals,
+        BackfillRun, BlockCause, BlockedKey, CatchUp, CatchUpReport, EventSignals, HandlerHistory,
+        HandlerSignals, ListPage, ListedAttempt, ListedRow, Pause, PauseEntry, RowDetails, Signals,
     },
 };
 use serde_json::{Map, Value, json};
@@ -115,6 +115,26 @@ fn attempt(attempt: &ListedAttempt) -> Value {
     })
 }
 
+pub(crate) fn backfill(run: &BackfillRun) -> Value {
+    json!({
+        "name": run.name,
+        "state": run.state,
+        "run_id": run.id.to_string(),
+        "started_by": run.started_by,
+        "started_at": time(run.started_at),
+        "updated_at": time(run.updated_at),
+        "cancelled_by": run.cancelled_by,
+        "percent": run.percent(),
+        "total_rows": run.total_rows,
+        "rows": run.rows,
+        "events": run.events,
+        "left_out": run.left_out,
+        "left_out_rows": run.left_out_rows.iter().map(|row| json!({ "key": row.key, "reason": row.reason })).collect::<Vec<_>>(),
+        "waits_because": run.wait.as_ref().map(|wait| &wait.reason),
+        "waiting_since": optional_time(run.wait.as_ref().map(|wait| wait.since)),
+    })
+}
+
 pub(crate) fn status(signals: &Signals, keys: &[BlockedKey]) -> Value {
     let blocked = &signals.blocked;
     json!({
@@ -134,6 +154,7 @@ pub(crate) fn status(signals: &Signals, keys: &[BlockedKey]) -> Value {
             "truncated": !blocked.is_complete,
             "keys": keys.iter().map(blocked_key).collect::<Vec<_>>(),
         },
+        "backfills": signals.backfills.iter().map(backfill).collect::<Vec<_>>(),
         "failing_handlers": signals.failures.iter().map(|failures| json!({
             "handler": failures.handler, "events": failures.events, "event": failures.event,
             "class": failures.class.as_str(), "error": failures.error,

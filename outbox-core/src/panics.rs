@@ -19,7 +19,7 @@ pub(crate) fn call_observer(observer: impl FnOnce()) {
 /// # Errors
 ///
 /// The panic message, if the panic value is a string.
-pub(crate) fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, Option<String>> {
+pub fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, Option<String>> {
     catch_unwind(AssertUnwindSafe(run)).map_err(|panic| {
         let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
         let text = text.or_else(|| panic.downcast_ref::<String>().cloned());

@@ -15,6 +15,7 @@ pub use crate::{
     },
     observe::{count_written, dead_letter_observer, written_events},
     origin::{Origin, command_line, log},
+    panics::catch_panic,
     printed::{code, code_parts, one_line, prose, shell, visible},
     publish::dial::connect_to_any,
     raise::{buffer::LastSave, transaction_outcome::*},
@@ -38,6 +39,9 @@ pub use crate::{
     tuning::{MAX_LOOKS, MAX_RUN, MAX_WINDOW, STORE_TIMEOUT},
     wake::{LocalCommits, OutboxName, wake_local_relays, wake_local_relays_of, wake_relays_of},
 };
+
+#[cfg(feature = "testing")]
+pub use crate::testing::side_work::{SideStep, SideWork};
 
 /// Pure row operations for stores that read a whole row, change it and write it back.
 pub mod whole_rows {

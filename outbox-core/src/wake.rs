@@ -41,7 +41,8 @@ pub struct OutboxName {
 }
 
 impl OutboxName {
-    fn may_be(&self, other: &Self) -> bool {
+    /// Whether both names can stand for the same tables.
+    pub fn may_be(&self, other: &Self) -> bool {
         self.prefix == other.prefix
             && (self.schema.is_none() || other.schema.is_none() || self.schema == other.schema)
     }

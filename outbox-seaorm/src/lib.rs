@@ -127,6 +127,7 @@
 
 #[doc(hidden)]
 pub mod __private;
+pub mod backfill;
 /// The builders of [`WithEvents`].
 pub mod bulk {
     pub use crate::save::on_save::{DeleteWithEvents, InsertWithEvents, UpdateWithEvents};
@@ -157,6 +158,7 @@ mod store;
 #[cfg(feature = "testing")]
 pub mod testing;
 
+pub use backfill::Backfill;
 #[doc(hidden)]
 #[allow(deprecated)]
 pub use compat::{InboxPurge, Transactions};

@@ -1,14 +1,15 @@
 //! Starts everything that delivers events, in one call.
 
-#[cfg(feature = "testing")]
-use crate::{connection::MemoryDatabaseGuard, testing::TestRelay};
 use crate::{
+    backfill::{self, Backfill},
     connection::is_same_pool,
     handler_pool::HandlerPool,
     save::on_save::{cascade_warning, log_shared_names},
     sql::names::TableNames,
-    store::SeaOrmStore,
+    store::{SeaOrmStore, control::backfills::BackfillFeed},
 };
+#[cfg(feature = "testing")]
+use crate::{connection::MemoryDatabaseGuard, testing::TestRelay};
 use outbox_core::{
     Relay, RelayError, RelayHandle, RouterBuilder, RouterErrors, SetupWarning, StoreError, StoreErrorKind,
     consume::ConsumerError,
@@ -111,6 +112,7 @@ pub struct StartOptions {
     tables: TableNames,
     received_tables: Option<TableNames>,
     wakes_across_processes: bool,
+    backfills: Vec<Backfill>,
 }
 
 impl StartOptions {
@@ -121,6 +123,7 @@ impl StartOptions {
             tables: TableNames::new(),
             received_tables: None,
             wakes_across_processes: false,
+            backfills: Vec::new(),
         }
     }
 
@@ -150,6 +153,13 @@ impl StartOptions {
     /// few. If that goes through a pooler, it only logs a warning.
     pub fn wake_across_processes(self) -> Self {
         Self { wakes_across_processes: true, ..self }
+    }
+
+    /// Adds a [`Backfill`], so that this process continues its runs if it has a relay. That starts no run: use
+    /// [`Backfill::start_once`], or `outbox backfill start NAME`.
+    pub fn backfill(mut self, backfill: Backfill) -> Self {
+        self.backfills.push(backfill);
+        self
     }
 
     /// Creates or updates the tables, and starts the relay, the consumers and the monitors. The handle stops all of them.
@@ -220,7 +230,8 @@ impl StartOptions {
         db: &DatabaseConnection,
     ) -> impl Future<Output = Result<TestRelay<SeaOrmStore>, StartError>> + Send + use<> {
         let db = db.clone();
-        Box::pin(async move { Ok(self.prepare_test(&db).await?.into_test_relay()) })
+        let backfills = backfill::runner::for_tests(&self.store(&db), &self.backfills);
+        Box::pin(async move { Ok(self.prepare_test(&db).await?.into_test_relay().with_side_work(backfills)) })
     }
 
     /// As [`test_relay`](Self::test_relay), for the handlers of consumers. The test passes them events with [`TestRelay::receive`].
@@ -251,8 +262,10 @@ impl StartOptions {
     async fn prepare(self, db: &DatabaseConnection) -> Result<Assembled<SeaOrmStore>, StartError> {
         self.startup.validate().map_err(RelayError::from)?;
         let received_tables = self.tables_of_consumers().map_err(RelayError::from)?;
+        backfill::check_all(&self.backfills, self.tables).map_err(StartError::Backfill)?;
         let mut own = self.store(db);
-        let Self { startup, tables, wakes_across_processes, .. } = self;
+        let Self { startup, tables, wakes_across_processes, backfills, .. } = self;
+        own.backfills = BackfillFeed::of(backfills.iter().map(Backfill::name));
         let (migrates, runs_handlers) = (startup.migrates, startup.runs_handlers);
         let has_consumers = startup.has_consumers();
         if runs_handlers && !startup.shares_pool {
@@ -270,12 +283,16 @@ impl StartOptions {
         if let Some(pools) = stores.own.db.own_pools().filter(|_| startup.keeps_pool) {
             pools.record_state(&stores.for_states);
         }
+        let runner = backfill::runner::run(stores.for_handlers.clone(), pool.clone(), backfills);
         let mut assembled = startup.assemble(&stores, |router| {
             router
                 .consumer_state(pool.sibling(received_tables))
                 .map_state(|given: Option<HandlerPool>| given.unwrap_or_else(|| pool.clone()))
                 .provide_state(|given| is_same_pool(&given, db), move || pool.connection().clone())
         })?;
+        if assembled.runs_relay && stores.own.backfills.is_some() {
+            assembled.add_task(runner);
+        }
         if wakes_across_processes {
             add_wakeups(&mut assembled, db, tables, woken);
         }
@@ -354,6 +371,9 @@ pub enum StartError {
     /// A broker has rejected the subscription of a consumer.
     #[error(transparent)]
     Consumer(ConsumerError),
+    /// A [`Backfill`] has an invalid name, an unsupported primary key or other tables. The database wasn't changed.
+    #[error("{0}")]
+    Backfill(String),
 }
 
 impl From<ConsumerError> for StartError {

@@ -80,6 +80,11 @@ Example:
     PublishAgain(PublishAgain),
     /// Give one handler past events, for example a new search index. This repeats its effects
     CatchUp(CatchUp),
+    /// Store events for the rows that already exist in a table, or list or cancel such runs
+    Backfill {
+        #[command(subcommand)]
+        action: BackfillAction,
+    },
     /// Resolve rows without delivering them, which unblocks their ordering keys
     Skip(Skip),
     /// End the backoff of pending rows
@@ -180,6 +185,31 @@ pub(crate) struct CatchUp {
     /// Skip the confirmation prompt
     #[arg(long)]
     pub(crate) yes: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum BackfillAction {
+    /// List the backfills of the relays, with the progress of their latest runs
+    List,
+    /// Start a run at the first row, which replaces any earlier run. The service does the work
+    Start {
+        /// Name of the backfill
+        name: String,
+        /// Show the progress until the last page is stored, and fail if rows were left out
+        #[arg(long)]
+        wait: bool,
+        /// Operator name to store [default: your user name on this machine]
+        #[arg(long, value_name = "NAME")]
+        by: Option<String>,
+    },
+    /// End a run, or accept the rows that a finished run has left out
+    Cancel {
+        /// Name of the backfill
+        name: String,
+        /// Operator name to store [default: your user name on this machine]
+        #[arg(long, value_name = "NAME")]
+        by: Option<String>,
+    },
 }
 
 #[derive(Debug, Args)]

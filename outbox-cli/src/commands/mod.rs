@@ -1,5 +1,6 @@
 //! One module for each command, or for a few similar ones.
 
+mod backfill;
 mod catch_up;
 mod doctor;
 mod erase;
@@ -75,6 +76,7 @@ pub(crate) async fn run(cli: &Cli, console: &mut Console) -> Result<Exit, Failur
         Command::ProcessAgain(args) => rows::process_again(&mut context, args).await,
         Command::PublishAgain(args) => publish_again::run(&mut context, args).await,
         Command::CatchUp(args) => catch_up::run(&mut context, args).await,
+        Command::Backfill { action } => backfill::run(&mut context, action).await,
         Command::Skip(args) => rows::skip(&mut context, args).await,
         Command::RetryNow(args) => rows::retry_now(&mut context, args).await,
         Command::Release(args) => rows::release(&mut context, args).await,

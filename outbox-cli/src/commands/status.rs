@@ -1,6 +1,6 @@
 //! `outbox status`.
 
-use super::{Context, handlers};
+use super::{Context, backfill, handlers};
 use crate::{
     failure::{Exit, Failure},
     json,
@@ -52,6 +52,7 @@ fn text(url: &str, signals: &Signals, keys: &[BlockedKey], warnings: Vec<String>
         dead_letters(signals),
         blocked(signals, keys),
         pauses(signals),
+        backfill::table(&signals.backfills),
     ];
     parts.extend(tables.into_iter().flatten().chain(warnings));
     if signals.events.is_empty() {

@@ -127,6 +127,21 @@ pub enum OperateError {
         /// The handler.
         id: String,
     },
+    /// No relay has announced a backfill with this name.
+    #[error("no relay has announced a backfill {name:?}; {}",
+        suggestion_or(nearest.as_deref(), "add it with `StartOptions::backfill` on a SQL store, and deploy that build"))]
+    Backfill {
+        /// The unknown name.
+        name: String,
+        /// The most similar announced name, as a suggestion.
+        nearest: Option<String>,
+    },
+    /// The backfill has no run that could be cancelled.
+    #[error("the backfill {name:?} isn't running; `outbox backfill list` shows the runs")]
+    BackfillNotRunning {
+        /// The name of the backfill.
+        name: String,
+    },
 }
 
 fn suggestion_or(nearest: Option<&str>, otherwise: &str) -> String {

@@ -30,8 +30,8 @@ mod undeclared;
 pub use crate::{
     row::{HandlerState, Lease, OperatorAction, Progress, UnreadableRow},
     store::{
-        Effect, EffectState, HandlerSets, HeaderFilter, LiveRelay, Pause, PauseEntry, Purge, PurgeReport,
-        PurgeTarget,
+        BackfillRun, BackfillState, BackfillWait, Effect, EffectState, HandlerSets, HeaderFilter, LeftOutRow,
+        LiveRelay, Pause, PauseEntry, Purge, PurgeReport, PurgeTarget,
         catch_up::{Omission, Repeats},
     },
 };

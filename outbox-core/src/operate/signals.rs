@@ -3,7 +3,7 @@
 use super::{BlockCause, BlockedKey, BlockedSchedule, EventSignals, HandlerFailures, HandlerSignals, Outage};
 use crate::event::EventName;
 use crate::store::{
-    Control, HandlerSets, LiveRelay, PauseEntry,
+    BackfillRun, Control, HandlerSets, LiveRelay, PauseEntry,
     delivery::{event_type_of, split_queue_name},
 };
 use chrono::{DateTime, TimeDelta, Utc};
@@ -51,6 +51,8 @@ pub struct Signals {
     pub has_queues: bool,
     /// The schedules that a missing handler has stopped.
     pub blocked_schedules: Vec<BlockedSchedule>,
+    /// The unfinished runs of backfills, sorted by name.
+    pub backfills: Vec<BackfillRun>,
 }
 
 /// The recent dispatch rate. Rows that relays delete immediately after dispatch aren't counted.
@@ -174,7 +176,8 @@ impl Signals {
         let events = events.into_values().collect();
         let has_queues = !control.queues.is_empty();
         let away = control.away().map(|(program, handlers)| (program.clone(), handlers.clone())).collect();
-        let Control { pauses, relays, old_relays, .. } = control;
+        let Control { pauses, relays, old_relays, mut backfills, .. } = control;
+        backfills.retain(BackfillRun::is_running);
         let tables = "outbox".to_owned();
         let failures = Vec::new();
         Self {
@@ -193,6 +196,7 @@ impl Signals {
             old_relays,
             has_queues,
             blocked_schedules: Vec::new(),
+            backfills,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Pauses by operators, the handlers of live relays, and the queues of handlers.
 
 use super::{
+    backfill::BackfillRun,
     delivery::split_queue_name,
     header::HeaderFilter,
     job::Job,
@@ -187,6 +188,10 @@ pub struct Control {
     /// The unfinished catch-ups.
     #[doc(hidden)]
     pub catch_ups: Vec<Job>,
+    /// The latest run of each backfill that was ever started, sorted by name.
+    pub backfills: Vec<BackfillRun>,
+    /// The names of the backfills that live relays, or the last relay of a stopped program, have announced.
+    pub announced_backfills: BTreeSet<String>,
     /// The handler subscriptions of live relays with an empty service name. They apply only while those relays run.
     strays: Registry,
 }
@@ -355,6 +360,11 @@ impl Control {
     pub fn nearest_program(&self, program: &str) -> Option<&str> {
         let registered = self.registry.handlers.values().flat_map(|handler| &handler.programs);
         suggestion(program, self.programs.keys().chain(registered).map(String::as_str))
+    }
+
+    /// Returns the announced backfill whose name is most similar to `name`, for suggestions in error messages.
+    pub fn nearest_backfill(&self, name: &str) -> Option<&str> {
+        suggestion(name, self.announced_backfills.iter().map(String::as_str))
     }
 
     /// Ends the subscriptions of handlers that only the service `program` has registered and that no live relay has. If

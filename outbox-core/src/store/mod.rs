@@ -3,6 +3,7 @@
 //! `outbox-seaorm` implements it with SQL, `outbox-mongodb` on MongoDB, and `testing::MemoryStore` in memory. One conformance suite
 //! tests them all.
 
+mod backfill;
 pub mod catch_up;
 mod control;
 pub mod delivery;
@@ -20,6 +21,7 @@ mod schedules;
 #[doc(hidden)]
 pub use crate::compat::store::*;
 pub(crate) use crate::tuning::{LOCK_TIMEOUT, STORE_TIMEOUT};
+pub use backfill::{BackfillRun, BackfillState, BackfillWait, LeftOutRow};
 pub use control::{Announcement, Control, FENCE, LiveRelay, Pause, PauseEntry, RegistryUpdate};
 pub use effect::{Effect, EffectChange, EffectState, shown_as_uncertain};
 pub(crate) use erased::DynStore;

@@ -42,6 +42,7 @@ mod fault;
 mod memory_store;
 mod raised;
 mod relay;
+pub(crate) mod side_work;
 mod stored;
 
 #[doc(hidden)]

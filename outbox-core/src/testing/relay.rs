@@ -3,6 +3,7 @@
 use super::{
     FaultPoint, Inspect, Stored,
     fault::{Faults, FaultyStore, faulty_handler},
+    side_work::{SideStep, SideWork},
 };
 use crate::{
     consume::{InboundStore, PositionChange},
@@ -44,6 +45,7 @@ pub struct TestRelay<S> {
     started: (DateTime<Utc>, Instant),
     ahead: TimeDelta,
     faults: Arc<Faults>,
+    side_work: Option<SideWork>,
 }
 
 /// The result of one relay pass, which claims rows, calls their handlers and stores the results.
@@ -69,7 +71,7 @@ pub struct DrainReport {
     /// handler, and rows whose handlers stay unavailable or paused.
     pub left: Stored,
     /// Warnings about handlers that [can lose an aggregate's order](Router::order_warnings), and about routed events
-    /// raised in this process that don't survive a serialization round trip. The drain also prints them.
+    /// raised in this process that don't survive a serialization round trip, and about incomplete backfills. The drain also prints them.
     pub warnings: Vec<String>,
 }
 
@@ -132,7 +134,15 @@ impl<S: Inspect> TestRelay<S> {
             started: (Utc::now(), Instant::now()),
             ahead: TimeDelta::zero(),
             faults: Arc::default(),
+            side_work: None,
         }
+    }
+
+    /// Adds work that [`drain`](Self::drain) continues whenever no row is due. For stores.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_side_work(self, side_work: Option<SideWork>) -> Self {
+        Self { side_work, ..self }
     }
 
     /// Replaces the configuration.
@@ -222,6 +232,9 @@ impl<S: Inspect> TestRelay<S> {
     ///
     /// It ignores the next occurrence of a recurring event, because there always is one. [`advance`](Self::advance) makes that due.
     ///
+    /// It also finishes the started runs of the options' backfills, regardless of their rates. A run that has to wait, or has left
+    /// out rows, is among the [warnings](DrainReport::warnings).
+    ///
     /// # Panics
     ///
     /// If the relay cannot start or the store fails.
@@ -250,6 +263,11 @@ impl<S: Inspect> TestRelay<S> {
                     report.claimed + report.dead > if is_stuck { report.waiting } else { 0 }
                 }
             };
+            let side = match &self.side_work {
+                Some(step) if !claimed || passes == MAX_PASSES => step(self.router.routes().to_vec()).await,
+                _ => SideStep::default(),
+            };
+            let claimed = claimed || side.has_advanced;
             let mut rows = self.rows().await;
             rows.retain(|row| !is_future_occurrence(row, before));
             let next = if claimed { None } else { next_due(&rows, before, is_stuck) };
@@ -258,17 +276,18 @@ impl<S: Inspect> TestRelay<S> {
             }
             if (!claimed && next.is_none()) || passes == MAX_PASSES {
                 let left = rows.into_iter().filter(is_unresolved).collect();
-                let warnings = self.print_warnings();
+                let warnings = self.print_warnings(side.warnings);
                 return DrainReport { passes, crashes, report: sum, left: Stored::new(left), warnings };
             }
         }
     }
 
     #[allow(clippy::print_stderr)] // Most tests have no subscriber for the log.
-    fn print_warnings(&self) -> Vec<String> {
+    fn print_warnings(&self, of_side_work: Vec<String>) -> Vec<String> {
         // A test chooses handlers in order to leave the others out, which then run nowhere.
         let mut warnings = self.router.order_warnings_with(&[]);
         warnings.extend(self.router.routes().iter().filter_map(round_trip_warning));
+        warnings.extend(of_side_work);
         for warning in &warnings {
             eprintln!("warning: {warning}");
         }

@@ -9,8 +9,8 @@ use crate::{
     event::{EventName, MessageId},
     handler::States,
     operate::{
-        BlockedKey, CatchUp, CatchUpReport, Erase, EraseReport, LastFailure, ListPage, ListRequest,
-        OperateError, OutboxOperator, PublishAgain, RowDetails, Signals,
+        BackfillRun, BlockedKey, CatchUp, CatchUpReport, Erase, EraseReport, LastFailure, ListPage,
+        ListRequest, OperateError, OutboxOperator, PublishAgain, RowDetails, Signals,
     },
     row::{OutboxRow, Recovery, RowId},
     store::{
@@ -96,6 +96,8 @@ forward! {
         fn unavailable_error(stored: (&EventName)) -> StoreResult<Option<String>>;
         fn expired_leases(stored: (&EventName), at: ExpiredBy) -> StoreResult<Vec<ExpiredLease>>;
         fn stored_ahead(now: Now) -> StoreResult<Vec<RowId>>;
+        fn start_backfill(name: (&str), by: (&str)) -> OperateResult<BackfillRun>;
+        fn cancel_backfill(name: (&str), by: (&str)) -> OperateResult<BackfillRun>;
     } and {
         fn command(&self, arguments: &str) -> String {
             self.0.command_with(arguments)

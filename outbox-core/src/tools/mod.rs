@@ -8,7 +8,10 @@ pub use any::AnyStore;
 use crate::{
     archive::Archive,
     event::EventName,
-    operate::{ListFilter, ListRequest, OutboxOperator, Signals, StateFilter, update_fully},
+    operate::{
+        BackfillRun, ListFilter, ListRequest, OperateError, OutboxOperator, Signals, StateFilter,
+        update_fully,
+    },
     row::{ErrorClass, RowId},
     store::{
         FENCE, OutboxStore, Purge, StoreError, StoreErrorKind,
@@ -142,6 +145,34 @@ pub trait OutboxTools: OutboxOperator + Clone + fmt::Debug {
         _now: Option<DateTime<Utc>>,
     ) -> impl Future<Output = Result<Vec<RowId>, StoreError>> + Send {
         std::future::ready(Ok(Vec::new()))
+    }
+
+    /// Starts a run of a backfill at the first row, which replaces any earlier run. A process that has the backfill does the work.
+    /// The default is for stores without backfills, and rejects each name.
+    ///
+    /// # Errors
+    ///
+    /// [`OperateError::Backfill`] if no relay has announced the name, or the database's error.
+    fn start_backfill(
+        &self,
+        name: &str,
+        _by: &str,
+    ) -> impl Future<Output = Result<BackfillRun, OperateError>> + Send {
+        std::future::ready(Err(OperateError::Backfill { name: name.to_owned(), nearest: None }))
+    }
+
+    /// Cancels the run of a backfill. Its stored events are still delivered. For a finished run that has left out rows, it ends the
+    /// doctor's report of them.
+    ///
+    /// # Errors
+    ///
+    /// [`OperateError::BackfillNotRunning`] if there is no such run, or the database's error.
+    fn cancel_backfill(
+        &self,
+        name: &str,
+        _by: &str,
+    ) -> impl Future<Output = Result<BackfillRun, OperateError>> + Send {
+        std::future::ready(Err(OperateError::BackfillNotRunning { name: name.to_owned() }))
     }
 }
 

@@ -29,7 +29,7 @@ pub use outbox_core::doctor::{Diagnosis, DoctorOptions, Finding, Severity, Skipp
 use crate::store::{SeaOrmStore, clock::clock, convert::store_error};
 use outbox_core::{
     OutboxStore, StoreError,
-    doctor::{CheckFailed, CheckResult, check_catch_ups, check_delivery, check_received},
+    doctor::{CheckFailed, CheckResult, check_backfills, check_catch_ups, check_delivery, check_received},
     spi::StoreErrorKind,
 };
 
@@ -79,6 +79,7 @@ pub async fn examine(store: &SeaOrmStore, options: &DoctorOptions) -> Result<Dia
     check_delivery(&cx, &mut diagnosis).await;
     diagnosis.add("deliveries of deleted events", erased::erased(&cx).await);
     check_catch_ups(&cx, &mut diagnosis).await;
+    check_backfills(&cx, &mut diagnosis).await;
     if let Some(tables) = store.names.names().for_received_events() {
         check_received(&cx, &store.sibling(tables), &mut diagnosis).await;
     }

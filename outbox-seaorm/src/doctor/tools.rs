@@ -3,13 +3,13 @@
 use super::{Diagnosis, DoctorOptions, examine};
 use crate::{
     sql::template::Params,
-    store::{SeaOrmStore, clock::clock, convert::store_error, upkeep::ahead},
+    store::{SeaOrmStore, clock::clock, control::backfills, convert::store_error, upkeep::ahead},
 };
 use chrono::{DateTime, Utc};
 use outbox_core::{
     Archive, ErrorClass, EventName, OutboxTools, RowId, StoreError,
     doctor::ExpiredLease,
-    operate::{EventSignals, ListRequest, Purge, Signals},
+    operate::{BackfillRun, EventSignals, ListRequest, OperateError, Purge, Signals},
     spi::{command_line, delivery::Table},
 };
 use sea_orm::{DbErr, QueryResult};
@@ -95,6 +95,14 @@ impl OutboxTools for SeaOrmStore {
 
     async fn stored_ahead(&self, now: Option<DateTime<Utc>>) -> Result<Vec<RowId>, StoreError> {
         ahead::find(self, now).await.map_err(|error| store_error("read due times", error))
+    }
+
+    async fn start_backfill(&self, name: &str, by: &str) -> Result<BackfillRun, OperateError> {
+        backfills::start_announced(self, name, by).await
+    }
+
+    async fn cancel_backfill(&self, name: &str, by: &str) -> Result<BackfillRun, OperateError> {
+        backfills::cancel(self, name, by).await
     }
 }
 

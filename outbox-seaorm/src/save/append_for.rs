@@ -20,7 +20,7 @@ use sea_orm::{EntityTrait, IntoActiveModel, ModelTrait, QueryFilter, sea_query::
 /// event is in order with the row's others, and it increments the version column.
 ///
 /// Don't use it to announce rows that you have only read, as for a new search index. Their values can change before the lock, so
-/// the event would be older than the one before it. The manual's recipe "Keep a search index current" scans rows safely.
+/// the event would be older than the one before it. A [`Backfill`](crate::Backfill) does that safely.
 ///
 /// # Errors
 ///

@@ -15,7 +15,7 @@ pub(super) fn key_text<A: Aggregate>(saved: &A::Model) -> Result<String, SaveErr
 }
 
 /// Formats a primary key as text. The error is the name of a column type that has no text form.
-pub(super) fn text_of(key: ValueTuple) -> Result<String, String> {
+pub(crate) fn text_of(key: ValueTuple) -> Result<String, String> {
     key.into_iter().map(|value| part_text(&value)).collect::<Result<_, _>>().map(join)
 }
 

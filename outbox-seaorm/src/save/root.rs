@@ -91,7 +91,7 @@ async fn try_locks(tx: &impl ConnectionTrait, select: Statement) -> Result<Optio
 /// Returns the row lock mode that an UPDATE takes. PostgreSQL's stronger mode would wait for all transactions
 /// that have inserted a child row. SeaORM omits the lock on SQLite, where this transaction is the only
 /// writer.
-pub(super) fn root_lock(tx: &impl ConnectionTrait) -> LockType {
+pub(crate) fn root_lock(tx: &impl ConnectionTrait) -> LockType {
     if tx.get_database_backend() == DbBackend::Postgres { LockType::NoKeyUpdate } else { LockType::Update }
 }
 

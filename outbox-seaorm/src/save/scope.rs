@@ -95,7 +95,7 @@ pub(super) fn is_diverted() -> bool {
 
 /// Discards or captures the events if the task is inside [`without_events`] or a test's capture. Returns
 /// `true` in that case, and the caller must not store them.
-pub(super) fn divert(events: &[Envelope]) -> Result<bool, SaveError> {
+pub(crate) fn divert(events: &[Envelope]) -> Result<bool, SaveError> {
     if is_capturing() && !is_without_events() {
         events.iter().try_for_each(Envelope::check)?;
         with_capture(|captured| captured.events.extend_from_slice(events));

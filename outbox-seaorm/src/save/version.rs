@@ -134,7 +134,7 @@ pub(super) fn next_version<E: OutboxEntity>(
 }
 
 /// Returns the aggregate's version column, if it has one.
-pub(super) fn version_column<A: Aggregate>() -> Result<Option<Column<A::Model>>, DbErr> {
+pub(crate) fn version_column<A: Aggregate>() -> Result<Option<Column<A::Model>>, DbErr> {
     named_column::<<A::Model as ModelTrait>::Entity>(A::VERSION_COLUMN, A::AGGREGATE_TYPE)
 }
 
@@ -146,7 +146,7 @@ fn named_column<E: EntityTrait>(
     name.map(|name| E::Column::from_str(name).map_err(|_| missing(name))).transpose()
 }
 
-pub(super) fn stored_version<M: ModelTrait>(model: &M, column: Column<M>) -> Result<i64, DbErr> {
+pub(crate) fn stored_version<M: ModelTrait>(model: &M, column: Column<M>) -> Result<i64, DbErr> {
     number(&model.get(column)).ok_or_else(|| no_integer(column))
 }
 

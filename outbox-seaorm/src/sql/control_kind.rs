@@ -47,6 +47,8 @@ kinds! {
     PauseHeader = "pause-header",
     /// An unfinished catch-up.
     CatchUp = "catch-up",
+    /// The latest run of a backfill.
+    Backfill = "backfill",
     /// The used part of a handler's rate limit.
     Rate = "rate",
     /// The stored occurrence of a recurring event.

@@ -21,7 +21,7 @@ impl EntityTable {
         self.schema.as_ref().map(|schema| quoted(backend, schema) + ".").unwrap_or_default()
     }
 
-    pub(super) fn quoted(&self, backend: DbBackend) -> String {
+    pub(crate) fn quoted(&self, backend: DbBackend) -> String {
         self.prefix(backend) + &quoted(backend, self.name)
     }
 }

@@ -6,6 +6,7 @@ pub(crate) mod doctor;
 pub(crate) mod entity_table;
 mod error_codes;
 pub(crate) mod handler;
+pub(crate) mod key_columns;
 pub(crate) mod limits;
 pub(crate) mod lists;
 mod mysql;
@@ -53,6 +54,19 @@ pub(crate) fn in_values(tuple: Expr, rows: Vec<Expr>) -> Expr {
         format!("$1 IN (VALUES {})", placeholders.join(", ")),
         [tuple].into_iter().chain(rows),
     )
+}
+
+/// Joins conditions with OR, as a balanced tree. `sea_query` and the databases read a chain recursively.
+pub(crate) fn any_of(conditions: impl Iterator<Item = Expr>) -> Option<Expr> {
+    let mut level = conditions.collect::<Vec<_>>();
+    while level.len() > 1 {
+        let mut rest = level.into_iter();
+        level = Vec::new();
+        while let Some(left) = rest.next() {
+            level.push(rest.next().into_iter().fold(left, sea_orm::ExprTrait::or));
+        }
+    }
+    level.pop()
 }
 
 /// The statements of one backend, as templates with placeholders for values and table names (see [`template`]).

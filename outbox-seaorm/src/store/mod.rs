@@ -11,6 +11,7 @@ mod history;
 mod inbound;
 pub(crate) mod operators;
 mod outbox_store;
+pub(crate) mod pacing;
 mod records;
 pub(crate) mod upkeep;
 
@@ -66,6 +67,8 @@ pub struct SeaOrmStore {
     /// whether the outbox had an archive then.
     deletions_recorded: Arc<Mutex<Option<(tokio::time::Instant, bool)>>>,
     pub(crate) archive: Option<outbox_core::Archive>,
+    /// The backfills of this process, if it has any.
+    pub(crate) backfills: Option<Arc<control::backfills::BackfillFeed>>,
 }
 
 /// State that one claim from a table leaves for the next claims.
@@ -118,6 +121,7 @@ impl SeaOrmStore {
                     claims: Arc::default(),
                     deletions_recorded: Arc::default(),
                     archive: None,
+                    backfills: None,
                 }
             }
             Err(error) => panic!("{error}"),
@@ -278,7 +282,7 @@ impl SeaOrmStore {
     }
 
     /// Begins a transaction with a lock timeout of one second.
-    async fn begin_with_lock_timeout(&self) -> Result<GuardedTransaction, DbErr> {
+    pub(crate) async fn begin_with_lock_timeout(&self) -> Result<GuardedTransaction, DbErr> {
         self.db.begin(TransactionTimeouts::WITH_LOCK_TIMEOUT, self.dialect.index_plans).await
     }
 

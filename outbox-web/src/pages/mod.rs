@@ -1,5 +1,6 @@
 //! The pages that don't change the outbox.
 
+mod backfills_table;
 mod dead_groups;
 pub(crate) mod doctor;
 pub(crate) mod event;

@@ -1,7 +1,7 @@
 //! The overview page: current problems, key figures, trends and the counts of each event.
 
 use super::{
-    outages_table,
+    backfills_table, outages_table,
     overview_findings::{FindingCard, findings, first_screen},
     trends,
 };
@@ -33,6 +33,7 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
             h2 { "Now" }
             div.figures { @for figure in FIGURES { (tile(snapshot, &figure)) } }
             (outages_table::table(&cx, snapshot, None, "./"))
+            (backfills_table::table(snapshot))
             (trends::charts(&cx.shared.history.until(None, Sample::of_all(&snapshot.signals))))
             (trends::behind(&cx, &snapshot.signals))
             (table(&cx, snapshot))

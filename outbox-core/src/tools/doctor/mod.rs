@@ -2,6 +2,7 @@
 //!
 //! The checks in this module work with each store. The codes of the findings are listed in `docs/cli.md`.
 
+mod backfills;
 mod catch_ups;
 mod delivery;
 mod finding;
@@ -69,4 +70,12 @@ pub async fn check_delivery(cx: &Context<'_, impl OutboxTools>, diagnosis: &mut 
 /// which relays are handling. For stores.
 pub async fn check_catch_ups(cx: &Context<'_, impl OutboxTools>, diagnosis: &mut Diagnosis) {
     diagnosis.add("catch-ups", catch_ups::unfinished(cx).await);
+}
+
+/// Reports backfills that have left out rows, are blocked, or have no process. For stores.
+pub async fn check_backfills(cx: &Context<'_, impl OutboxTools>, diagnosis: &mut Diagnosis) {
+    let control = cx.store.control(cx.options.now).await;
+    let findings = control
+        .map(|control| control.backfills.iter().flat_map(|run| backfills::findings(cx, run)).collect());
+    diagnosis.add("backfills", findings.map_err(CheckFailed::from));
 }

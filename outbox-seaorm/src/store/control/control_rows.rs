@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 const READ: &str =
     "SELECT kind, name, :value AS value, set_by, reason, updated_at, :clock AS at FROM {control}
      WHERE kind IN ({kind pause-all}, {kind pause-event}, {kind pause-handler}, {kind pause-header},
-                    {kind version}, {kind program}, {kind registry}, {kind catch-up}:queue)
+                    {kind version}, {kind program}, {kind registry}, {kind catch-up}, {kind backfill}:queue)
         OR (kind = {kind relay} AND expires_at > :now)
      ORDER BY kind, name";
 

@@ -4,6 +4,7 @@
 //! don't change the version.
 
 pub(super) mod archive;
+pub(crate) mod backfills;
 pub(crate) mod connections;
 pub(super) mod control_rows;
 pub(super) mod deletions;
@@ -50,6 +51,9 @@ struct StoredAnnouncement {
     header_pauses: bool,
     /// The names of the relay's recurring events, if its version announces them.
     schedules: Option<BTreeSet<String>>,
+    /// The names of the backfills that the relay's process can run.
+    #[serde(default)]
+    backfills: BTreeSet<String>,
 }
 
 const WRITE: &str = "INSERT INTO {control} (kind, name, value, updated_at, expires_at, reason) VALUES :entries
@@ -156,6 +160,9 @@ pub(super) async fn announce(store: &SeaOrmStore, announcement: &Announcement<'_
         "deliveries": true,
         "header_pauses": true,
     });
+    if let Some(feed) = &store.backfills {
+        value["backfills"] = json!(feed.names);
+    }
     let mut entries = Entries::new(store);
     if announcement.is_new {
         // The version comes first, so that relays which start together wait there and not for each other's rows.
@@ -211,7 +218,9 @@ pub(super) async fn read(store: &SeaOrmStore) -> Result<Control, StoreError> {
         parse_rows(store, rows)
     };
     let control = read_cached(store, parse).await;
-    control.map(Control::completed).map_err(|error| store_error("read pauses and relays", error))
+    let control = control.map_err(|error| store_error("read pauses and relays", error))?.completed();
+    store.backfills.as_ref().inspect(|feed| feed.offer(&control));
+    Ok(control)
 }
 
 /// Parses rows of `outbox_control`. The resulting list of registered handlers omits handlers that appear only in the
@@ -239,6 +248,11 @@ fn add(control: &mut Control, row: ControlRow) -> Result<(), DbErr> {
                     control.catch_ups.push(job);
                 }
             }
+            ControlKind::Backfill => {
+                control
+                    .backfills
+                    .extend(value.as_ref().and_then(|text| backfills::parse(&name, text, updated_at)));
+            }
             // Unlike an announcement, an unreadable registry can't be ignored: its handlers would miss their events.
             ControlKind::Registry => {
                 control.registry = serde_json::from_str(value.as_deref().unwrap_or("{}")).map_err(|error| {
@@ -260,8 +274,10 @@ fn add(control: &mut Control, row: ControlRow) -> Result<(), DbErr> {
             deliveries,
             header_pauses,
             schedules,
+            backfills,
         }) = announced
         {
+            control.announced_backfills.extend(backfills);
             if kind == ControlKind::Program {
                 control.programs.insert(name, handlers);
             } else {

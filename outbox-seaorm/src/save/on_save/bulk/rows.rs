@@ -6,7 +6,7 @@ use crate::{
         root::{begin_writing, lock_in_key_order},
         snapshot::despite_snapshot,
     },
-    sql::{Dialect, SCAN_WITHOUT_MATCH, in_values},
+    sql::{Dialect, SCAN_WITHOUT_MATCH, any_of, in_values},
 };
 use sea_orm::{
     ActiveModelTrait, ColumnTrait, ColumnType, Condition, ConnectionTrait, DbBackend, DbErr, EntityTrait,
@@ -178,17 +178,4 @@ pub(super) fn with_keys<E: EntityTrait>(
 pub(super) fn has_key<E: EntityTrait>(key: ValueTuple) -> Expr {
     let columns = E::PrimaryKey::iter().map(PrimaryKeyToColumn::into_column);
     columns.zip(key).fold(Condition::all(), |all, (column, value)| all.add(column.eq(value))).into()
-}
-
-/// Joins conditions with OR, as a balanced tree. `sea_query` and the databases read a chain recursively.
-pub(super) fn any_of(conditions: impl Iterator<Item = Expr>) -> Option<Expr> {
-    let mut level = conditions.collect::<Vec<_>>();
-    while level.len() > 1 {
-        let mut rest = level.into_iter();
-        level = Vec::new();
-        while let Some(left) = rest.next() {
-            level.push(rest.next().into_iter().fold(left, sea_orm::ExprTrait::or));
-        }
-    }
-    level.pop()
 }

@@ -6,14 +6,14 @@ use crate::{
         SaveError,
         insert::lock_keys,
         on_save::{
-            bulk::rows::{any_of, by_primary_keys, lock_latest, statement_parts},
+            bulk::rows::{by_primary_keys, lock_latest, statement_parts},
             change::OnSaveEntity,
         },
         root::lock_in_key_order,
         savepoint, scope,
         snapshot::despite_snapshot,
     },
-    sql::{Dialect, refuses_lock},
+    sql::{Dialect, any_of, refuses_lock},
 };
 use sea_orm::{
     ActiveModelTrait, Condition, ConnectionTrait, DbBackend, DbErr, FromQueryResult, Iterable, ModelTrait,

@@ -1,0 +1,158 @@
+//! `outbox backfill`.
+
+use super::{Context, operator_name};
+use crate::{
+    args::BackfillAction,
+    failure::{Exit, Failure},
+    json,
+    table::{Table, cell, count, optional, time},
+};
+use outbox_core::{
+    OutboxStore, OutboxTools,
+    operate::{BackfillRun, BackfillState},
+};
+use serde_json::json;
+use std::time::Duration;
+
+/// The interval at which `--wait` reads the run.
+const WAIT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The time without a write after which `--wait` reports that no process works on the run.
+const UNATTENDED_AFTER: Duration = Duration::from_secs(45);
+
+/// The width of the progress bar, in characters.
+const BAR_WIDTH: u64 = 20;
+
+pub(super) async fn run(context: &mut Context<'_>, action: &BackfillAction) -> Result<Exit, Failure> {
+    match action {
+        BackfillAction::List => list(context).await,
+        BackfillAction::Start { name, wait, by } => start(context, name, *wait, by.as_deref()).await,
+        BackfillAction::Cancel { name, by } => {
+            let run = context.target.store.cancel_backfill(name, &operator_name(by.as_deref())?).await?;
+            let text = || {
+                format!(
+                    "cancelled {} after {}; its stored events are still delivered",
+                    cell(name),
+                    totals(&run)
+                )
+            };
+            context.print(text, || json::backfill(&run));
+            Ok(Exit::Success)
+        }
+    }
+}
+
+async fn list(context: &mut Context<'_>) -> Result<Exit, Failure> {
+    let control = context.target.store.control(None).await?;
+    let has_no_run = |name: &&String| control.backfills.iter().all(|run| run.name != **name);
+    let new: Vec<_> = control.announced_backfills.iter().filter(has_no_run).collect();
+    let text = || {
+        let never = new.iter().map(|name| format!("{} has never been started", cell(name)));
+        let left_out = control
+            .backfills
+            .iter()
+            .filter_map(|run| Some(format!("{}: {}", cell(&run.name), cell(&run.describe_left_out()?))));
+        let lines: Vec<_> = table(&control.backfills).into_iter().chain(left_out).chain(never).collect();
+        if lines.is_empty() { "no relay has announced a backfill".to_owned() } else { lines.join("\n") }
+    };
+    let runs = control.backfills.iter().map(json::backfill);
+    let new = new.iter().map(|name| json!({ "name": name, "state": "not-started" }));
+    context.print(text, || json!({ "backfills": runs.chain(new).collect::<Vec<_>>() }));
+    Ok(Exit::Success)
+}
+
+/// Formats runs as a table, or returns `None` if there are none.
+pub(super) fn table(runs: &[BackfillRun]) -> Option<String> {
+    let mut table = Table::new(&[
+        "BACKFILL",
+        "STATE",
+        "PROGRESS",
+        "ROWS",
+        "LEFT OUT",
+        "STARTED (UTC)",
+        "BY",
+        "WAITS BECAUSE",
+    ]);
+    for run in runs {
+        table.add(vec![
+            cell(&run.name),
+            run.state.to_string(),
+            run.percent().map_or_else(|| "-".to_owned(), |percent| format!("{percent} %")),
+            run.rows.to_string(),
+            run.left_out.to_string(),
+            time(run.started_at),
+            cell(&run.started_by),
+            optional(run.wait.as_ref().map(|wait| &*wait.reason)),
+        ]);
+    }
+    (!table.is_empty()).then(|| table.without_empty("WAITS BECAUSE").text())
+}
+
+async fn start(
+    context: &mut Context<'_>,
+    name: &str,
+    waits: bool,
+    by: Option<&str>,
+) -> Result<Exit, Failure> {
+    let started = context.target.store.start_backfill(name, &operator_name(by)?).await?;
+    if !waits {
+        let list = context.target.store.command("backfill list");
+        context.print(
+            || format!("started {}; `{list}` shows its progress", cell(name)),
+            || json::backfill(&started),
+        );
+        return Ok(Exit::Success);
+    }
+
+    let ended = wait_for_end(context, &started).await;
+    context.console.end_progress();
+    let run = ended?;
+    context.print(|| format!("{} {} after {}", run.state, cell(name), totals(&run)), || json::backfill(&run));
+    match (run.state, run.describe_left_out()) {
+        (BackfillState::Finished, None) => Ok(Exit::Success),
+        (BackfillState::Finished, Some(rows)) => {
+            Err(Failure::refused(format!("{}; the log of the service has each key", cell(&rows))))
+        }
+        _ => {
+            Err(Failure::refused(format!("{} has cancelled the run", optional(run.cancelled_by.as_deref()))))
+        }
+    }
+}
+
+/// Shows the progress of a run until it has ended. It outlasts an outage of the database, as the run does.
+async fn wait_for_end(context: &mut Context<'_>, started: &BackfillRun) -> Result<BackfillRun, Failure> {
+    loop {
+        match context.target.store.control(None).await {
+            Ok(control) => {
+                let Some(run) = control.backfills.iter().find(|run| run.id == started.id) else {
+                    return Err(Failure::refused("another start has replaced the run"));
+                };
+                if !run.is_running() {
+                    return Ok(run.clone());
+                }
+                let is_unattended =
+                    (control.at - run.updated_at).to_std().is_ok_and(|age| age > UNATTENDED_AFTER);
+                let wait = run.wait.as_ref().map(|wait| &*wait.reason);
+                context.console.show_progress(
+                    &bar(run),
+                    if is_unattended { Some("no process continues it") } else { wait },
+                );
+            }
+            Err(error) if error.is_transient() => context.console.show_progress("", Some(&error.to_string())),
+            Err(error) => return Err(error.into()),
+        }
+        tokio::time::sleep(WAIT_INTERVAL).await;
+    }
+}
+
+fn bar(run: &BackfillRun) -> String {
+    let rows = count(run.rows + run.left_out, "row");
+    let Some(percent) = run.percent() else { return rows };
+    let cells: String =
+        (0..BAR_WIDTH).map(|n| if n < percent * BAR_WIDTH / 100 { '#' } else { '-' }).collect();
+    format!("[{cells}] {percent:>2} %  {rows}")
+}
+
+fn totals(run: &BackfillRun) -> String {
+    format!("{} with {}", count(run.rows, "row"), count(run.events, "event"))
+}

@@ -1,0 +1,74 @@
+//! Stores one page for the application, which keeps the position itself.
+
+use super::{
+    locks::{ATTEMPTS_BEFORE_WAITING, Contention},
+    obstacle::Obstacle,
+    page::{PAGE_ROWS, Page, Position},
+    source::Source,
+    table::SourceTable,
+};
+use crate::store::SeaOrmStore;
+use outbox_core::{OutboxStore, operate::LeftOutRow};
+use schemars::JsonSchema;
+use sea_orm::Condition;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// The number of transactions without progress after which a call leaves busy rows to the next one. The last two wait for a lock.
+const MAX_STALLS: u32 = ATTEMPTS_BEFORE_WAITING + 2;
+
+/// The delay before busy rows are tried again.
+const RETRY_DELAY: Duration = Duration::from_millis(10);
+
+/// Where [`Backfill::store_page`](super::Backfill::store_page) continues. It can be a field of an event, and later releases can read it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(transparent)]
+pub struct BackfillCursor(Position);
+
+/// The result of [`Backfill::store_page`](super::Backfill::store_page).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+#[must_use = "rows are missed unless you continue with `next`"]
+pub struct BackfillPage {
+    /// The number of rows whose events were stored.
+    pub rows: u64,
+    /// The rows whose events couldn't be built. They are logged too.
+    pub left_out: Vec<LeftOutRow>,
+    /// The cursor for the next call, or `None` if no rows remain.
+    pub next: Option<BackfillCursor>,
+}
+
+pub(super) async fn store_page(
+    store: &SeaOrmStore,
+    source: &Source,
+    filter: Condition,
+    cursor: Option<BackfillCursor>,
+) -> Result<BackfillPage, Obstacle> {
+    let control = store.control(None).await.map_err(|error| Obstacle::Problem(error.to_string()))?;
+    let table = SourceTable::open(store, source, filter).await?;
+    let mut position = cursor.map(|cursor| cursor.0).unwrap_or_default();
+    table.check_keys(position.keys())?;
+    // Outside the transaction, which would forbid the sort that a selective filter needs, and would hold SQLite's write lock.
+    position.advance(&table, &store.db, None, PAGE_ROWS).await?;
+
+    let mut result = BackfillPage::default();
+    let mut contention = Contention::default();
+    while position.has_pending() && contention.stalls < MAX_STALLS {
+        tokio::time::sleep(RETRY_DELAY * contention.stalls).await;
+        let tx = match contention.begin(store, &table).await {
+            Err(Obstacle::Locked(_)) => continue,
+            begun => begun?,
+        };
+        let page = Page::read(store, &table, &tx, &mut position).await?;
+        // The relays of tests and of single passes don't announce themselves.
+        page.insert(store, &tx, |event| control.is_read(event) != Some(false)).await?;
+        tx.commit().await?;
+
+        page.report(store, &source.name);
+        result.rows += page.rows;
+        result.left_out.extend(page.left_out);
+        contention.record(store, page.busy, page.has_progress).await?;
+    }
+    result.next = (!position.is_finished()).then_some(BackfillCursor(position));
+    Ok(result)
+}

@@ -1,0 +1,258 @@
+//! Takes the steps of a stored run: finds its last key, stores its pages, and records what it waits for.
+//!
+//! Any process can take any step, because a step locks the run's row and checks that it is unchanged. Processes leave a run to the one
+//! that wrote it last only to save statements, and to keep its rate.
+
+use super::{
+    Backfill,
+    key::RowKey,
+    locks::Contention,
+    obstacle::Obstacle,
+    page::{PAGE_ROWS, Page, Position},
+    table::SourceTable,
+};
+use crate::{
+    connection::GuardedTransaction,
+    store::{
+        SeaOrmStore,
+        control::backfills::{self, StoredRun},
+        pacing::{self, IdRange},
+    },
+};
+use chrono::{DateTime, TimeDelta, Utc};
+use outbox_core::{
+    EventName, MessageId,
+    operate::{BackfillRun, BackfillState, BackfillWait},
+    spi::{Control, STORE_TIMEOUT, log},
+};
+use sea_orm::{Condition, DbErr};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tokio::time::timeout;
+
+/// The time without a write after which another process continues a run.
+const TAKEOVER_AFTER: TimeDelta = TimeDelta::seconds(2);
+
+/// The shortest interval between two writes of a run that waits for the same kind of obstacle.
+const HEARTBEAT_INTERVAL: TimeDelta = TimeDelta::seconds(5);
+
+/// The number of a run's events that may wait for their handlers when the next page is stored.
+const MAX_UNHANDLED: u64 = PAGE_ROWS as u64;
+
+/// The most pages whose unhandled events are counted. Older pages have only a few, or the run would have waited for them.
+const MAX_TRACKED_PAGES: usize = 64;
+
+/// The most left-out rows that a run names.
+const MAX_NAMED_ROWS: usize = 10;
+
+/// The stored form of [`BackfillRun::cursor`].
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct RunCursor {
+    /// The process that wrote the run last.
+    worker: Option<MessageId>,
+    /// The highest key at the start. `None` until the first step.
+    last: Option<RowKey>,
+    position: Position,
+    /// The pages that may have unhandled events.
+    pages: Vec<IdRange>,
+}
+
+impl RunCursor {
+    fn of(run: &BackfillRun) -> Result<Self, Obstacle> {
+        let cursor = Option::<Self>::deserialize(&run.cursor).map(Option::unwrap_or_default);
+        cursor.map_err(|error| {
+            Obstacle::Problem(format!("its position can't be read ({error}); start it again"))
+        })
+    }
+}
+
+/// The result of a step that met no obstacle.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum StepResult {
+    /// The step has made progress, and has read this many new keys.
+    Advanced(usize),
+    /// Another process has changed or locked the run.
+    Overtaken,
+}
+
+/// The state that one process has for the runs of one backfill.
+pub(super) struct Worker {
+    pub(super) store: SeaOrmStore,
+    pub(super) backfill: Backfill,
+    id: MessageId,
+    contention: Contention,
+}
+
+impl Worker {
+    pub(super) fn new(store: SeaOrmStore, backfill: Backfill) -> Self {
+        Self { store, backfill, id: MessageId::new(), contention: Contention::default() }
+    }
+
+    /// Whether the run is unfinished, and no other process works on it.
+    pub(super) fn may_continue(&self, run: &BackfillRun, now: DateTime<Utc>) -> bool {
+        let is_other = Option::<MessageId>::deserialize(&run.cursor["worker"])
+            .is_ok_and(|worker| worker.is_some_and(|worker| worker != self.id));
+        // The time of the last write is in the future after the clock was set back.
+        run.is_running() && !(is_other && (now - run.updated_at).abs() < TAKEOVER_AFTER)
+    }
+
+    /// Takes the next step of a run. `has_relay` returns whether an event would be delivered.
+    pub(super) async fn step(
+        &mut self,
+        run: &BackfillRun,
+        control: &Control,
+        has_relay: &(dyn Fn(&EventName) -> bool + Sync),
+    ) -> Result<StepResult, Obstacle> {
+        let mut cursor = RunCursor::of(run)?;
+        self.check_pace(run, control, &mut cursor).await?;
+
+        let source = self.backfill.source.clone();
+        let table = SourceTable::open(&self.store, &source, Condition::all()).await?;
+        table.check_keys(cursor.position.keys().chain(&cursor.last))?;
+        if cursor.last.is_none() {
+            return self.begin_run(run, &table, cursor).await;
+        }
+        self.store_page(run, &table, cursor, has_relay).await
+    }
+
+    /// Fails while more than a page of the run's events is unhandled. Drops the pages that have none from the cursor.
+    async fn check_pace(
+        &self,
+        run: &BackfillRun,
+        control: &Control,
+        cursor: &mut RunCursor,
+    ) -> Result<(), Obstacle> {
+        let unhandled = pacing::unhandled(&self.store, control, run.id, &cursor.pages).await?;
+        if unhandled.events > MAX_UNHANDLED {
+            let scopes: Vec<_> = control.pauses.iter().map(|entry| entry.pause.to_string()).collect();
+            let paused = (!scopes.is_empty()).then(|| format!("paused: {}", scopes.join(", ")));
+            return Err(Obstacle::Handlers(unhandled.error.or(paused)));
+        }
+        cursor.pages = unhandled.pages;
+        cursor.pages.drain(..cursor.pages.len().saturating_sub(MAX_TRACKED_PAGES - 1));
+        Ok(())
+    }
+
+    /// Stores the key at which the run ends, and then the number of rows.
+    async fn begin_run(
+        &self,
+        run: &BackfillRun,
+        table: &SourceTable<'_>,
+        mut cursor: RunCursor,
+    ) -> Result<StepResult, Obstacle> {
+        cursor.last = table.last_key(&self.store.db).await?;
+        let tx = self.store.begin_with_lock_timeout().await?;
+        if !backfills::try_lock(&self.store, &tx, run).await? {
+            return Ok(tx.rollback().await.map(|()| StepResult::Overtaken)?);
+        }
+        log!(info, backfill = run.name, started_by = run.started_by, "a backfill has begun");
+        self.commit(tx, run.clone(), cursor).await?;
+
+        // The number only serves to show the progress, so the run doesn't depend on it.
+        if let Ok(Ok(rows)) = timeout(STORE_TIMEOUT, table.count(&self.store.db)).await {
+            let set_total = |stored: &mut BackfillRun| {
+                stored.total_rows = Some(rows);
+                stored.id == run.id
+            };
+            backfills::update(&self.store, &run.name, set_total).await?;
+        }
+        Ok(StepResult::Advanced(0))
+    }
+
+    async fn store_page(
+        &mut self,
+        run: &BackfillRun,
+        table: &SourceTable<'_>,
+        mut cursor: RunCursor,
+        has_relay: &(dyn Fn(&EventName) -> bool + Sync),
+    ) -> Result<StepResult, Obstacle> {
+        let store = &self.store;
+        let tx = self.contention.begin(store, table).await?;
+        if !backfills::try_lock(store, &tx, run).await? {
+            return Ok(tx.rollback().await.map(|()| StepResult::Overtaken)?);
+        }
+
+        let limit =
+            self.backfill.rows_per_second.map_or(PAGE_ROWS, |rate| PAGE_ROWS.min(rate.get() as usize));
+        let keys = cursor.position.advance(table, &tx, cursor.last.as_ref(), limit).await?;
+        let mut page = Page::read(store, table, &tx, &mut cursor.position).await?;
+        // A table that is smaller than a page can fail as a whole too.
+        if run.rows == 0 && cursor.position.is_finished() {
+            page.require_a_row()?;
+        }
+
+        // The pacing recognises the run's events by it.
+        let correlation_id = run.id.to_string();
+        page.events.iter_mut().for_each(|event| event.correlation_id = Some(correlation_id.clone()));
+        page.insert(store, &tx, has_relay).await?;
+        cursor.pages.extend(IdRange::of(&page.events));
+
+        let has_progress = keys > 0 || page.has_progress || cursor.position.is_finished();
+        if has_progress {
+            self.commit(tx, with_counts(run, &page), cursor).await?;
+            page.report(store, &run.name);
+        } else {
+            tx.rollback().await?;
+        }
+        self.contention.record(store, page.busy, has_progress).await?;
+        if has_progress { Ok(StepResult::Advanced(keys)) } else { Err(self.contention.obstacle(table)) }
+    }
+
+    /// Writes the run with its new cursor, and commits.
+    async fn commit(
+        &self,
+        tx: GuardedTransaction,
+        mut run: BackfillRun,
+        mut cursor: RunCursor,
+    ) -> Result<(), DbErr> {
+        cursor.worker = Some(self.id);
+        run.wait = None;
+        if cursor.last.is_none() || cursor.position.is_finished() {
+            run.state = BackfillState::Finished;
+            run.cursor = json!(null);
+        } else {
+            run.cursor = json!(cursor);
+        }
+        backfills::write(&self.store, &tx, &run).await?;
+        tx.commit().await?;
+        if !run.is_running() {
+            let BackfillRun { name, rows, events, left_out, .. } = &run;
+            log!(info, backfill = name, rows, events, left_out, "a backfill has stored its last page");
+        }
+        Ok(())
+    }
+
+    /// Stores what the run waits for. The write also shows that a process continues the run.
+    pub(super) async fn record_wait(&self, stored: &StoredRun, obstacle: &Obstacle) -> Result<(), DbErr> {
+        let StoredRun { run, read_at } = stored;
+        let is_for_handlers = matches!(obstacle, Obstacle::Handlers(_));
+        let known = run.wait.as_ref().filter(|wait| wait.is_for_handlers == is_for_handlers);
+        if known.is_some() && (*read_at - run.updated_at).abs() < HEARTBEAT_INTERVAL {
+            return Ok(());
+        }
+        let reason = obstacle.to_string();
+        if !is_for_handlers && known.is_none_or(|wait| wait.reason != reason) {
+            log!(warn, backfill = run.name, "a backfill waits, because {reason}");
+        }
+
+        let mut waiting = run.clone();
+        let since = known.map_or(*read_at, |wait| wait.since);
+        waiting.wait = Some(BackfillWait::new(reason, since, is_for_handlers));
+        let tx = self.store.begin_with_lock_timeout().await?;
+        if backfills::try_lock(&self.store, &tx, run).await? {
+            backfills::write(&self.store, &tx, &waiting).await?;
+        }
+        tx.commit().await
+    }
+}
+
+fn with_counts(run: &BackfillRun, page: &Page) -> BackfillRun {
+    let mut run = run.clone();
+    run.rows += page.rows;
+    run.events += page.events.len() as u64;
+    run.left_out += page.left_out.len() as u64;
+    run.left_out_rows.extend(page.left_out.iter().cloned());
+    run.left_out_rows.truncate(MAX_NAMED_ROWS);
+    run
+}
