@@ -10,10 +10,12 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use outbox_seaorm::{EventMetadata, RouterBuilder, prelude::*};
-use sea_orm::{NotSet, QueryOrder, Set, prelude::*};
-use serde_json::{Map, Value, json};
+use sea_orm::{Iterable, NotSet, QueryOrder, Set, prelude::*, sea_query::sea_value_to_json_value};
+use serde_json::{Map, json};
 
 const USER_HEADER: &str = "user";
+/// The most characters of a value that are logged. An event above 1 MiB would fail its save.
+const MAX_VALUE_CHARS: usize = 1_000;
 
 /// A middleware that gives the request's user to its events. `x-user` stands for your login.
 pub async fn with_user(request: Request, next: Next) -> Response {
@@ -34,21 +36,55 @@ pub fn inherit_user(router: RouterBuilder) -> RouterBuilder {
 #[outbox(name = "audit.row-changed", version = 1)]
 pub struct RowChanged {
     action: String,
-    /// Each changed field, as `"price": {"from": 10, "to": 12}`.
-    fields: Map<String, Value>,
+    /// Each changed column, as `"price": {"from": 10, "to": 12}` or `"password_hash": "changed"`.
+    fields: Map<String, Json>,
 }
 
-/// Raises the event of any entity. Mark a secret column with `#[serde(skip)]` to keep it out of the log.
-pub fn row_changed<M: Serialize>(change: Change<'_, M>, events: &mut EventBuffer<M>) {
+/// Raises the event of any entity. It has the values of the `logged` columns, and only the names of other changed columns.
+pub fn row_changed<M: ModelTrait>(
+    change: Change<'_, M>,
+    events: &mut EventBuffer<M>,
+    logged: &[<M::Entity as EntityTrait>::Column],
+) {
     let (action, before, after) = match change {
-        Change::Inserted(new) => ("created", Value::Null, json!(new)),
-        Change::Updated { before, after } => ("updated", json!(before), json!(after)),
-        Change::Deleted(old) => ("deleted", json!(old), Value::Null),
+        Change::Inserted(new) => ("created", None, Some(new)),
+        Change::Updated { before, after } => ("updated", Some(before), Some(after)),
+        Change::Deleted(old) => ("deleted", Some(old), None),
     };
-    let names = [&before, &after].into_iter().filter_map(Value::as_object).flat_map(Map::keys);
-    let changed = names.filter(|name| before.get(name) != after.get(name));
-    let fields = changed.map(|name| (name.clone(), json!({ "from": before[name], "to": after[name] })));
-    events.raise(RowChanged { action: action.to_owned(), fields: fields.collect() });
+    let mut fields = Map::new();
+    for column in <M::Entity as EntityTrait>::Column::iter() {
+        let value = |row: Option<&M>| row.map(|row| row.get(column)).filter(|own| *own != own.as_null());
+        let (name, from, to) = (column.as_str(), value(before), value(after));
+        if from != to {
+            let is_logged = logged.iter().any(|own| own.as_str() == name);
+            fields.insert(name.to_owned(), if is_logged { both_values(from, to) } else { json!("changed") });
+        }
+    }
+    events.raise(RowChanged { action: action.to_owned(), fields });
+}
+
+/// Returns `{"from": …, "to": …}`. A long value is cut to the start of its text, and gets `from_is_cut` or `to_is_cut`.
+fn both_values(from: Option<Value>, to: Option<Value>) -> Json {
+    let mut both = json!({});
+    for (side, value) in [("from", from), ("to", to)] {
+        both[side] = value.as_ref().map_or(Json::Null, to_json);
+        let text = both[side].as_str().map_or_else(|| both[side].to_string(), str::to_owned);
+        if let Some((end, _)) = text.char_indices().nth(MAX_VALUE_CHARS) {
+            both[side] = json!(text[..end]);
+            both[format!("{side}_is_cut")] = json!(true);
+        }
+    }
+    both
+}
+
+/// Converts most types through their SQL literal, because `sea_value_to_json_value` rounds decimals and panics on binary data.
+fn to_json(value: &Value) -> Json {
+    if matches!(value, Value::Bool(_) | Value::Char(_) | Value::String(_) | Value::Json(_)) {
+        return sea_value_to_json_value(value);
+    }
+    let literal = value.to_string();
+    let unquoted = literal.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\''));
+    literal.parse::<i64>().map_or_else(|_| json!(unquoted.unwrap_or(&literal)), Json::from)
 }
 
 pub mod entry {

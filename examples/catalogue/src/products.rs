@@ -41,9 +41,10 @@ pub mod product {
 
 #[on_save(entity = product, name = "product")]
 fn product_events(change: Change<'_, product::Model>, events: &mut EventBuffer<product::Model>) {
+    use product::Column::{BrandId, Id, IsBargain, IsSoldOut, Name, Price, Stock};
     search::product_changed(change, events);
     live::product_changed(change, events);
-    audit::row_changed(change, events);
+    audit::row_changed(change, events, &[Id, Name, BrandId, Price, Stock, IsSoldOut, IsBargain]);
     rules::product_changed(change, events);
 }
 
@@ -51,5 +52,5 @@ fn product_events(change: Change<'_, product::Model>, events: &mut EventBuffer<p
 fn brand_events(change: Change<'_, brand::Model>, events: &mut EventBuffer<brand::Model>) {
     search::brand_changed(change, events);
     live::brand_changed(change, events);
-    audit::row_changed(change, events);
+    audit::row_changed(change, events, &[brand::Column::Id, brand::Column::Name]);
 }

@@ -12,6 +12,8 @@ mod recipes {
     pub mod scheduled;
 }
 
+/// Secret and large columns in the audit log.
+mod audit;
 /// The numbers of changes, and replicas or browsers that fall behind.
 mod cache;
 /// The pages of the recipes show this code.
