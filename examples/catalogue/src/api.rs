@@ -104,7 +104,8 @@ async fn changes(
         Update::Product { number, .. } => Event::default().id(number.to_string()).json_data(&update),
         Update::Reload => Event::default().json_data(&update),
     });
-    Sse::new(events).keep_alive(KeepAlive::default()).into_response()
+    // Without this header, nginx holds events back until its buffer is full.
+    ([("x-accel-buffering", "no")], Sse::new(events).keep_alive(KeepAlive::default())).into_response()
 }
 
 async fn show(State(app): State<App>, Path(id): Path<i32>) -> Reply {

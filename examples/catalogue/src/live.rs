@@ -4,19 +4,27 @@
 //! have no gaps and follow the order of their commits, so a replica only has to remember the last number that it has seen.
 
 use crate::products::{brand, product};
-use futures_util::{Stream, stream};
+use futures_util::{
+    FutureExt, Stream,
+    future::{BoxFuture, Shared},
+    stream,
+};
 use outbox_seaorm::{Batch, prelude::*};
 use sea_orm::{IntoActiveModel, QueryOrder, prelude::*, sea_query::ExprTrait};
 use std::{
     collections::{HashMap, VecDeque},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
-use tokio::sync::{OnceCell, watch};
+use tokio::{sync::watch, time::timeout};
 
 /// The number of changes that the table keeps for replicas, and each replica for its browsers.
 pub const KEPT_CHANGES: u16 = 1_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long an entry is served after its load or the last successful poll, whichever began later.
+pub const MAX_AGE: Duration = Duration::from_secs(3);
+/// How long a poll or a load is awaited. After a failover, a connection can stay silent forever.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of entries at which the cache is emptied.
 const MAX_ENTRIES: usize = 100_000;
 
@@ -97,6 +105,25 @@ async fn last_number(db: &impl ConnectionTrait) -> Result<i64, DbErr> {
     Ok(counter.ok_or(DbErr::RecordNotFound("the row of change_counter".to_owned()))?.last)
 }
 
+async fn changes_after(db: DatabaseConnection, position: i64) -> Result<Vec<change::Model>, DbErr> {
+    let since = change::Entity::find().filter(change::Column::Number.gte(position));
+    match since.order_by_asc(change::Column::Number).all(&db).await?.split_first() {
+        Some((seen, new)) if seen.number == position => Ok(new.to_vec()),
+        // The last change that this replica has seen was deleted, so later ones may be missing too.
+        _ => Ok(vec![change::Model { number: last_number(&db).await?, product_id: None }]),
+    }
+}
+
+/// Runs a query in a task, which neither the timeout nor the caller cancels. A cancelled query can break a connection to MySQL.
+fn spawn_query<T: Send + 'static>(
+    query: impl Future<Output = Result<T, DbErr>> + Send + 'static,
+) -> impl Future<Output = Result<T, DbErr>> {
+    timeout(QUERY_TIMEOUT, tokio::spawn(query)).map(|ended| match ended {
+        Ok(joined) => joined.map_err(|panic| DbErr::Custom(panic.to_string()))?,
+        Err(_) => Err(DbErr::Custom(format!("the database hasn't answered within {QUERY_TIMEOUT:?}"))),
+    })
+}
+
 /// A product as the page shows it.
 #[derive(Clone, Debug, Serialize)]
 pub struct Card {
@@ -105,13 +132,28 @@ pub struct Card {
     pub brand: String,
 }
 
-type Entry = Arc<OnceCell<Option<Card>>>;
+async fn load_card(db: DatabaseConnection, id: i32) -> Result<Option<Card>, DbErr> {
+    let found = product::Entity::find_by_id(id).find_also_related(brand::Entity).one(&db).await?;
+    Ok(found.map(|(product, brand)| Card { product, brand: brand.map(|own| own.name).unwrap_or_default() }))
+}
+
+/// A load that all requests for a product share, and afterwards its result.
+struct Entry {
+    load: Shared<BoxFuture<'static, Result<Option<Card>, DbErr>>>,
+    loaded_at: SystemTime,
+}
+
+struct Entries {
+    by_id: HashMap<i32, Entry>,
+    /// The start of the last successful poll.
+    polled_at: SystemTime,
+}
 
 /// The products in the memory of one replica.
 #[derive(Clone)]
 pub struct Cache {
     db: DatabaseConnection,
-    entries: Arc<Mutex<HashMap<i32, Entry>>>,
+    entries: Arc<Mutex<Entries>>,
     /// The last changes that this replica has applied, oldest first. There is always at least one.
     recent: watch::Sender<VecDeque<change::Model>>,
 }
@@ -119,33 +161,32 @@ pub struct Cache {
 impl Cache {
     /// Creates an empty cache. Spawn [`follow`](Self::follow) to keep it current.
     pub async fn new(db: DatabaseConnection) -> Result<Self, DbErr> {
+        let entries = Arc::new(Mutex::new(Entries { by_id: HashMap::new(), polled_at: SystemTime::now() }));
         let everything = change::Model { number: last_number(&db).await?, product_id: None };
-        Ok(Self { db, entries: Arc::default(), recent: watch::Sender::new([everything].into()) })
+        Ok(Self { db, entries, recent: watch::Sender::new([everything].into()) })
     }
 
-    /// Returns a product. A load fills the entry that it began with, so an eviction during the load isn't lost.
-    pub async fn get(&self, id: i32) -> Result<Option<Card>, DbErr> {
-        let entry = self.entry(id);
-        let load = async || {
-            let found =
-                product::Entity::find_by_id(id).find_also_related(brand::Entity).one(&self.db).await?;
-            Ok(found.map(|(product, brand)| Card {
-                product,
-                brand: brand.map(|own| own.name).unwrap_or_default(),
-            }))
-        };
-        entry.get_or_try_init(load).await.cloned()
-    }
-
-    fn entry(&self, id: i32) -> Entry {
+    /// Returns a product. The entry exists before its load ends, so an eviction during the load isn't lost.
+    pub fn get(&self, id: i32) -> impl Future<Output = Result<Option<Card>, DbErr>> {
+        // Unlike an `Instant`, the system's time also advances while the machine is suspended.
+        let is_recent = |time: SystemTime| time.elapsed().is_ok_and(|age| age < MAX_AGE);
         let mut entries = self.entries();
-        if entries.len() >= MAX_ENTRIES {
-            entries.clear();
+        if let Some(Entry { load, loaded_at }) = entries.by_id.get(&id)
+            && (is_recent(entries.polled_at) || is_recent(*loaded_at))
+            && !matches!(load.clone().now_or_never(), Some(Err(_)))
+        {
+            return load.clone();
         }
-        entries.entry(id).or_default().clone()
+        if entries.by_id.len() >= MAX_ENTRIES {
+            entries.by_id.clear();
+        }
+        let loaded_at = SystemTime::now();
+        let load = spawn_query(load_card(self.db.clone(), id)).boxed().shared();
+        entries.by_id.insert(id, Entry { load: load.clone(), loaded_at });
+        load
     }
 
-    fn entries(&self) -> MutexGuard<'_, HashMap<i32, Entry>> {
+    fn entries(&self) -> MutexGuard<'_, Entries> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -158,7 +199,7 @@ impl Cache {
     pub async fn follow(self) {
         loop {
             if let Err(error) = self.poll().await {
-                tracing::warn!(%error, "the cache is stale until the changes can be read again");
+                tracing::warn!(%error, "can't read the changes; cached products expire until a poll succeeds");
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -166,23 +207,18 @@ impl Cache {
 
     /// Evicts the products that have changed since the last poll.
     pub async fn poll(&self) -> Result<(), DbErr> {
-        let position = self.position();
-        let since = change::Entity::find().filter(change::Column::Number.gte(position));
-        let changes = since.order_by_asc(change::Column::Number).all(&self.db).await?;
-        match changes.split_first() {
-            Some((seen, new)) if seen.number == position => {
-                new.iter().cloned().for_each(|change| self.apply(change));
-            }
-            // The last change that this replica has seen was deleted, so later ones may be missing too.
-            _ => self.apply(change::Model { number: last_number(&self.db).await?, product_id: None }),
+        let started_at = SystemTime::now();
+        for change in spawn_query(changes_after(self.db.clone(), self.position())).await? {
+            self.apply(change);
         }
+        self.entries().polled_at = started_at;
         Ok(())
     }
 
     fn apply(&self, change: change::Model) {
         match change.product_id {
-            Some(id) => drop(self.entries().remove(&id)),
-            None => self.entries().clear(),
+            Some(id) => drop(self.entries().by_id.remove(&id)),
+            None => self.entries().by_id.clear(),
         }
         self.recent.send_modify(|recent| {
             if change.product_id.is_none() {

@@ -54,6 +54,8 @@ async function load(delay = 0) {
   if (!list) return load(2000);
   products = list.products;
   showProducts();
+  // Over HTTP/1.1, all tabs share six connections, so a hidden tab has no stream.
+  if (document.hidden) return;
   stream = new EventSource(`changes?after=${list.position}`);
   stream.onmessage = (message) => apply(JSON.parse(message.data));
   // The browser reconnects by itself, unless a proxy has answered with an error.
@@ -84,7 +86,9 @@ async function showHistory() {
   const id = chosen?.id;
   const entries = id === undefined ? [] : await send("GET", `products/${id}/history`);
   if (id !== chosen?.id) return;
-  const field = ([name, { from, to }]) => create("div", "", `${name}: ${from ?? "–"} → ${to ?? "–"}`);
+  const value = (values, side) => `${values[side] ?? "–"}${values[`${side}_is_cut`] ? "…" : ""}`;
+  const field = ([name, values]) =>
+    create("div", "", `${name}: ${values === "changed" ? values : `${value(values, "from")} → ${value(values, "to")}`}`);
   const items = entries.reverse().map((entry) => create("li", "",
     create("strong", "", entry.user_name ?? "The system"), ` ${entry.action} it`,
     create("time", "", new Date(entry.changed_at).toLocaleTimeString()),
@@ -118,9 +122,10 @@ form.onsubmit = (event) => {
 element("delete").onclick = () => report(send("DELETE", `products/${chosen.id}`).then(() => choose(null)));
 element("rebuild").onclick = () => report(send("POST", "rebuild").then(showProgress));
 element("search").oninput = () => load(100);
+document.onvisibilitychange = () => (document.hidden ? stream?.close() : load());
 
 load();
 for (;;) {
-  await Promise.allSettled([showProgress(), showHistory()]);
+  if (!document.hidden) await Promise.allSettled([showProgress(), showHistory()]);
   await pause(1000);
 }

@@ -5,6 +5,8 @@ use serde_json::json;
 for_each_empty_database! {
     #[ignore = "needs Chromium"]
     the_page_follows_changes_through_the_other_replica on [postgres],
+    #[ignore = "needs Chromium"]
+    hidden_tabs_hold_no_connection_and_catch_up_when_they_are_shown on [sqlite],
 }
 
 const HTML: &str = "<img src=x onerror=alert(1)> \"lamp\"";
@@ -49,6 +51,31 @@ async fn the_page_follows_changes_through_the_other_replica(database: &TestDatab
     }
     browser.close().await;
     drop((shown, other));
+    site.close().await;
+}
+
+async fn hidden_tabs_hold_no_connection_and_catch_up_when_they_are_shown(database: &TestDatabase) {
+    let site = Site::with_old_products(database, 3).await;
+    let replica = site.start(true).await;
+    let browser = Browser::open().await;
+    let first = browser.0.window().await.unwrap();
+    // Over HTTP/1.1, a browser opens at most six connections to a server.
+    for _ in 0..7 {
+        browser.goto(&replica.url).await;
+        browser.sees("Oak lamp 1").await;
+        // A headless browser hides only the tabs of minimised windows.
+        browser.0.minimize_window().await.unwrap();
+        let window = browser.0.new_window(false).await.unwrap();
+        browser.0.switch_to_window(window.handle).await.unwrap();
+    }
+    replica.change("bob", "PATCH /products/1", json!({ "name": "Tin cup" })).await;
+    browser.0.switch_to_window(first).await.unwrap();
+    browser.0.set_window_size(1280, 960).await.unwrap();
+    browser.sees("Tin cup").await;
+    replica.change("bob", "PATCH /products/2", json!({ "name": "Tin jug" })).await;
+    browser.sees("Tin jug").await;
+    browser.close().await;
+    drop(replica);
     site.close().await;
 }
 
