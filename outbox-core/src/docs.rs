@@ -22,7 +22,7 @@ macro_rules! __outbox_event_attributes {
 | `upcast_json(1 = function, …)` | The same for versions whose types no longer exist. Each `fn(serde_json::Value) -> Result<serde_json::Value, E>` converts a payload to the next version in the list, the last one to this version. | |
 | `alias = "context.former-name"` | Stored events with a former name are read as well. Can be repeated. | |
 | `draft` | The version isn't released yet, so the contract check lets it change. | |
-| `crate = ::path` | The path of the crate that exports this macro, if you renamed it. | |
+| `crate = ::path` | The path of the crate that exports this macro, if you renamed or re-export it. | |
 
 `#[outbox(sensitive)]` on a field makes it a compile error to store its value in plaintext; see [`sensitive`].
 
@@ -54,7 +54,7 @@ in any order. The function itself doesn't change, so a test can call it.
 | `max_running = 4` | The [number of concurrent calls](RouterBuilder::max_running) in each process. | the relay's limit |
 | `rate = "10/s"` | The [number of calls in a period](RouterBuilder::rate), across all relays; also `"600/m"` or `"5/10s"`. Makes the handler independent. | no limit |
 | `batch = 100` | The first argument is a [`Batch`] of up to this many events; 1 to 1,000. Makes the handler independent, and excludes `rate`. | single events |
-| `crate = ::path` | The path of the crate that exports this macro, if you renamed it. | |
+| `crate = ::path` | The path of the crate that exports this macro, if you renamed or re-export it. | |
 
 The method of [`RouterBuilder`] with the same name overrides a setting, so your configuration can change its value.
 "#

@@ -198,4 +198,6 @@ pub use outbox_derive::handler;
 /// ```
 ///
 /// The enum is never stored, and has no name of its own. Each event is converted from its older versions as usual.
+///
+/// If you renamed or re-export this crate, put `#[outbox(crate = ::path)]` on the enum.
 pub use outbox_derive::EventSet;

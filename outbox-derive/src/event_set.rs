@@ -4,10 +4,25 @@ use proc_macro2::TokenStream;
 use quote::{quote, quote_spanned};
 use syn::{Data, DeriveInput, Fields, Ident, Path, Type, Variant, spanned::Spanned as _};
 
-use crate::internals::{ctxt::Ctxt, span::generated_at};
+use crate::internals::attribute::AttributeSpec;
+use crate::internals::builtin::{all_attributes, allow_deprecated};
+use crate::internals::symbol::{CRATE, OUTBOX};
+use crate::internals::{ctxt::Ctxt, setting::Single, span::generated_at};
 
-pub(crate) fn derive(input: &DeriveInput, krate: &Path) -> TokenStream {
+const ATTRIBUTE: AttributeSpec = AttributeSpec { name: OUTBOX, keys: &[CRATE] };
+
+pub(crate) fn derive(input: &DeriveInput, default_crate: Path) -> TokenStream {
     let cx = Ctxt::new();
+    let mut krate = Single::new();
+    ATTRIBUTE.read(&cx, &input.attrs, |setting| krate.set(&cx, setting, setting.krate()));
+    let krate = krate.into_value().unwrap_or(default_crate);
+    let attributes = all_attributes(input);
+    for misplaced in attributes[input.attrs.len()..].iter().filter(|attribute| *attribute.path() == OUTBOX) {
+        cx.error(
+            misplaced.path(),
+            "`#[outbox(...)]` isn't allowed on a variant of an `EventSet`; put it on the event",
+        );
+    }
     let variants = match &input.data {
         Data::Enum(data) if !data.variants.is_empty() && input.generics.params.is_empty() => {
             data.variants.iter().filter_map(|variant| event_of(&cx, variant)).collect()
@@ -32,10 +47,11 @@ pub(crate) fn derive(input: &DeriveInput, krate: &Path) -> TokenStream {
     });
     let ident = &input.ident;
     let (generics, arguments, bounds) = input.generics.split_for_impl();
+    let allow = allow_deprecated(attributes);
     quote! {
         #errors
 
-        #[allow(deprecated)]
+        #allow
         const _: () = {
             use #krate::__private as __o;
 

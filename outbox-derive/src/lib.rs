@@ -9,6 +9,9 @@
 //! several settings, and `expand` generates the code and can't fail. After a mistake, the macro still generates enough
 //! code to avoid follow-up errors, so users see only their actual mistakes.
 //!
+//! Input can come from a `macro_rules!`, so match on a type only through `internals::types`. Generated names that can
+//! hide the user's names begin with `__`.
+//!
 //! Three macros exist once for each crate that exports them, because the generated code must name a crate that the user depends on:
 //! `outbox_core`, `outbox_seaorm` or `outbox_mongodb`.
 
@@ -39,13 +42,13 @@ pub fn derive_seaorm_outbox_event(input: TokenStream) -> TokenStream {
 /// Registers an async function as a handler; documented in `outbox-core`.
 #[proc_macro_attribute]
 pub fn handler(arguments: TokenStream, item: TokenStream) -> TokenStream {
-    handler::attribute(arguments.into(), &item.into(), parse_quote!(::outbox_core)).into()
+    handler::attribute(&arguments.into(), &item.into(), &parse_quote!(::outbox_core)).into()
 }
 
 /// `handler` for users of `outbox-seaorm`.
 #[proc_macro_attribute]
 pub fn seaorm_handler(arguments: TokenStream, item: TokenStream) -> TokenStream {
-    handler::attribute(arguments.into(), &item.into(), parse_quote!(::outbox_seaorm)).into()
+    handler::attribute(&arguments.into(), &item.into(), &parse_quote!(::outbox_seaorm)).into()
 }
 
 /// Implements `Aggregate`; documented in `outbox-seaorm`.
@@ -55,15 +58,15 @@ pub fn derive_aggregate(input: TokenStream) -> TokenStream {
 }
 
 /// Implements `EventSet`; documented in `outbox-core`.
-#[proc_macro_derive(EventSet)]
+#[proc_macro_derive(EventSet, attributes(outbox))]
 pub fn derive_event_set(input: TokenStream) -> TokenStream {
-    event_set::derive(&parse_macro_input!(input as DeriveInput), &parse_quote!(::outbox_core)).into()
+    event_set::derive(&parse_macro_input!(input as DeriveInput), parse_quote!(::outbox_core)).into()
 }
 
 /// `EventSet` for users of `outbox-seaorm`.
-#[proc_macro_derive(SeaOrmEventSet)]
+#[proc_macro_derive(SeaOrmEventSet, attributes(outbox))]
 pub fn derive_seaorm_event_set(input: TokenStream) -> TokenStream {
-    event_set::derive(&parse_macro_input!(input as DeriveInput), &parse_quote!(::outbox_seaorm)).into()
+    event_set::derive(&parse_macro_input!(input as DeriveInput), parse_quote!(::outbox_seaorm)).into()
 }
 
 /// Raises events on each save of an entity; documented in `outbox-seaorm`.
@@ -81,11 +84,11 @@ pub fn derive_mongo_outbox_event(input: TokenStream) -> TokenStream {
 /// `handler` for users of `outbox-mongodb`.
 #[proc_macro_attribute]
 pub fn mongo_handler(arguments: TokenStream, item: TokenStream) -> TokenStream {
-    handler::attribute(arguments.into(), &item.into(), parse_quote!(::outbox_mongodb)).into()
+    handler::attribute(&arguments.into(), &item.into(), &parse_quote!(::outbox_mongodb)).into()
 }
 
 /// `EventSet` for users of `outbox-mongodb`.
-#[proc_macro_derive(MongoEventSet)]
+#[proc_macro_derive(MongoEventSet, attributes(outbox))]
 pub fn derive_mongo_event_set(input: TokenStream) -> TokenStream {
-    event_set::derive(&parse_macro_input!(input as DeriveInput), &parse_quote!(::outbox_mongodb)).into()
+    event_set::derive(&parse_macro_input!(input as DeriveInput), parse_quote!(::outbox_mongodb)).into()
 }

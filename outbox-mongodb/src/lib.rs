@@ -59,6 +59,8 @@ pub use outbox_derive::MongoOutboxEvent as OutboxEvent;
 pub use outbox_derive::mongo_handler as handler;
 
 /// Lets one handler get several events: an enum with one variant for each.
+///
+/// If you renamed or re-export this crate, put `#[outbox(crate = ::path)]` on the enum.
 pub use outbox_derive::MongoEventSet as EventSet;
 
 /// What most files need to declare, save and handle events: `use outbox_mongodb::prelude::*;`.

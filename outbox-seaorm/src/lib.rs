@@ -353,6 +353,8 @@ pub use outbox_derive::Aggregate;
 /// ```
 ///
 /// The enum is never stored, and has no name of its own. Each event is converted from its older versions as usual.
+///
+/// If you renamed or re-export this crate, put `#[outbox(crate = ::path)]` on the enum.
 pub use outbox_derive::SeaOrmEventSet as EventSet;
 
 /// Raises events on each save of an entity, with its callers unchanged.
@@ -390,6 +392,7 @@ pub use outbox_derive::SeaOrmEventSet as EventSet;
 /// | `numbered` | [`OutboxEntity::NUMBERED`] |
 /// | `accept_cascades` | [`start()`] doesn't warn of foreign keys that change this entity's rows without an event |
 /// | `unique_id` | the column `id` has `#[sea_orm(unique)]`, so SeaORM defines `delete_by_id` itself |
+/// | `crate = ::path` | the path of `outbox_seaorm`, if you renamed or re-export it |
 ///
 /// Each row's events have their own order. To keep a child's events behind its parent's, give both `ordering = key(parent_id)`.
 ///

@@ -34,6 +34,7 @@ pages! {
     existing_service "docs/existing-service.md"
     handlers "docs/handlers.md"
     monitoring "docs/monitoring.md"
+    macros "docs/macros.md"
     on_save "docs/on-save.md"
     personal_data "docs/personal-data.md"
     process "docs/process.md"

@@ -1,5 +1,6 @@
 //! What does not compile, and what the compiler then says: `<macro>/<rule-broken>.rs` beside its `.stderr`.
-//! What must compile is in `pass`, and `Cargo.toml` lists it.
+//! What must compile is in `pass`, and `Cargo.toml` lists it. The two crates in `pass/facade` need other
+//! dependencies, so a test here compiles them.
 //!
 //! The messages belong to the compiler of `rust-toolchain.toml`. `OUTBOX_MESSAGES=overwrite` renews them; read them like
 //! code: each shows the user's own word, says what to do, and says it once. Another compiler has other words, so it only has to
@@ -11,7 +12,7 @@ use outbox_ui_tests::{CASES, portable};
 use std::{
     env, fs,
     path::{Path, PathBuf},
-    process::Command,
+    process::{Command, Output},
 };
 
 const HERE: &str = env!("CARGO_MANIFEST_DIR");
@@ -34,6 +35,24 @@ fn aggregates_with_mistakes_do_not_compile() {
 #[test]
 fn saves_that_would_lose_events_do_not_compile() {
     check("save");
+}
+
+/// The application doesn't get our crates, so any other generated path to them is an error.
+#[test]
+fn all_macros_work_through_a_facade() {
+    let libraries = libraries();
+    let facade =
+        compile(Path::new("pass/facade/platform.rs"), &libraries, &["--edition=2024", "--crate-type=lib"]);
+    assert!(facade.status.success(), "{}", String::from_utf8_lossy(&facade.stderr));
+
+    let others = libraries.chunks(2).filter(|pair| !pair[1].starts_with("outbox_"));
+    let mut libraries: Vec<_> = others.flatten().cloned().collect();
+    libraries.push(format!("--extern=platform={}/libplatform.rmeta", env!("CARGO_TARGET_TMPDIR")));
+    for feature in [r#"--cfg=feature="audit""#, r#"--cfg=feature="other""#] {
+        let application =
+            compile(Path::new("pass/facade/application.rs"), &libraries, &["--edition=2021", feature]);
+        assert!(application.status.success(), "{}", String::from_utf8_lossy(&application.stderr));
+    }
 }
 
 fn check(folder: &str) {
@@ -100,13 +119,18 @@ fn libraries() -> Vec<String> {
 
 /// What the compiler prints for a case.
 fn errors(case: &Path, libraries: &[String]) -> String {
-    let output = rustc()
-        .args(["--edition=2024", "--emit=metadata", "--out-dir", env!("CARGO_TARGET_TMPDIR")])
-        .args(["--diagnostic-width=140", "--color=never", "-Adead_code"])
+    let output = compile(case, libraries, &["--edition=2024", "-Adead_code"]);
+    assert!(!output.status.success(), "{} compiles", case.display());
+    String::from_utf8(output.stderr).unwrap()
+}
+
+fn compile(case: &Path, libraries: &[String], arguments: &[&str]) -> Output {
+    rustc()
+        .args(["--emit=metadata", "--out-dir", env!("CARGO_TARGET_TMPDIR")])
+        .args(["--diagnostic-width=140", "--color=never"])
+        .args(arguments)
         .args(libraries)
         .arg(Path::new(CASES).join(case))
         .output()
-        .unwrap();
-    assert!(!output.status.success(), "{} compiles", case.display());
-    String::from_utf8(output.stderr).unwrap()
+        .unwrap()
 }

@@ -1,11 +1,12 @@
 //! Rules that involve several settings, the fields or the struct.
 
-use proc_macro2::{Ident, Span};
+use proc_macro2::{Ident, Span, TokenStream};
 use syn::spanned::Spanned;
 use syn::{Data, DeriveInput, Field, Fields, FieldsNamed, LitStr, Path, Type, Visibility};
 
 use super::attr::{Attrs, Role, role};
 use super::types;
+use crate::internals::builtin::{all_attributes, allow_deprecated};
 use crate::internals::ctxt::Ctxt;
 use crate::internals::names::kebab;
 
@@ -18,6 +19,7 @@ pub(super) struct Aggregate<'a> {
     pub(super) version: Option<Ident>,
     pub(super) is_numbered: bool,
     pub(super) krate: Path,
+    pub(super) allow_deprecated: Option<TokenStream>,
     pub(super) parts: Parts<'a>,
 }
 
@@ -58,6 +60,7 @@ pub(super) fn check<'a>(cx: &Ctxt, input: &'a DeriveInput, attrs: Attrs<'_>) -> 
         version: attrs.version.into_value(),
         is_numbered: attrs.numbered.get().is_some(),
         krate,
+        allow_deprecated: allow_deprecated(all_attributes(input)),
         parts: parts?,
     })
 }

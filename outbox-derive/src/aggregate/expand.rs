@@ -1,15 +1,15 @@
 //! The generated code of an aggregate.
 
 use proc_macro2::TokenStream;
-use quote::{ToTokens, quote, quote_spanned};
+use quote::{quote, quote_spanned};
 use syn::{ext::IdentExt as _, spanned::Spanned as _};
 
 use super::check::{Aggregate, name};
 use super::save;
-use crate::internals::span::generated_at;
+use crate::internals::span::{generated, generated_at};
 
 pub(super) fn expand(aggregate: &Aggregate<'_>) -> TokenStream {
-    let Aggregate { ident, krate, .. } = aggregate;
+    let Aggregate { ident, krate, allow_deprecated, .. } = aggregate;
     let traits = traits(aggregate);
     let new = new(aggregate);
     let events = events(aggregate);
@@ -24,7 +24,7 @@ pub(super) fn expand(aggregate: &Aggregate<'_>) -> TokenStream {
         );
     };
     quote! {
-        #[allow(deprecated)]
+        #allow_deprecated
         const _: () = {
             use #krate::__private as __o;
 
@@ -47,7 +47,7 @@ fn traits(aggregate: &Aggregate<'_>) -> TokenStream {
     let root = parts.root;
     let root_ty = parts.root_ty;
     let model = parts.model;
-    let tables = tables.as_ref().map_or_else(|| quote!(__o::TableNames::new()), ToTokens::to_token_stream);
+    let tables = tables.as_ref().map_or_else(|| quote!(__o::TableNames::new()), generated);
     let numbered = aggregate.is_numbered.then(|| {
         quote!(
             const NUMBERED: bool = true;

@@ -6,10 +6,11 @@ use quote::ToTokens;
 use syn::{GenericArgument, Path, PathArguments, Type};
 
 use crate::internals::ctxt::Ctxt;
+use crate::internals::types::path_of;
 
 /// Returns the `M` of `EventBuffer<M>`, or reports an error for any other type.
 pub(super) fn model<'a>(cx: &Ctxt, events: &'a Type) -> Option<&'a Type> {
-    if let Some(last) = path(events).and_then(|path| path.segments.last())
+    if let Some(last) = path_of(events).and_then(|path| path.segments.last())
         && last.ident == "EventBuffer"
         && let PathArguments::AngleBracketed(arguments) = &last.arguments
         && let (Some(GenericArgument::Type(model)), 1) = (arguments.args.first(), arguments.args.len())
@@ -26,7 +27,7 @@ pub(super) fn model<'a>(cx: &Ctxt, events: &'a Type) -> Option<&'a Type> {
 /// Checks that the active model type `root` and the type `model` belong to the same SeaORM entity. Without this check,
 /// a mismatch would cause a compile error in every generated method.
 pub(super) fn check_model(cx: &Ctxt, root: &Type, model: &Type) -> bool {
-    let (Some(root_path), Some(model_path)) = (path(root), path(model)) else {
+    let (Some(root_path), Some(model_path)) = (path_of(root), path_of(model)) else {
         return true;
     };
     let root_name = last_segment(root_path);
@@ -42,7 +43,9 @@ pub(super) fn check_model(cx: &Ctxt, root: &Type, model: &Type) -> bool {
         _ => return true,
     };
     let is_known = matches!(model_name.as_str(), "Model" | "ModelEx" | "ActiveModel" | "ActiveModelEx");
-    let modules = module(root_path).zip(module(model_path));
+    // A macro can get the two types from different places, which name one module differently.
+    let is_direct = matches!((root, model), (Type::Path(_), Type::Path(_)));
+    let modules = module(root_path).zip(module(model_path)).filter(|_| is_direct);
     if !is_known || (model_name == expected && modules.is_none_or(|(root, model)| root == model)) {
         return true;
     }
@@ -55,13 +58,6 @@ pub(super) fn check_model(cx: &Ctxt, root: &Type, model: &Type) -> bool {
 /// The last segment of a path.
 fn last_segment(path: &Path) -> String {
     path.segments.last().map(|segment| segment.ident.to_string()).unwrap_or_default()
-}
-
-fn path(ty: &Type) -> Option<&Path> {
-    match ty {
-        Type::Path(ty) if ty.qself.is_none() => Some(&ty.path),
-        _ => None,
-    }
 }
 
 /// Returns the name of the parent module: the path's second-to-last segment.

@@ -8,9 +8,9 @@ use syn::ext::IdentExt as _;
 use super::attr::OrderingPolicy;
 use super::check::Event;
 use super::upcast;
-use crate::internals::span::{generated_at, generated_ident, line_of};
+use crate::internals::span::{generated_at, line_of};
 
-pub(super) fn expand(event: &Event<'_>) -> TokenStream {
+pub(super) fn expand(event: &Event<'_>, allow: Option<&TokenStream>) -> TokenStream {
     let Event { ident, name, krate, .. } = event;
     let version = Literal::u16_unsuffixed(event.version);
     let (ordering, ordering_key) = ordering(&event.ordering);
@@ -31,7 +31,7 @@ pub(super) fn expand(event: &Event<'_>) -> TokenStream {
     quote! {
         #(#warnings)*
 
-        #[allow(deprecated)]
+        #allow
         const _: () = {
             use #krate::__private as __o;
 
@@ -49,9 +49,9 @@ pub(super) fn expand(event: &Event<'_>) -> TokenStream {
 
                 // Without `#[inline]`, every crate with events would also compile the deserialization of all of them.
                 #[inline]
-                fn decode(version: u16, payload: &str) -> __o::Result<Self, __o::DecodeError> {
-                    if version == #version {
-                        read(payload)
+                fn decode(__version: u16, __payload: &str) -> __o::Result<Self, __o::DecodeError> {
+                    if __version == #version {
+                        __read(__payload)
                     } else {
                         #decode_older
                     }
@@ -63,7 +63,7 @@ pub(super) fn expand(event: &Event<'_>) -> TokenStream {
             // If the type isn't a payload, the impl above is the only error: this bound avoids a second one at
             // `decode_json`.
             #[inline]
-            fn read<E: __o::OutboxEvent>(payload: &str) -> __o::Result<E, __o::DecodeError> {
+            fn __read<E: __o::OutboxEvent>(payload: &str) -> __o::Result<E, __o::DecodeError> {
                 __o::decode_json(payload)
             }
 
@@ -143,8 +143,7 @@ fn markers(ordering: &OrderingPolicy) -> Vec<TokenStream> {
 fn ordering_key(field: &Ident) -> TokenStream {
     let name = field.unraw().to_string();
     // A type without `Display` is reported at the field's name in the attribute.
-    let field = generated_ident(field);
-    let key = quote_spanned! {field.span()=> __o::field_key(#name, &self.#field) };
+    let key = quote_spanned! {generated_at(field.span())=> __o::field_key(#name, &self.#field) };
     quote! {
         fn ordering_key(&self) -> __o::Option<__o::String> {
             __o::Some(#key)

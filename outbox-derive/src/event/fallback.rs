@@ -7,7 +7,12 @@ use syn::{Data, DeriveInput, Error, Path};
 /// Emits the compile errors, and a stub impl that avoids follow-up errors where the event is raised or handled.
 ///
 /// The impl never runs, so it doesn't register the event or reserve its name.
-pub(super) fn expand(errors: &Error, input: &DeriveInput, krate: &Path) -> TokenStream {
+pub(super) fn expand(
+    errors: &Error,
+    input: &DeriveInput,
+    krate: &Path,
+    allow: Option<&TokenStream>,
+) -> TokenStream {
     let errors = errors.to_compile_error();
     // The impl would be an error, because serde can't serialize a union.
     if matches!(input.data, Data::Union(_)) {
@@ -21,7 +26,7 @@ pub(super) fn expand(errors: &Error, input: &DeriveInput, krate: &Path) -> Token
     quote! {
         #errors
 
-        #[allow(deprecated)]
+        #allow
         const _: () = {
             use #krate::__private as __o;
 

@@ -9,7 +9,7 @@ use syn::{Error, LitInt, Path, Result, Token, Type, parenthesized, token};
 
 use crate::internals::ctxt::Ctxt;
 use crate::internals::setting::Setting;
-use crate::internals::span::generated_at;
+use crate::internals::span::{generated, generated_at};
 
 pub(super) enum Upcast {
     /// No conversion is declared, so the event type deserializes only payloads of its own version.
@@ -114,7 +114,7 @@ pub(super) fn expand(upcast: &Upcast, event: &Ident, name: &str, version: u16) -
             reader: None,
             // With `Self::NAME`, a type that isn't a payload would be reported twice.
             decode_older: quote! {
-                __o::Err(__o::DecodeError::unsupported_version(__o::EventName::new(#name, #version), version))
+                __o::Err(__o::DecodeError::unsupported_version(__o::EventName::new(#name, #version), __version))
             },
             items: None,
         },
@@ -126,23 +126,24 @@ pub(super) fn expand(upcast: &Upcast, event: &Ident, name: &str, version: u16) -
 fn from(previous: &Type, event: &Ident, name: &str, version: u16) -> Code {
     // All errors about the type are reported once, at its name in the attribute.
     let span = generated_at(previous.span());
+    let previous = generated(previous);
     let chain = quote_spanned!(span=> __o::Chain::of::<#previous>());
     let other_event = format!(
         "`upcast_from` of {name}.v{version} is a different event; use an older version of the same event, or add the \
          other event's name as `alias`"
     );
     let not_older = format!("`upcast_from` of {name}.v{version} isn't an older version");
-    let assert_same = quote_spanned!(span=> ::core::assert!(CHAIN.is_same_event, #other_event));
-    let assert_older = quote_spanned!(span=> ::core::assert!(CHAIN.is_older, #not_older));
+    let assert_same = quote_spanned!(span=> ::core::assert!(__CHAIN.is_same_event, #other_event));
+    let assert_older = quote_spanned!(span=> ::core::assert!(__CHAIN.is_older, #not_older));
     Code {
         reader: Some(quote! {
             fn reader(version: u16) -> __o::Option<__o::PayloadReader> {
-                if version == #version { __o::PayloadReader::itself::<Self>() } else { (CHAIN.reader)(version) }
+                if version == #version { __o::PayloadReader::itself::<Self>() } else { (__CHAIN.reader)(version) }
             }
         }),
-        decode_older: quote!((CHAIN.decode)(version, payload)),
+        decode_older: quote!((__CHAIN.decode)(__version, __payload)),
         items: Some(quote! {
-            const CHAIN: __o::Chain<#event> = #chain;
+            const __CHAIN: __o::Chain<#event> = #chain;
             const _: () = {
                 #assert_same;
                 #assert_older;
@@ -154,7 +155,8 @@ fn from(previous: &Type, event: &Ident, name: &str, version: u16) -> Code {
 fn json(steps: &[Step]) -> Code {
     let versions = steps.iter().map(|step| step.version);
     let functions = steps.iter().map(|Step { version, function, .. }| {
-        quote!((#version, |payload| __o::JsonUpcast::upcast(#function, payload)))
+        let function = generated(function);
+        quote!((#version, |__payload| __o::JsonUpcast::upcast(#function, __payload)))
     });
     Code {
         reader: Some(quote! {
@@ -166,7 +168,7 @@ fn json(steps: &[Step]) -> Code {
                 }
             }
         }),
-        decode_older: quote!(__o::upcast_json(version, payload, &[#(#functions),*])),
+        decode_older: quote!(__o::upcast_json(__version, __payload, &[#(#functions),*])),
         items: None,
     }
 }

@@ -1,12 +1,11 @@
-//! The settings of `#[handler(...)]`, and the signature of the function.
+//! The settings of `#[handler(...)]`.
 
 use proc_macro2::TokenStream;
-use syn::{Error, LitStr, Path, Signature};
+use syn::{LitStr, Path};
 
 use super::limits::{self, Rate};
 use crate::internals::attribute::AttributeSpec;
 use crate::internals::ctxt::Ctxt;
-use crate::internals::function::parse_signature;
 use crate::internals::names::HANDLER_ID;
 use crate::internals::setting::Single;
 use crate::internals::symbol::{BATCH, CRATE, HANDLER, ID, INDEPENDENT, MAX_RUNNING, RATE, TIMEOUT};
@@ -70,15 +69,4 @@ fn advice(key: &str) -> Option<String> {
         }
         _ => return None,
     })
-}
-
-/// Parses the signature of the function.
-pub(super) fn signature(cx: &Ctxt, item: &TokenStream) -> Option<Signature> {
-    match parse_signature(item) {
-        Ok(signature) => Some(signature),
-        Err(error) => {
-            cx.push(Error::new(error.span(), "`#[handler]` needs an `async fn`"));
-            None
-        }
-    }
 }

@@ -1,12 +1,15 @@
 //! Checks the signature of a handler.
 
-use proc_macro2::Ident;
-use syn::{FnArg, GenericParam, LitStr, Path, ReturnType, Safety, Signature, Token, Type};
+use proc_macro2::{Ident, TokenStream};
+use quote::quote;
+use syn::{FnArg, GenericParam, LitStr, PatType, Path, ReturnType, Safety, Signature, Token, Type};
 
 use super::attr::Attrs;
 use super::limits::Rate;
+use crate::internals::builtin::conditions;
 use crate::internals::ctxt::Ctxt;
 use crate::internals::names::kebab;
+use crate::internals::types::{path_of, ungroup};
 
 /// A validated `#[handler]` function with its settings.
 pub(super) struct Handler<'a> {
@@ -28,6 +31,8 @@ pub(super) struct Handler<'a> {
 pub(super) struct Argument<'a> {
     pub(super) owned: &'a Type,
     pub(super) passed: Passed,
+    /// The `#[cfg]` attributes for each piece of code that belongs to this parameter.
+    pub(super) cfg: TokenStream,
 }
 
 #[derive(Clone, Copy)]
@@ -37,13 +42,13 @@ pub(super) enum Passed {
 }
 
 impl<'a> Argument<'a> {
-    fn new(ty: &'a Type) -> Self {
-        match ty {
-            Type::Reference(reference) => {
-                Self { owned: &reference.elem, passed: Passed::ByReference(reference.mutability) }
-            }
-            owned => Self { owned, passed: Passed::ByValue },
-        }
+    fn new(argument: &'a PatType) -> Self {
+        let (owned, passed) = match ungroup(&argument.ty) {
+            Type::Reference(reference) => (&*reference.elem, Passed::ByReference(reference.mutability)),
+            owned => (owned, Passed::ByValue),
+        };
+        let conditions = conditions(&argument.attrs);
+        Self { owned: ungroup(owned), passed, cfg: quote!(#(#[cfg(#conditions)])*) }
     }
 }
 
@@ -67,8 +72,8 @@ pub(super) fn check<'a>(
     check_qualifiers(cx, signature);
     check_generics(cx, signature);
     let output = output(cx, signature);
-    let types = inputs(cx, signature);
-    let event = event(cx, signature, types.first().copied());
+    let inputs = inputs(cx, signature);
+    let event = event(cx, signature, inputs.first().map(|first| ungroup(&first.ty)));
     check_batch(cx, &attrs, event);
     Some(Handler {
         id: attrs.id.into_value()?,
@@ -76,7 +81,7 @@ pub(super) fn check<'a>(
         function: &signature.ident,
         event: event?,
         output: output?,
-        arguments: types.into_iter().skip(1).map(Argument::new).collect(),
+        arguments: inputs.into_iter().skip(1).map(Argument::new).collect(),
         is_independent: attrs.independent.is_given(),
         timeout_millis: attrs.timeout.into_value(),
         max_running: attrs.max_running.into_value(),
@@ -103,13 +108,8 @@ fn check_batch(cx: &Ctxt, attrs: &Attrs, event: Option<&Type>) {
 
 /// Whether the type is written `Batch<…>`. An event that is named `Batch` has no type arguments.
 fn is_batch(ty: &Type) -> bool {
-    match ty {
-        Type::Group(group) => is_batch(&group.elem),
-        Type::Path(ty) => {
-            ty.path.segments.last().is_some_and(|last| last.ident == "Batch" && !last.arguments.is_none())
-        }
-        _ => false,
-    }
+    let last = path_of(ty).and_then(|path| path.segments.last());
+    last.is_some_and(|last| last.ident == "Batch" && !last.arguments.is_none())
 }
 
 fn check_qualifiers(cx: &Ctxt, signature: &Signature) {
@@ -150,7 +150,7 @@ fn output<'a>(cx: &Ctxt, signature: &'a Signature) -> Option<&'a Type> {
         "a handler must return `Result<(), E>`, where `E` is `HandlerError` or another error type";
     match &signature.output {
         ReturnType::Default => cx.error(&signature.ident, EXPECTED),
-        ReturnType::Type(_, ty) if matches!(&**ty, Type::Tuple(tuple) if tuple.elems.is_empty()) => {
+        ReturnType::Type(_, ty) if matches!(ungroup(ty), Type::Tuple(tuple) if tuple.elems.is_empty()) => {
             cx.error(ty, EXPECTED);
         }
         ReturnType::Type(_, ty) => return Some(ty),
@@ -158,9 +158,9 @@ fn output<'a>(cx: &Ctxt, signature: &'a Signature) -> Option<&'a Type> {
     None
 }
 
-/// The types of the arguments, in order.
-fn inputs<'a>(cx: &Ctxt, signature: &'a Signature) -> Vec<&'a Type> {
-    let mut types = Vec::new();
+/// The arguments, in order.
+fn inputs<'a>(cx: &Ctxt, signature: &'a Signature) -> Vec<&'a PatType> {
+    let mut arguments = Vec::new();
     for input in &signature.inputs {
         match input {
             FnArg::Receiver(receiver) => {
@@ -170,14 +170,14 @@ fn inputs<'a>(cx: &Ctxt, signature: &'a Signature) -> Vec<&'a Type> {
                 );
             }
             FnArg::Typed(argument) => {
-                if matches!(Argument::new(&argument.ty).owned, Type::ImplTrait(_)) {
+                if matches!(Argument::new(argument).owned, Type::ImplTrait(_)) {
                     cx.error(&argument.ty, "`impl Trait` isn't allowed here; write the concrete type");
                 }
-                types.push(&*argument.ty);
+                arguments.push(argument);
             }
         }
     }
-    types
+    arguments
 }
 
 fn event<'a>(cx: &Ctxt, signature: &Signature, first: Option<&'a Type>) -> Option<&'a Type> {

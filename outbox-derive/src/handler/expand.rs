@@ -2,27 +2,24 @@
 
 use proc_macro2::{Ident, TokenStream};
 use quote::{format_ident, quote, quote_spanned};
-use syn::Type;
 use syn::spanned::Spanned as _;
 
 use super::check::{Argument, Handler, Passed};
 use super::limits::Rate;
-use crate::internals::span::{generated_at, generated_ident, line_of};
+use crate::internals::span::{generated, generated_at, line_of};
 
-/// Emits the unchanged function, and an implementation of `HandlerFn` that calls it.
+/// Generates an implementation of `HandlerFn` that calls the function, and registers it.
 ///
 /// The blanket implementation for functions would work too, but it reports every mistake as "not a handler". Here the
 /// compiler checks each argument separately and reports errors at its type.
-pub(super) fn expand(item: &TokenStream, handler: &Handler<'_>) -> TokenStream {
+pub(super) fn expand(handler: &Handler<'_>, allow: Option<&TokenStream>) -> TokenStream {
     let Handler { id, krate, function, event, arguments, .. } = handler;
     let call = call(handler);
     let requires = (!arguments.is_empty()).then(|| requires(arguments));
     let line = line_of(function);
     let install = install(handler, &line);
     quote! {
-        #item
-
-        #[allow(deprecated)]
+        #allow
         const _: () = {
             use #krate::__private as __o;
 
@@ -88,10 +85,10 @@ fn call(handler: &Handler<'_>) -> TokenStream {
     let is_batch = handler.batch_size.is_some();
     let built = arguments.iter().zip(&names).map(|(argument, name)| build(argument, name, is_batch));
     let passed = arguments.iter().zip(&names).map(|(argument, name)| pass(argument, name));
-    let function = generated_ident(function);
     let outcome = quote_spanned!(generated_at(output.span())=> __o::HandlerOutput::outcome(__outcome));
     // A future that isn't `Send` is reported at the function's name.
-    let boxed = quote_spanned!(function.span()=> ::std::boxed::Box::pin(__future));
+    let boxed = quote_spanned!(generated_at(function.span())=> ::std::boxed::Box::pin(__future));
+    let function = generated(function);
     quote! {
         fn call(
             &self,
@@ -120,24 +117,25 @@ fn build(argument: &Argument<'_>, name: &Ident, is_batch: bool) -> TokenStream {
     } else {
         quote_spanned!(span=> <#ty as __o::FromMessage>::from_message(__call)?)
     };
-    quote!(let #mutability #name = #build;)
+    let cfg = &argument.cfg;
+    quote!(#cfg let #mutability #name = #build;)
 }
 
 fn pass(argument: &Argument<'_>, name: &Ident) -> TokenStream {
+    let cfg = &argument.cfg;
     match argument.passed {
-        Passed::ByValue => quote!(#name),
-        Passed::ByReference(mutability) => quote!(&#mutability #name),
+        Passed::ByValue => quote!(#cfg #name),
+        Passed::ByReference(mutability) => quote!(#cfg &#mutability #name),
     }
 }
 
 fn requires(arguments: &[Argument<'_>]) -> TokenStream {
-    let requirements = arguments.iter().map(|argument| {
-        let ty: &Type = argument.owned;
-        quote_spanned!(generated_at(ty.span())=> <#ty as __o::FromMessage>::requires())
+    let requirements = arguments.iter().map(|Argument { owned: ty, cfg, .. }| {
+        quote_spanned!(generated_at(ty.span())=> #cfg <#ty as __o::FromMessage>::requires())
     });
     quote! {
         fn requires() -> ::std::vec::Vec<__o::Requirement> {
-            let requirements = [#(#requirements),*];
+            let requirements: [::std::vec::Vec<__o::Requirement>; _] = [#(#requirements),*];
             ::core::iter::Iterator::collect(::core::iter::Iterator::flatten(
                 ::core::iter::IntoIterator::into_iter(requirements),
             ))

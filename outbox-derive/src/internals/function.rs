@@ -5,14 +5,14 @@ use quote::quote;
 use syn::parse::{ParseStream, Parser as _};
 use syn::{Attribute, Block, ItemImpl, Result, Signature, Visibility, parse2};
 
-/// Parses the signature of a function.
-pub(crate) fn parse_signature(item: &TokenStream) -> Result<Signature> {
+/// Parses the attributes and the signature of a function.
+pub(crate) fn parse_signature(item: &TokenStream) -> Result<(Vec<Attribute>, Signature)> {
     let header = |input: ParseStream<'_>| {
-        input.call(Attribute::parse_outer)?;
+        let attributes = input.call(Attribute::parse_outer)?;
         input.parse::<Visibility>()?;
         let signature = input.parse()?;
         input.parse::<TokenStream>()?;
-        Ok(signature)
+        Ok((attributes, signature))
     };
     header.parse2(item.clone())
 }

@@ -1,6 +1,7 @@
 //! Code that the macros share.
 
 pub(crate) mod attribute;
+pub(crate) mod builtin;
 pub(crate) mod ctxt;
 pub(crate) mod function;
 pub(crate) mod message;
@@ -8,3 +9,4 @@ pub(crate) mod names;
 pub(crate) mod setting;
 pub(crate) mod span;
 pub(crate) mod symbol;
+pub(crate) mod types;

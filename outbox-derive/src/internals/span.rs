@@ -1,7 +1,7 @@
 //! Spans of generated code.
 
-use proc_macro2::{Ident, Span, TokenStream};
-use quote::quote_spanned;
+use proc_macro2::{Group, Ident, Span, TokenStream, TokenTree};
+use quote::{ToTokens, quote_spanned};
 
 /// Returns a span that points at the user's code, but that the compiler treats as macro-generated.
 ///
@@ -10,11 +10,23 @@ pub(crate) fn generated_at(span: Span) -> Span {
     Span::call_site().located_at(span)
 }
 
-/// The identifier with a [generated](generated_at) span.
-pub(crate) fn generated_ident(ident: &Ident) -> Ident {
-    let mut ident = ident.clone();
-    ident.set_span(generated_at(ident.span()));
-    ident
+/// Gives the user's tokens [generated](generated_at) spans. In a derive, a deprecated item that they name then causes no
+/// warning.
+pub(crate) fn generated(tokens: &impl ToTokens) -> TokenStream {
+    let respan = |mut token| {
+        match &mut token {
+            // The span decides which crate `$crate` is, and in which edition `gen` is read.
+            TokenTree::Ident(ident) if ident == "$crate" || ident == "gen" => {}
+            TokenTree::Group(group) => {
+                let span = generated_at(group.span());
+                *group = Group::new(group.delimiter(), generated(&group.stream()));
+                group.set_span(span);
+            }
+            token => token.set_span(generated_at(token.span())),
+        }
+        token
+    };
+    tokens.to_token_stream().into_iter().map(respan).collect()
 }
 
 /// Generates a `line!()` call that evaluates to the source line of `ident`.

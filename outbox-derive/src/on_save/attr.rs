@@ -2,19 +2,19 @@
 
 use proc_macro2::{Ident, TokenStream};
 use syn::parse::{ParseStream, Parser as _};
-use syn::{ExprPath, LitStr, Path, Token};
+use syn::{ExprPath, LitStr, Path, Token, parse_quote};
 
 use crate::internals::attribute::AttributeSpec;
 use crate::internals::ctxt::Ctxt;
 use crate::internals::names::AGGREGATE_NAME;
 use crate::internals::setting::Single;
 use crate::internals::symbol::{
-    ACCEPT_CASCADES, ENTITY, NAME, NUMBERED, ON_SAVE, TABLES, UNIQUE_ID, VERSION,
+    ACCEPT_CASCADES, CRATE, ENTITY, NAME, NUMBERED, ON_SAVE, TABLES, UNIQUE_ID, VERSION,
 };
 
 const ATTRIBUTE: AttributeSpec = AttributeSpec {
     name: ON_SAVE,
-    keys: &[NAME, ENTITY, VERSION, TABLES, NUMBERED, UNIQUE_ID, ACCEPT_CASCADES],
+    keys: &[NAME, ENTITY, VERSION, TABLES, NUMBERED, UNIQUE_ID, ACCEPT_CASCADES, CRATE],
 };
 
 /// The parsed settings of an `#[on_save(…)]` attribute. An invalid or missing setting has no value.
@@ -28,12 +28,17 @@ pub(super) struct Attrs {
     pub(super) numbered: Single<()>,
     pub(super) unique_id: Single<()>,
     pub(super) accept_cascades: Single<()>,
+    krate: Single<Path>,
 }
 
 impl Attrs {
-    pub(super) fn parse(cx: &Ctxt, arguments: TokenStream) -> Self {
+    pub(super) fn parse(cx: &Ctxt, arguments: TokenStream, is_on_function: bool) -> Self {
+        // On a block, the first argument names a function, which may have the name of a flag.
+        let is_flag = |path: &Path| {
+            *path == ACCEPT_CASCADES || (is_on_function && (*path == NUMBERED || *path == UNIQUE_ID))
+        };
         let (function, settings) = match split_function.parse2(arguments.clone()) {
-            Ok((function, settings)) if function.path != ACCEPT_CASCADES => (Some(function), settings),
+            Ok((function, settings)) if !is_flag(&function.path) => (Some(function), settings),
             _ => (None, arguments),
         };
         let mut attrs = Self {
@@ -45,6 +50,7 @@ impl Attrs {
             numbered: Single::new(),
             unique_id: Single::new(),
             accept_cascades: Single::new(),
+            krate: Single::new(),
         };
         ATTRIBUTE.read_list(cx, settings, |setting| match setting.key {
             NAME => attrs.name.set(cx, setting, setting.name(&AGGREGATE_NAME)),
@@ -53,9 +59,15 @@ impl Attrs {
             VERSION => attrs.version.set(cx, setting, setting.value(&["column"])),
             UNIQUE_ID => attrs.unique_id.set(cx, setting, setting.flag()),
             ACCEPT_CASCADES => attrs.accept_cascades.set(cx, setting, setting.flag()),
+            CRATE => attrs.krate.set(cx, setting, setting.krate()),
             _ => attrs.numbered.set(cx, setting, setting.flag()),
         });
         attrs
+    }
+
+    /// The crate that the generated code refers to.
+    pub(super) fn krate(&self) -> Path {
+        self.krate.get().cloned().unwrap_or_else(|| parse_quote!(::outbox_seaorm))
     }
 }
 

@@ -3,14 +3,13 @@
 use proc_macro2::{Ident, Span, TokenStream};
 use quote::ToTokens as _;
 use syn::spanned::Spanned as _;
-use syn::{
-    ExprPath, FnArg, GenericArgument, ItemImpl, LitStr, Path, PathArguments, Signature, Type, parse_quote,
-};
+use syn::{ExprPath, FnArg, GenericArgument, ItemImpl, LitStr, Path, PathArguments, Signature, parse_quote};
 
 use super::attr::Attrs;
 use crate::internals::ctxt::Ctxt;
-use crate::internals::function::{parse_impl, parse_signature};
+use crate::internals::function::parse_impl;
 use crate::internals::span::generated_at;
+use crate::internals::types::path_of;
 
 /// The validated input of the `#[on_save]` attribute macro.
 pub(super) struct OnSave {
@@ -64,9 +63,14 @@ const MISPLACED: &str = "put `#[on_save]` on the function that raises the events
 /// The types that SeaORM defines in the module of an entity.
 const ENTITY_TYPES: [&str; 5] = ["Entity", "Model", "ModelEx", "ActiveModel", "ActiveModelEx"];
 
-pub(super) fn check(cx: &Ctxt, attrs: Attrs, item: &TokenStream) -> Option<OnSave> {
-    if let Ok(signature) = parse_signature(item) {
-        return on_function(cx, attrs, &signature, item);
+pub(super) fn check(
+    cx: &Ctxt,
+    attrs: Attrs,
+    signature: Option<&Signature>,
+    item: &TokenStream,
+) -> Option<OnSave> {
+    if let Some(signature) = signature {
+        return on_function(cx, attrs, signature, item);
     }
     match parse_impl(item) {
         Ok(block) => on_block(cx, attrs, block),
@@ -132,11 +136,11 @@ pub(super) fn is_alias(entity: &Path) -> bool {
 /// Returns `user::Model` for a function whose first argument is a `Change<'_, user::Model>`.
 fn model_of(signature: &Signature) -> Option<&Path> {
     let FnArg::Typed(change) = signature.inputs.first()? else { return None };
-    let Type::Path(change) = &*change.ty else { return None };
-    let PathArguments::AngleBracketed(list) = &change.path.segments.last()?.arguments else { return None };
-    let GenericArgument::Type(Type::Path(model)) = list.args.last()? else { return None };
-    let has_module = model.qself.is_none() && model.path.segments.len() > 1;
-    (has_module && model.path.segments.last()?.ident == "Model").then_some(&model.path)
+    let change = path_of(&change.ty)?;
+    let PathArguments::AngleBracketed(list) = &change.segments.last()?.arguments else { return None };
+    let GenericArgument::Type(model) = list.args.last()? else { return None };
+    let model = path_of(model)?;
+    (model.segments.len() > 1 && model.segments.last()?.ident == "Model").then_some(model)
 }
 
 fn is_in_module(model: &Path, module: &str) -> bool {
@@ -146,10 +150,10 @@ fn is_in_module(model: &Path, module: &str) -> bool {
 fn on_block(cx: &Ctxt, mut attrs: Attrs, block: ItemImpl) -> Option<OnSave> {
     let ends_in = |path: &Path, name: &str| path.segments.last().is_some_and(|last| last.ident == name);
     let is_behavior = block.trait_.as_ref().is_some_and(|(path, _)| ends_in(path, "ActiveModelBehavior"));
-    let active = match &*block.self_ty {
-        Type::Path(active) if is_behavior && ends_in(&active.path, "ActiveModel") => active.path.clone(),
-        other => {
-            cx.error(other, MISPLACED);
+    let active = match path_of(&block.self_ty) {
+        Some(active) if is_behavior && ends_in(active, "ActiveModel") => active.clone(),
+        _ => {
+            cx.error(&block.self_ty, MISPLACED);
             return None;
         }
     };

@@ -8,11 +8,12 @@ use syn::{Attribute, ImplItem, Path};
 
 use super::check::{OnSave, Settings};
 use super::{methods, unique};
+use crate::internals::builtin::conditions;
 use crate::internals::span::generated_at;
 
 const HOOKS: [&str; 4] = ["before_save", "after_save", "before_delete", "after_delete"];
 
-pub(super) fn expand(on_save: &OnSave) -> TokenStream {
+pub(super) fn expand(on_save: &OnSave, krate: &Path) -> TokenStream {
     let OnSave { item, function, block, settings, accepts_cascades, .. } = on_save;
     let is_hook = |item: &&ImplItem| matches!(item, ImplItem::Fn(hook) if HOOKS.iter().any(|name| hook.sig.ident == name));
     let (own, others): (Vec<_>, Vec<_>) = block.items.iter().partition(is_hook);
@@ -24,7 +25,7 @@ pub(super) fn expand(on_save: &OnSave) -> TokenStream {
     let behavior = block.trait_.as_ref().map(|(path, _)| path);
     let active = &block.self_ty;
     let model = on_save.path("Model");
-    let has_hooks = !own.is_empty();
+    let has_hooks = has_hooks(&own);
     let own = own.into_iter().map(as_own_hook);
     // A function of another type is reported at its name.
     let raise = quote_spanned! {generated_at(function.span())=>
@@ -40,7 +41,7 @@ pub(super) fn expand(on_save: &OnSave) -> TokenStream {
     let code = quote! {
         #(#attributes)*
         const _: () = {
-            use ::outbox_seaorm::__private as __o;
+            use #krate::__private as __o;
 
             impl __o::UseOneOnSaveFunctionPerEntity for #active {}
 
@@ -76,10 +77,20 @@ pub(super) fn expand(on_save: &OnSave) -> TokenStream {
 
 /// Generates the code for an invalid attribute. An entity that is named by an alias still gets `ActiveModelBehavior`,
 /// which SeaORM requires.
-pub(super) fn fallback(item: &TokenStream, alias: Option<&Path>) -> TokenStream {
-    let private = quote!(::outbox_seaorm::__private);
+pub(super) fn fallback(item: &TokenStream, alias: Option<&Path>, krate: &Path) -> TokenStream {
+    let private = quote!(#krate::__private);
     let behavior = alias.map(|alias| quote!(impl #private::ActiveModelBehavior for <#alias as #private::EntityTrait>::ActiveModel {}));
     quote!(#item #behavior)
+}
+
+/// Generates an expression that is true if any of the hooks is compiled in.
+fn has_hooks(hooks: &[&ImplItem]) -> TokenStream {
+    let conditions = hooks.iter().map(|hook| match hook {
+        ImplItem::Fn(hook) => conditions(&hook.attrs),
+        _ => Vec::new(),
+    });
+    let each = conditions.map(|conditions| quote!(all(#(#conditions),*)));
+    quote!(::core::cfg!(any(#(#each),*)))
 }
 
 /// Renames an application's hook for the `OwnHooks` trait: `before_save` becomes `own_before_save`.

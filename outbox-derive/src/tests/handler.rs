@@ -6,7 +6,7 @@ use quote::quote;
 use super::{check, contains, messages};
 
 fn handler(arguments: TokenStream, item: &TokenStream) -> TokenStream {
-    crate::handler::attribute(arguments, item, syn::parse_quote!(::outbox_core))
+    crate::handler::attribute(&arguments, item, &syn::parse_quote!(::outbox_core))
 }
 
 #[test]

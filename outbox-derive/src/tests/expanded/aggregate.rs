@@ -1,4 +1,3 @@
-#[allow(deprecated)]
 const _: () = {
     use ::facade::seaorm::__private as __o;
     #[automatically_derived]

@@ -1,4 +1,3 @@
-#[allow(deprecated)]
 const _: () = {
     use ::outbox_core::__private as __o;
     #[automatically_derived]
@@ -7,21 +6,24 @@ const _: () = {
         const EVENT_VERSION: u16 = 2;
         const ORDERING: __o::OrderingPolicy = __o::OrderingPolicy::Aggregate;
         #[inline]
-        fn decode(version: u16, payload: &str) -> __o::Result<Self, __o::DecodeError> {
-            if version == 2 {
-                read(payload)
+        fn decode(
+            __version: u16,
+            __payload: &str,
+        ) -> __o::Result<Self, __o::DecodeError> {
+            if __version == 2 {
+                __read(__payload)
             } else {
                 __o::Err(
                     __o::DecodeError::unsupported_version(
                         __o::EventName::new("orders.order-placed", 2u16),
-                        version,
+                        __version,
                     ),
                 )
             }
         }
     }
     #[inline]
-    fn read<E: __o::OutboxEvent>(payload: &str) -> __o::Result<E, __o::DecodeError> {
+    fn __read<E: __o::OutboxEvent>(payload: &str) -> __o::Result<E, __o::DecodeError> {
         __o::decode_json(payload)
     }
     __o::inventory::submit! {

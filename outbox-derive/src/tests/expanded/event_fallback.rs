@@ -4,7 +4,6 @@
 ::core::compile_error! {
     "a version must be an integer from 1 to 65535"
 }
-#[allow(deprecated)]
 const _: () = {
     use ::outbox_core::__private as __o;
     #[automatically_derived]

@@ -1,7 +1,6 @@
 ::core::compile_error! {
     "an event can't have generic parameters, because its name stands for one payload schema; derive `OutboxEvent` on a concrete type, for example a newtype"
 }
-#[allow(deprecated)]
 const _: () = {
     use ::outbox_core::__private as __o;
     #[automatically_derived]

@@ -1,4 +1,3 @@
-#[allow(deprecated)]
 const _: () = {
     use crate::outbox::__private as __o;
     #[automatically_derived]
@@ -10,14 +9,17 @@ const _: () = {
             __o::Some(__o::field_key("type", &self.r#type))
         }
         #[inline]
-        fn decode(version: u16, payload: &str) -> __o::Result<Self, __o::DecodeError> {
-            if version == 1 {
-                read(payload)
+        fn decode(
+            __version: u16,
+            __payload: &str,
+        ) -> __o::Result<Self, __o::DecodeError> {
+            if __version == 1 {
+                __read(__payload)
             } else {
                 __o::Err(
                     __o::DecodeError::unsupported_version(
                         __o::EventName::new("orders.order-placed", 1u16),
-                        version,
+                        __version,
                     ),
                 )
             }
@@ -26,7 +28,7 @@ const _: () = {
     #[automatically_derived]
     impl __o::Appendable for OrderPlaced {}
     #[inline]
-    fn read<E: __o::OutboxEvent>(payload: &str) -> __o::Result<E, __o::DecodeError> {
+    fn __read<E: __o::OutboxEvent>(payload: &str) -> __o::Result<E, __o::DecodeError> {
         __o::decode_json(payload)
     }
     __o::inventory::submit! {

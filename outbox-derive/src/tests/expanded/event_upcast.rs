@@ -1,4 +1,3 @@
-#[allow(deprecated)]
 const _: () = {
     use ::outbox_core::__private as __o;
     #[automatically_derived]
@@ -11,30 +10,37 @@ const _: () = {
             if version == 3u16 {
                 __o::PayloadReader::itself::<Self>()
             } else {
-                (CHAIN.reader)(version)
+                (__CHAIN.reader)(version)
             }
         }
         #[inline]
-        fn decode(version: u16, payload: &str) -> __o::Result<Self, __o::DecodeError> {
-            if version == 3 { read(payload) } else { (CHAIN.decode)(version, payload) }
+        fn decode(
+            __version: u16,
+            __payload: &str,
+        ) -> __o::Result<Self, __o::DecodeError> {
+            if __version == 3 {
+                __read(__payload)
+            } else {
+                (__CHAIN.decode)(__version, __payload)
+            }
         }
     }
     #[inline]
-    fn read<E: __o::OutboxEvent>(payload: &str) -> __o::Result<E, __o::DecodeError> {
+    fn __read<E: __o::OutboxEvent>(payload: &str) -> __o::Result<E, __o::DecodeError> {
         __o::decode_json(payload)
     }
     __o::inventory::submit! {
         __o::EventDescriptor::new:: < OrderPlaced > (::core::module_path!(),
         ::core::file!(), ::core::line!())
     }
-    const CHAIN: __o::Chain<OrderPlaced> = __o::Chain::of::<old::OrderPlaced>();
+    const __CHAIN: __o::Chain<OrderPlaced> = __o::Chain::of::<old::OrderPlaced>();
     const _: () = {
         ::core::assert!(
-            CHAIN.is_same_event,
+            __CHAIN.is_same_event,
             "`upcast_from` of orders.order-placed.v3 is a different event; use an older version of the same event, or add the other event's name as `alias`"
         );
         ::core::assert!(
-            CHAIN.is_older,
+            __CHAIN.is_older,
             "`upcast_from` of orders.order-placed.v3 isn't an older version"
         );
     };

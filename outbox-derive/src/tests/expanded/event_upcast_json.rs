@@ -1,4 +1,3 @@
-#[allow(deprecated)]
 const _: () = {
     use ::outbox_core::__private as __o;
     #[automatically_derived]
@@ -15,23 +14,29 @@ const _: () = {
             }
         }
         #[inline]
-        fn decode(version: u16, payload: &str) -> __o::Result<Self, __o::DecodeError> {
-            if version == 3 {
-                read(payload)
+        fn decode(
+            __version: u16,
+            __payload: &str,
+        ) -> __o::Result<Self, __o::DecodeError> {
+            if __version == 3 {
+                __read(__payload)
             } else {
                 __o::upcast_json(
-                    version,
-                    payload,
+                    __version,
+                    __payload,
                     &[
-                        (1u16, |payload| __o::JsonUpcast::upcast(old::from_v1, payload)),
-                        (2u16, |payload| __o::JsonUpcast::upcast(from_v2, payload)),
+                        (
+                            1u16,
+                            |__payload| __o::JsonUpcast::upcast(old::from_v1, __payload),
+                        ),
+                        (2u16, |__payload| __o::JsonUpcast::upcast(from_v2, __payload)),
                     ],
                 )
             }
         }
     }
     #[inline]
-    fn read<E: __o::OutboxEvent>(payload: &str) -> __o::Result<E, __o::DecodeError> {
+    fn __read<E: __o::OutboxEvent>(payload: &str) -> __o::Result<E, __o::DecodeError> {
         __o::decode_json(payload)
     }
     __o::inventory::submit! {

@@ -7,7 +7,6 @@ pub(crate) async fn confirm(
 ) -> Result<(), HandlerError> {
     mailer.send(order_id, cx, tenant).await
 }
-#[allow(deprecated)]
 const _: () = {
     use ::outbox_core::__private as __o;
     struct __Handler;
@@ -27,7 +26,7 @@ const _: () = {
             __o::Ok(::std::boxed::Box::pin(__future))
         }
         fn requires() -> ::std::vec::Vec<__o::Requirement> {
-            let requirements = [
+            let requirements: [::std::vec::Vec<__o::Requirement>; _] = [
                 <State<Mailer> as __o::FromMessage>::requires(),
                 <MessageContext as __o::FromMessage>::requires(),
                 <Tenant as __o::FromMessage>::requires(),

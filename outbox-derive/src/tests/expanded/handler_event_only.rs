@@ -2,7 +2,6 @@ async fn confirm(event: crate::OrderPlaced) -> crate::Result {
     drop(event);
     Ok(())
 }
-#[allow(deprecated)]
 const _: () = {
     use ::facade::core::__private as __o;
     struct __Handler;

@@ -148,8 +148,12 @@ async fn with_events<P: ActiveModelTrait, J: EntityTrait>(
     let events = (registered.deleted)(&links)?;
     #[cfg(feature = "testing")]
     {
-        let changes: Vec<_> = links.iter().map(super::change::Change::Deleted).collect();
-        super::journal::record(tx, super::change::journal_entries(tx, &changes)).await?;
+        // A model needn't be `Sync`, so no reference to one may live across an `await`.
+        let entries = {
+            let changes: Vec<_> = links.iter().map(super::change::Change::Deleted).collect();
+            super::change::journal_entries(tx, &changes)
+        };
+        super::journal::record(tx, entries).await?;
     }
     store_events(tx, registered.tables, &events).await?;
     Ok(result)
