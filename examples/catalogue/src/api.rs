@@ -187,11 +187,12 @@ async fn restock(State(app): State<App>, Json(Restock { ids, stock }): Json<Rest
 }
 
 async fn progress(State(app): State<App>) -> Reply {
-    Ok(Json(search::progress(&app.db).await?).into_response())
+    let run = search::backfill().latest_run(&app.db).await?.ok_or(DbErr::RecordNotUpdated)?;
+    Ok(Json(json!({ "state": run.state, "rows": run.rows, "total_rows": run.total_rows })).into_response())
 }
 
 async fn rebuild(State(app): State<App>) -> Reply {
-    search::rebuild(&app.db).await.map_err(DbErr::from)?;
+    search::backfill().start(&app.db).await?;
     Ok(StatusCode::ACCEPTED.into_response())
 }
 

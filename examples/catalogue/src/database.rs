@@ -3,7 +3,6 @@
 use crate::{
     audit, live,
     products::{brand, product},
-    search,
 };
 use outbox_seaorm::{WithEvents, migration::exclusively, without_events};
 use sea_orm::{ConnectOptions, Database, Schema, Set, prelude::*, sqlx::sqlite::SqliteJournalMode};
@@ -27,7 +26,6 @@ pub async fn create_tables(db: &DatabaseConnection, old_products: i32) -> Result
     let mut tables = [
         schema.create_table_from_entity(brand::Entity),
         schema.create_table_from_entity(product::Entity),
-        schema.create_table_from_entity(search::rebuild::Entity),
         schema.create_table_from_entity(live::counter::Entity),
         schema.create_table_from_entity(live::change::Entity),
         schema.create_table_from_entity(audit::entry::Entity),

@@ -13,5 +13,9 @@ use outbox_seaorm::StartOptions;
 
 /// The options of every replica, and of the tests.
 pub fn options(index: index::Index) -> StartOptions {
-    StartOptions::new().state(index).router(audit::inherit_user).wake_across_processes()
+    StartOptions::new()
+        .state(index)
+        .backfill(search::backfill())
+        .router(audit::inherit_user)
+        .wake_across_processes()
 }

@@ -32,7 +32,8 @@ async fn run() -> Result<(), Box<dyn Error>> {
 
     let options = catalogue::options(index.clone());
     let outbox = if runs_relay { options } else { options.without_relay() }.start(&db).await?;
-    search::build_once(&db).await?;
+    // In a service that is already running, add this call one deploy after the events.
+    search::backfill().start_once(&db).await?;
     let cache = Cache::new(db.clone()).await?;
     tokio::spawn(cache.clone().follow());
 

@@ -97,10 +97,12 @@ async function showHistory() {
 }
 
 async function showProgress() {
-  const { indexed, total, is_finished } = await send("GET", "rebuild");
-  Object.assign(element("progress"), { value: indexed, max: total, hidden: is_finished });
-  element("indexed").textContent = is_finished ? `All ${total} products are indexed.` : `Indexed ${indexed} of ${total}.`;
-  element("rebuild").disabled = !is_finished;
+  const { state, rows, total_rows } = await send("GET", "rebuild");
+  const isRunning = state === "running";
+  Object.assign(element("progress"), { value: rows, max: total_rows ?? 1, hidden: !isRunning });
+  const ofTotal = isRunning && total_rows ? ` of ${total_rows}` : "";
+  element("indexed").textContent = `Rebuild ${state}: ${rows}${ofTotal} products.`;
+  element("rebuild").disabled = isRunning;
 }
 
 // Sends only the fields that were edited, so that it doesn't undo another user's change.

@@ -16,6 +16,8 @@ mod recipes {
 mod audit;
 /// The numbers of changes, and replicas or browsers that fall behind.
 mod cache;
+/// Bulk requests to the index, and documents that it rejects.
+mod documents;
 /// The pages of the recipes show this code.
 mod manual;
 /// An event that needs another row.
@@ -36,6 +38,13 @@ mod scheduled;
 use outbox_seaorm::{RelayHandle, StartOptions};
 use outbox_tests::{database::TestDatabase, wait::until};
 use sea_orm::DatabaseConnection;
+
+/// Waits until the backfill has ended, and its events are handled.
+async fn until_rebuilt(database: &TestDatabase) {
+    let run = async || catalogue::search::backfill().latest_run(&database.db).await.unwrap().unwrap();
+    until("the backfill has ended", async || !run().await.is_running()).await;
+    until_drained(database).await;
+}
 
 /// Waits until all events and deliveries are finished, and asserts that none is a dead letter.
 async fn until_drained(database: &TestDatabase) {

@@ -16,7 +16,7 @@ async fn the_page_follows_changes_through_the_other_replica(database: &TestDatab
     let (shown, other) = (site.start(true).await, site.start(false).await);
     let browser = Browser::open().await;
     browser.goto(&shown.url).await;
-    browser.sees("All 120 products are indexed.").await;
+    browser.sees("Rebuild finished: 120 products.").await;
     browser.sees("Oak kettle 120").await;
 
     other.change("<b>bob</b>", "PATCH /products/120", json!({ "name": HTML })).await;

@@ -1,6 +1,6 @@
 use super::{
     replica::{Replica, Site, send},
-    until_drained,
+    until_rebuilt,
 };
 use catalogue::{
     audit::entry,
@@ -22,7 +22,7 @@ for_each_empty_database! {
 }
 
 const OLD_PRODUCTS: i32 = 230;
-/// The products that requests change, so that they meet. The others reach the index only through scans.
+/// The products that requests change, so that they meet. The others reach the index only through the backfill.
 const BUSY_PRODUCTS: i32 = 40;
 const REQUESTS: i32 = 240;
 
@@ -100,14 +100,14 @@ async fn index_caches_and_audit_log_are_right_after_a_kill_and_an_outage(databas
     };
     let (succeeded, first) = tokio::join!(send_requests(&urls, &sent), faults);
     assert!(succeeded.len() > 150, "{succeeded:?}");
-    until_drained(database).await;
+    until_rebuilt(database).await;
 
     site.assert_index_equals_tables().await;
     for replica in [&first, &second] {
         assert_cache_equals_rows(database, replica).await;
     }
     assert_log_rebuilds_rows(database, old_rows, &succeeded).await;
-    assert_eq!(second.get("/rebuild").await["is_finished"], true);
+    assert_eq!(second.get("/rebuild").await["state"], "finished");
     drop((first, second));
     site.close().await;
 }
