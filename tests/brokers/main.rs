@@ -3,6 +3,7 @@
 mod amqp;
 mod aws;
 mod aws_checks;
+mod backfill;
 mod brokers;
 mod conformance;
 mod debezium;

@@ -7,6 +7,7 @@ mod actions;
 /// The official parser accepts our documents.
 mod asyncapi;
 /// A browser that a test controls.
+mod backfills;
 mod browser;
 /// Outages, many problems at once, and the lists behind the numbers.
 mod causes;

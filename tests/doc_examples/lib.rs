@@ -20,6 +20,7 @@ macro_rules! pages {
 pages! {
     readme "README.md"
     assemble "docs/assemble.md"
+    backfill "docs/backfill.md"
     backup "docs/backup.md"
     brokers "docs/brokers.md"
     change_events "docs/change-events.md"

@@ -1,5 +1,8 @@
 //! Logs and traces.
 
+/// What backfills log.
+mod backfill;
+
 /// Events that are dropped without a save.
 mod buffer;
 

@@ -1,5 +1,6 @@
 //! The integration tests that need only databases, but would make a first `cargo test` slow.
 
+mod backfill;
 mod compat;
 mod consume;
 mod costs;

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod answers;
+mod backfills;
 mod connections;
 #[path = "../../../brokers/outbox-webhooks/examples/send_webhooks/main.rs"]
 mod example;

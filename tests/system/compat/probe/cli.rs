@@ -34,6 +34,7 @@ pub(super) const WITHOUT_A_RELAY: &[&str] = &[
     "forget probe",
     "purge --older-than 1d --dry-run",
     "purge --older-than 1d --yes",
+    "backfill list",
     "migrate up",
     "migrate status",
     "migrate sql sqlite",
