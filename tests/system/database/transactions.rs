@@ -95,7 +95,7 @@ async fn updates_of_claimed_rows_use_the_primary_key(database: &TestDatabase) {
         statements.take_filled().into_iter().filter(|sql| sql.starts_with("UPDATE")).collect();
     assert_eq!(updates.len(), 4, "{updates:?}");
     for sql in updates {
-        let explain = Statement::from_string(DbBackend::MySql, format!("EXPLAIN {sql}"));
+        let explain = Statement::from_string(DbBackend::MySql, format!("EXPLAIN FORMAT=TRADITIONAL {sql}"));
         let plan = database.db.query_one_raw(explain).await.unwrap().unwrap();
         let access = ["type", "key"].map(|column| plan.try_get::<String>("", column).unwrap_or_default());
         assert_eq!(access, ["range", "PRIMARY"], "{sql}");

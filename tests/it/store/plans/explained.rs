@@ -6,7 +6,8 @@ use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, QueryResult, State
 /// Returns the steps of a statement's plan that read all of a large table or of one of its indexes.
 pub(super) async fn full_scans(db: &DatabaseConnection, sql: &str) -> Vec<String> {
     let is_mysql = db.get_database_backend() == DbBackend::MySql;
-    let explain = format!("EXPLAIN {}{sql}", if is_mysql { "" } else { "QUERY PLAN " });
+    // MySQL 9.6 prints a tree by default, which has none of the columns.
+    let explain = format!("EXPLAIN {} {sql}", if is_mysql { "FORMAT=TRADITIONAL" } else { "QUERY PLAN" });
     let steps = db.query_all_raw(Statement::from_string(db.get_database_backend(), explain)).await;
     let steps = steps.unwrap_or_else(|error| panic!("{error}: {sql}"));
     let names = names_of_tables(sql);
