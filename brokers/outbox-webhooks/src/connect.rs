@@ -111,8 +111,10 @@ impl<T> Service<Uri> for OpenSocket<T> {
 /// Builds the TLS configuration, which trusts the system's authorities and the PEM `authorities`. The crypto provider
 /// is explicit, because rustls panics if it has to choose between two linked providers.
 fn tls(authorities: Option<&str>) -> Result<ClientConfig, WebhookError> {
-    let pem = authorities.unwrap_or_default().as_bytes();
-    let extra = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().unwrap_or_default();
+    // Some tools write a byte order mark.
+    let pem = authorities.unwrap_or_default().replace('\u{feff}', "");
+    let extra =
+        CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>().unwrap_or_default();
     if authorities.is_some() && extra.is_empty() {
         return Err(WebhookError(
             "the text given to `Webhooks::trust` has no valid certificates; pass the content of a PEM file"

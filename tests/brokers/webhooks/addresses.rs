@@ -91,9 +91,12 @@ async fn https_needs_a_trusted_certificate() {
     let store = stored(&[numbered(1)]);
     let error = try_once(&store, local(&store, table.clone())).await["a"].last_error.clone().unwrap().1;
     assert!(error.contains("certificate"), "{error}");
-    for proxy in [None, Some(&*proxy)] {
+    // A byte order mark hides only the first section of a file, which is the key here.
+    let pem = String::from_utf8(pem).unwrap();
+    let marked = format!("\u{feff}{}", &pem[pem.find("-----BEGIN CERTIFICATE").unwrap()..]);
+    for (proxy, pem) in [(None, &pem), (Some(&*proxy), &marked)] {
         let store = stored(&[numbered(1)]);
-        let webhooks = local(&store, table.clone()).trust(std::str::from_utf8(&pem).unwrap());
+        let webhooks = local(&store, table.clone()).trust(pem);
         let rows = try_once(&store, proxy.into_iter().fold(webhooks, Webhooks::proxy)).await;
         assert_eq!(rows["a"].status, Status::Dispatched, "{rows:?}");
     }
