@@ -152,14 +152,6 @@ impl SeaOrmStore {
         self.on_pools(pools)
     }
 
-    /// Like [`with_own_pools`](Self::with_own_pools), but logs a warning if the pools can exceed the server's limits, and keeps the
-    /// store's connection if the server refuses a further one.
-    #[doc(hidden)]
-    #[must_use]
-    pub async fn with_own_pools_if_accepted(self, handler_connections: u32) -> Self {
-        self.with_pools(Some(handler_connections), false).await
-    }
-
     fn on_pools(self, pools: Option<Arc<OwnPools>>) -> Self {
         let Some(pools) = pools else { return self };
         Self { db: WatchedPool::of_relay(&pools), ..self }
