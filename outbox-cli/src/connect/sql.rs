@@ -25,6 +25,12 @@ pub(super) async fn connect(url: &str, args: &GlobalArgs) -> Result<DatabaseConn
     let wait = args.timeout.0.saturating_add(Duration::from_secs(1));
     match tokio::time::timeout(wait, Database::connect(options)).await {
         Ok(Ok(db)) => Ok(db),
+        // sqlx has no code for this error, and its text doesn't say how to get the feature.
+        Ok(Err(error)) if error.to_string().contains("RSA auth backend disabled") => {
+            Err(Failure::database(format!(
+                "cannot log in to {shown_url}: without TLS, this server needs the password encrypted with RSA; connect with TLS, or install `outbox` with `--features mysql-rsa`"
+            )))
+        }
         Ok(Err(error)) => {
             let error = error.to_string();
             // The driver's error can quote the URL, or a misparsed part of the password.

@@ -3,16 +3,18 @@
 use serde_json::Value;
 use std::process::Command;
 
-/// What the published crates need from other projects: the name of the crate, and the dependency as cargo reads it.
-fn dependencies() -> Vec<(String, Value)> {
+fn packages() -> Vec<Value> {
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--no-deps", "--offline", "--format-version=1"])
         .output();
     let metadata: Value = serde_json::from_slice(&output.unwrap().stdout).unwrap();
+    metadata["packages"].as_array().unwrap().clone()
+}
+
+/// What the published crates need from other projects: the name of the crate, and the dependency as cargo reads it.
+fn dependencies() -> Vec<(String, Value)> {
     let mut all = Vec::new();
-    for package in
-        metadata["packages"].as_array().unwrap().iter().filter(|package| package["publish"].is_null())
-    {
+    for package in packages().iter().filter(|package| package["publish"].is_null()) {
         let needed = package["dependencies"].as_array().unwrap().iter();
         let needed = needed.filter(|dependency| dependency["kind"] != "dev" && dependency["path"].is_null());
         all.extend(needed.map(|dependency| (text(&package["name"]).to_owned(), dependency.clone())));
@@ -70,5 +72,15 @@ fn no_library_enables_a_feature_that_is_the_choice_of_the_application() {
                 dependency["name"]
             );
         }
+    }
+}
+
+/// SeaORM also accepts sqlx 0.9.0. `scripts/checks.sh oldest` checks that cargo refuses it.
+#[test]
+fn each_driver_requires_our_version_of_sqlx() {
+    let library = packages().into_iter().find(|package| package["name"] == "outbox-seaorm").unwrap();
+    for driver in ["mysql", "postgres", "sqlite"] {
+        let enabled = library["features"][driver].as_array().unwrap();
+        assert!(enabled.contains(&"dep:sqlx".into()), "{driver}: {enabled:?}");
     }
 }

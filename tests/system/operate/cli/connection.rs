@@ -11,6 +11,10 @@ use outbox_tests::{
 };
 use sea_orm::{ConnectionTrait, TransactionTrait};
 use serde_json::json;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpListener,
+};
 
 for_each_empty_database! {
     migrate_up_creates_missing_tables,
@@ -176,4 +180,24 @@ async fn connections_can_be_encrypted(database: &TestDatabase) {
     };
     let status = outbox_at(&format!("{}?{mode}", database.url), &["status"]).await;
     assert!(status.code == Some(0) || status.err.contains("server does not support TLS"), "{status:?}");
+}
+
+/// MariaDB has no such login, so this server sends the three packets with which MySQL asks for an encrypted password.
+#[outbox_tests::test]
+async fn a_login_that_needs_rsa_names_the_feature_of_the_command() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("mysql://shop:secret@{}/shop", listener.local_addr().unwrap());
+    let greeting = b"\x0a9.6.0\0\x01\0\0\0abcdefgh\0\xff\xf7\xff\x02\0\xff\xdf\x15\0\0\0\0\0\0\0\0\0\0\
+        ijklmnopqrst\0caching_sha2_password\0";
+    let server = tokio::spawn(async move {
+        let (mut client, _) = listener.accept().await.unwrap();
+        for (number, packet) in [(0, &greeting[..]), (2, b"\x01\x04"), (4, b"\x01a public key")] {
+            let header = [u8::try_from(packet.len()).unwrap(), 0, 0, number];
+            client.write_all(&[&header, packet].concat()).await.unwrap();
+            let Ok(header) = client.read_u32_le().await else { return };
+            client.read_exact(&mut vec![0; header as usize & 0xff_ffff]).await.unwrap();
+        }
+    });
+    outbox_at(&url, &["status"]).await.failed(3, "install `outbox` with `--features mysql-rsa`");
+    server.await.unwrap();
 }
