@@ -20,6 +20,7 @@ jobs:
           fetch-depth: 0 # the tests build earlier releases
       - uses: taiki-e/install-action@nextest
       - uses: Swatinem/rust-cache@v2
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0 # for tests/system/containers
       - run: bash .ci/run
 
   databases:
@@ -92,4 +93,5 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           key: ${{ matrix.check }}
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0 # for tests/system/containers
       - run: ./scripts/checks.sh ${{ matrix.check }}

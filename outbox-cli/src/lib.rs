@@ -28,6 +28,7 @@ mod compat;
 mod connect;
 mod console;
 mod failure;
+mod first_process;
 mod json;
 mod redact;
 mod table;
@@ -41,7 +42,8 @@ use std::{ffi::OsString, process::ExitCode};
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = first_process::exit_on_signals()
+        .and_then(|()| tokio::runtime::Builder::new_current_thread().enable_all().build());
     let mut console = Console::stdio();
     match runtime {
         Ok(runtime) => runtime.block_on(run(std::env::args_os(), &mut console)).into(),

@@ -5,6 +5,7 @@ use crate::{
     connection::is_same_pool,
     handler_pool::HandlerPool,
     save::on_save::{cascade_warning, log_shared_names},
+    setup::temporary_folder,
     sql::names::TableNames,
     store::{SeaOrmStore, control::backfills::BackfillFeed},
 };
@@ -305,6 +306,9 @@ impl StartOptions {
         }
         log_shared_names(tables);
         assembled.warnings.extend(cascade_warning(db).await.map(|text| SetupWarning::new("cascades", text)));
+        for problem in temporary_folder(db).await.unwrap_or_default() {
+            assembled.warnings.push(SetupWarning::new(problem.code, problem.to_string()));
+        }
         Ok(assembled)
     }
 

@@ -3,6 +3,8 @@
 mod backfill;
 mod compat;
 mod consume;
+#[cfg(target_os = "linux")] // It uses namespaces.
+mod containers;
 mod costs;
 mod database;
 mod handler;

@@ -4,7 +4,7 @@ use crate::{BoxError, mail::Mailer, sales::DayEnded, settings::Settings};
 use axum::routing::get;
 use outbox_seaorm::{StartOptions, otel::Prometheus};
 use sea_orm::DatabaseConnection;
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 use tokio::{net::TcpListener, sync::oneshot, time::timeout};
 
 /// The options of every process, and of the tests.
@@ -35,7 +35,12 @@ pub async fn worker(
     db: DatabaseConnection,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), BoxError> {
-    options.start(&db).await?.shutdown_on(shutdown).await?;
+    let mut shutdown = pin!(shutdown);
+    let outbox = tokio::select! {
+        started = options.start(&db) => started?,
+        () = &mut shutdown => return Ok(()), // A start can wait for another process's migration.
+    };
+    outbox.shutdown_on(shutdown).await?;
     Ok(db.close().await?)
 }
 
@@ -47,7 +52,11 @@ pub async fn web(
     routes: axum::Router,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), BoxError> {
-    let outbox = options.start(&db).await?;
+    let mut shutdown = pin!(shutdown);
+    let outbox = tokio::select! {
+        started = options.start(&db) => started?,
+        () = &mut shutdown => return Ok(()),
+    };
     tracing::info!(address = %listener.local_addr()?, "listening");
     let (stop_server, stopped) = oneshot::channel::<()>();
     let server = axum::serve(listener, routes).with_graceful_shutdown(async { drop(stopped.await) });

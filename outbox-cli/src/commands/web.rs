@@ -59,7 +59,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &Web) -> Result<Exit, F
     let mode = if args.write { "" } else { "\nread-only; add --write to change anything" };
     context.print(|| format!("{url}{mode}\nstop with Ctrl-C"), || json!({ "url": url }));
     context.console.finish()?;
-    // The first process of a container ends only at signals that it handles.
+    // A signal is its normal end.
     tokio::select! {
         served = axum::serve(listener, router).into_future() => served.map_err(|error| Failure::output(&error))?,
         () = stop_signal() => {}

@@ -19,6 +19,7 @@ use super::{
     permits::{FREE_CONNECTIONS, TransactionPermits},
     shrink::IdleSurplus,
 };
+use crate::sql::temporary_files;
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
 use sea_orm::sqlx::ConnectOptions;
 use sea_orm::{DatabaseConnection, DatabaseConnectionType, DbErr};
@@ -302,7 +303,9 @@ impl OwnPools {
             if std::ptr::addr_eq(Arc::as_ptr(&options), Arc::as_ptr(&copied)) {
                 return;
             }
-            relay.set_connect_options((*options).clone().disable_statement_logging());
+            let mut own = (*options).clone().disable_statement_logging();
+            temporary_files::use_memory_if_needed(&mut own);
+            relay.set_connect_options(own);
             *copied = options;
         });
         if !is_same_pool(&self.application, &self.handlers) {

@@ -4,10 +4,13 @@ use super::{CheckResult, Diagnosis, Finding, SqlDoctorContext};
 use crate::setup::{self, Impact, SetupProblem, SetupResult};
 use sea_orm::DbBackend;
 
-/// Checks for an untested kind of database server. Works without the outbox's tables.
+/// Checks for an untested kind of database server, and for SQLite's temporary folder. Works without the outbox's tables.
 pub(super) async fn check_server(cx: &SqlDoctorContext<'_>, diagnosis: &mut Diagnosis) {
     let target = cx.store.check_target();
-    if cx.store.dialect.backend != DbBackend::Sqlite {
+    if cx.store.dialect.backend == DbBackend::Sqlite {
+        diagnosis
+            .add("the temporary folder", findings(cx, setup::temporary_folder(cx.store.connection()).await));
+    } else {
         diagnosis.add("the kind of server", findings(cx, setup::server_kind(&target).await));
     }
 }

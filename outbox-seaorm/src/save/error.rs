@@ -1,6 +1,6 @@
 //! Errors of saves and appends.
 
-use crate::sql::{Fault, fault, is_unconfirmed};
+use crate::sql::{Fault, explain_temporary_file, fault, has_stale_plan, is_unconfirmed};
 use outbox_core::{EventError, MessageId};
 use sea_orm::{DbErr, TransactionError};
 
@@ -15,7 +15,7 @@ pub enum SaveError {
     /// The database, SeaORM or a hook of the entity returned an error. Try again if [`is_transient`](Self::is_transient) is
     /// true.
     #[error(transparent)]
-    Database(#[from] DbErr),
+    Database(DbErr),
     /// The outbox tables are missing or outdated.
     #[error(
         "the outbox tables are missing or outdated; run the migrations (`outbox_seaorm::migrate`, or `outbox_seaorm::migrations()`). Nothing was saved: {0}"
@@ -88,6 +88,12 @@ pub enum SaveError {
     },
 }
 
+impl From<DbErr> for SaveError {
+    fn from(error: DbErr) -> Self {
+        Self::Database(explain_temporary_file(error))
+    }
+}
+
 /// Allows `?` inside SeaORM's transaction closures.
 impl From<SaveError> for DbErr {
     fn from(error: SaveError) -> Self {
@@ -110,10 +116,13 @@ impl From<TransactionError<Self>> for SaveError {
 
 impl SaveError {
     /// Returns whether to retry the save or the transaction. True after a deadlock or another conflict, a
-    /// timeout, or a lost connection. False if the outcome [is unknown](Self::is_unknown).
+    /// timeout, a lost connection, or a migration that has changed the type of a column. False if the outcome
+    /// [is unknown](Self::is_unknown).
     pub fn is_transient(&self) -> bool {
         match self {
-            Self::Database(error) => matches!(fault(error), Fault::Conflict | Fault::Unavailable),
+            Self::Database(error) => {
+                matches!(fault(error), Fault::Conflict | Fault::Unavailable) || has_stale_plan(error)
+            }
             _ => false,
         }
     }
@@ -135,7 +144,7 @@ impl SaveError {
                 "a restricted connection can't store events; save with its unrestricted one".to_owned(),
             )),
             error if fault(&error) == Fault::Schema => Self::Schema(error),
-            error => Self::Database(error),
+            error => error.into(),
         }
     }
 }

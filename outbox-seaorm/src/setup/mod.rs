@@ -14,7 +14,7 @@ pub(crate) use postgres::{
     SequenceReport, behind_sequences, encoding, ids, is_only_in_later_schema, row_security, search_path,
     sequences,
 };
-pub(crate) use server::server_kind;
+pub(crate) use server::{server_kind, temporary_folder};
 pub(crate) use tables::{lacks_rows, lanes, other_engines, storage, unique_index, unlogged_tables};
 
 use crate::sql::{

@@ -1,7 +1,10 @@
-//! Detects servers that speak the protocol of a supported database, but lock differently.
+//! Detects servers that speak the protocol of a supported database, but lock differently, and SQLite without a temporary folder.
 
 use super::{CheckTarget, Impact, SetupProblem, SetupResult};
-use crate::sql::setup::{CLUSTER, VERSION};
+use crate::sql::{
+    setup::{CLUSTER, VERSION},
+    temporary_files::{NO_FOLDER, REMEDY, lacks_temporary_storage},
+};
 use sea_orm::{ConnectionTrait, DbBackend};
 
 const OTHER_LOCKS: &str = "the order of a key and the single commit of a `Tx` handler aren't tested there: both rely on its \
@@ -46,4 +49,16 @@ pub(crate) async fn server_kind(target: &CheckTarget<'_, impl ConnectionTrait>) 
         problems.push(problem(what, LOCAL_LOCKS, "connect all services and relays to the same node"));
     }
     Ok(problems)
+}
+
+/// Finds connections to SQLite that can store temporary data neither in a file nor in memory.
+pub(crate) async fn temporary_folder(db: &impl ConnectionTrait) -> SetupResult {
+    let problem = || SetupProblem {
+        code: "temporary-folder",
+        impact: Impact::Warning,
+        what: NO_FOLDER.to_owned(),
+        why: "large writes on the application's pool fail",
+        fix: REMEDY.to_owned(),
+    };
+    Ok(lacks_temporary_storage(db).await?.then(problem).into_iter().collect())
 }

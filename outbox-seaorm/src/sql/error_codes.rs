@@ -1,5 +1,6 @@
 //! Classifies database errors by SQLSTATE or error code. Their text is only searched for the name of an index.
 
+use super::temporary_files::{NO_FOLDER, REMEDY};
 use sea_orm::{DbErr, SqlErr};
 
 /// The kinds of database errors that are handled differently.
@@ -76,6 +77,31 @@ fn may_have_committed(error: &DbErr) -> bool {
         Some(Code::Sqlite(code)) => code == 10,
         None => driver::is_disconnected(error),
     }
+}
+
+/// Whether SQLite has found no folder for a temporary file (`SQLITE_IOERR_GETTEMPPATH`).
+pub(crate) fn lacks_temporary_file(error: &DbErr) -> bool {
+    driver::full_code(error).is_some_and(|code| code == "6410")
+}
+
+/// Adds the remedy to the error of [`lacks_temporary_file`], which reads "disk I/O error". The result is classified as before.
+pub(crate) fn explain_temporary_file(error: DbErr) -> DbErr {
+    if lacks_temporary_file(&error) {
+        DbErr::Custom(format!("{NO_FOLDER}; {REMEDY} ({error})"))
+    } else {
+        error
+    }
+}
+
+/// Whether a migration has changed the result type of a statement that PostgreSQL had prepared. sqlx then prepares it again, but
+/// repeats it only outside a transaction. The code alone means any unsupported feature.
+#[cfg_attr(not(feature = "postgres"), allow(unused_variables))]
+pub(crate) fn has_stale_plan(error: &DbErr) -> bool {
+    #[cfg(feature = "postgres")]
+    return driver::postgres_error(error)
+        .is_some_and(|error| (error.code(), error.routine()) == ("0A000", Some("RevalidateCachedQuery")));
+    #[cfg(not(feature = "postgres"))]
+    false
 }
 
 /// Whether the error comes from a read-only server, such as a former primary.
@@ -240,7 +266,14 @@ mod driver {
         }
     }
 
+    pub(super) fn full_code(error: &DbErr) -> Option<std::borrow::Cow<'_, str>> {
+        sqlx_error(error)?.as_database_error()?.code()
+    }
+
     pub(super) fn code(error: &DbErr) -> Option<Code> {
+        if matches!(error, DbErr::Custom(text) if text.starts_with(super::NO_FOLDER)) {
+            return Some(Code::Sqlite(10));
+        }
         let error = sqlx_error(error)?.as_database_error()?;
         mysql_number(error).map(Code::MySql).or_else(|| error.code().map(|code| parsed(&code)))
     }
@@ -316,6 +349,10 @@ mod driver {
 #[cfg(not(any(feature = "mysql", feature = "postgres", feature = "sqlite")))]
 mod driver {
     pub(super) fn code(_: &sea_orm::DbErr) -> Option<super::Code> {
+        None
+    }
+
+    pub(super) fn full_code(_: &sea_orm::DbErr) -> Option<String> {
         None
     }
 

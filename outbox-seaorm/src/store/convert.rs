@@ -1,6 +1,9 @@
 //! Converts database rows into the types of `outbox-core`. An invalid row is a typed error, never a panic.
 
-use crate::sql::{Fault, fault};
+use crate::sql::{
+    Fault, fault, lacks_temporary_file,
+    temporary_files::{NO_FOLDER, REMEDY},
+};
 use chrono::{DateTime, Utc};
 use outbox_core::{
     Envelope, EventName, MessageId, OutboxRow, RowId, StoreError,
@@ -249,6 +252,7 @@ pub(crate) fn store_error(operation: &str, error: DbErr) -> StoreError {
         _ if matches!(error, DbErr::ConnectionAcquire(_)) => {
             "no connection was free in time; check that the database runs, and that the pool is large enough (a `HandlerPool` needs a pool of its own). All tests with `#[sqlx::test]` share 20 connections, so use `StartOptions::test_relay` or `shared_pool` there"
         }
+        _ if lacks_temporary_file(&error) => &format!("{NO_FOLDER}; {REMEDY}"),
         Fault::Unavailable => "the database is unavailable; check that it runs, and its address",
         Fault::Schema => {
             "the outbox's tables are missing or older than this version; run the migrations (`outbox_seaorm::migrate`, or `outbox_seaorm::migrations()`)"

@@ -3,6 +3,7 @@
 //! Usage: `relay_process MODE URL`, where MODE is one of:
 //!
 //! * `migrate`: create the tables;
+//! * `worker`: run the worker of `docs/relay.md`;
 //! * `pass`: run one pass of the relay, with leases that last until a `sole-` process or the test ends them;
 //! * `drain`: run the relay until all rows are finished;
 //! * `recurring-ZONE`: make passes with two recurring events, at the time in the table `clock`, until the process is killed;
@@ -13,7 +14,7 @@
 //! `sole-`, all other relays are dead or stopped: the process ends their leases, so that its own needn't be short.
 
 use outbox_core::{HandlerError, MessageContext, Relay, RelayConfig, Retention, RetryPolicy, Router, State};
-use outbox_seaorm::{HandlerPool, SeaOrmStore, Tx, migrate};
+use outbox_seaorm::{HandlerPool, SeaOrmStore, StartOptions, Tx, migrate, stop_signal};
 use outbox_tests::{
     database::{connect, count},
     events::{NoteTaken, OrderPlaced},
@@ -66,6 +67,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let (mode, is_sole) = mode.strip_prefix("sole-").map_or((mode, false), |mode| (mode, true));
     if mode == "migrate" {
         return Ok(migrate(&db).await?);
+    }
+    if mode == "worker" {
+        return worker(db, Mailer).await;
     }
     if let Some(zone) = mode.strip_prefix("recurring-") {
         return recurring(&db, zone).await;
@@ -227,4 +231,20 @@ async fn all_finished(db: DatabaseConnection) {
     while count(&db, "outbox WHERE finished_at IS NULL").await.unwrap_or(1) > 0 {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+}
+
+#[derive(Clone)]
+struct Mailer;
+
+fn options(mailer: Mailer) -> StartOptions {
+    StartOptions::new().state(mailer).router(|router| router.ignore::<OrderPlaced>())
+}
+
+async fn worker(db: DatabaseConnection, mailer: Mailer) -> Result<(), Box<dyn Error>> {
+    let mut stop = Box::pin(stop_signal()); // Ctrl-C or SIGTERM
+    let relay = tokio::select! {
+        started = options(mailer).start(&db) => started?, // reports all mistakes together, with file and line
+        () = &mut stop => return Ok(()), // a start can wait for another process's migration
+    };
+    Ok(relay.shutdown_on(stop).await?)
 }

@@ -6,7 +6,7 @@ mod conversion;
 /// Many rows with a key of two columns, and the order of their locks.
 mod many_rows;
 
-/// Triggers that keep rows, and generated columns.
+/// Triggers that keep rows, generated columns, and migrations of a running service.
 mod schemas;
 
 /// Upserts on an index with a column that the database sets.
@@ -23,12 +23,12 @@ use sea_orm::{ConnectionTrait, Set};
 #[outbox(name = "stock.ware-changed", version = 1)]
 struct WareChanged(String);
 
-mod ware {
+pub(crate) mod ware {
     use sea_orm::entity::prelude::*;
 
     #[derive(Clone, Debug, PartialEq, DeriveEntityModel)]
     #[sea_orm(table_name = "wares")]
-    pub(super) struct Model {
+    pub(crate) struct Model {
         pub tenant: Option<i32>,
         #[sea_orm(primary_key)]
         pub id: i32,
@@ -38,7 +38,7 @@ mod ware {
     }
 
     #[derive(Copy, Clone, Debug, EnumIter, DeriveRelation)]
-    pub(super) enum Relation {}
+    pub(crate) enum Relation {}
 }
 
 #[on_save(entity = ware, name = "ware")]

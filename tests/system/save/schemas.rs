@@ -2,9 +2,9 @@ use super::{
     create_wares, execute, take_events, ware,
     ware::{ActiveModel, Column, Entity},
 };
-use outbox_seaorm::WithEvents;
+use outbox_seaorm::{SaveError, WithEvents};
 use outbox_tests::{
-    database::{Backend, TestDatabase},
+    database::{Backend, TestDatabase, connect},
     for_each_database,
 };
 use sea_orm::{ActiveModelTrait, Set, TransactionTrait};
@@ -13,6 +13,7 @@ for_each_database! {
     a_row_that_a_trigger_keeps_has_no_event on [sqlite, postgres], // MySQL's triggers can only fail a delete.
     the_first_field_can_be_a_generated_column,
     the_key_of_the_entity_can_be_a_generated_column on [sqlite],
+    a_save_can_be_repeated_after_a_migration_has_changed_a_column on [postgres], // The others prepare it again.
 }
 
 fn with_id(id: i32) -> ActiveModel {
@@ -55,4 +56,24 @@ async fn the_key_of_the_entity_can_be_a_generated_column(database: &TestDatabase
     let columns = "tenant INT AS (1), id INT AS (length(sku)) UNIQUE, sku TEXT, name TEXT, price INT";
     execute(&database.db, &format!("CREATE TABLE wares ({columns})")).await;
     assert_writes_work(database, Column::Id).await;
+}
+
+async fn a_save_can_be_repeated_after_a_migration_has_changed_a_column(database: &TestDatabase) {
+    create_wares(database, "tenant INT").await;
+    let db = connect(&database.url, 1).await;
+    let insert = async |price| ware("a", price).insert(&db).await.map_err(SaveError::from);
+    insert(1).await.unwrap();
+    execute(&database.db, "ALTER TABLE wares ALTER name TYPE VARCHAR(40)").await;
+    let error = insert(2).await.unwrap_err();
+    assert!(error.is_transient() && !error.is_unknown(), "{error}");
+    insert(2).await.unwrap();
+    assert_eq!(take_events(database).await, ["+1", "+2"]);
+
+    // The same code means any feature that the server lacks.
+    let trigger =
+        "CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE feature_not_supported; END';
+        CREATE TRIGGER fail BEFORE INSERT ON wares FOR EACH ROW EXECUTE FUNCTION fail()";
+    execute(&database.db, trigger).await;
+    assert!(!insert(3).await.unwrap_err().is_transient());
+    db.close().await.unwrap();
 }

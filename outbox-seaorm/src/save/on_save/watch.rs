@@ -30,7 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 ///
 /// It misses a write that is rolled back, a row that is inserted and deleted again, a value that is changed and restored
 /// between two saves, and a new order within a JSON column. An [`append_for`](crate::append_for) accounts for any write of its row
-/// before it, and for a delete after it.
+/// before it, and for a delete after it. It also misses rows that row-level security hides from `db`.
 ///
 /// # Errors
 ///
