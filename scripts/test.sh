@@ -39,7 +39,7 @@ export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-1}
 # only on SQLite. None of their tests may be declared for servers alone.
 on_sqlite='compat::old_names|consume::(consumer|local|shared_tables)|event|handler::(at_most_once|sets)|testing|workers'
 on_sqlite+='|operate::(archive|observe|one_customer|repairs|doctor::(delivery|handlers))'
-on_sqlite+='|operate::cli::(actions|backfill|deliveries|handlers|history|inspect|replay|skip_hints|uncertain)'
+on_sqlite+='|operate::cli::(actions|catch_up_repeats|deliveries|handlers|history|inspect|replay|skip_hints|uncertain)'
 on_sqlite+='|relay::(deploy|idle|independent|rates|tenants)'
 # These also have tests of concurrent writers or of wake-ups, so they keep one server.
 on_postgres='handler::tower|relay::(crash|leases|processes|recurring|run|side_by_side|wakeups)'
