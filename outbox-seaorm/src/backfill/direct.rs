@@ -55,10 +55,7 @@ pub(super) async fn store_page(
     let mut contention = Contention::default();
     while position.has_pending() && contention.stalls < MAX_STALLS {
         tokio::time::sleep(RETRY_DELAY * contention.stalls).await;
-        let tx = match contention.begin(store, &table).await {
-            Err(Obstacle::Locked(_)) => continue,
-            begun => begun?,
-        };
+        let tx = contention.begin(store, &table).await?;
         let page = Page::read(store, &table, &tx, &mut position).await?;
         // The relays of tests and of single passes don't announce themselves.
         page.insert(store, &tx, |event| control.is_read(event) != Some(false)).await?;

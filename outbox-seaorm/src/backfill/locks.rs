@@ -63,10 +63,10 @@ pub(super) struct Contention {
 impl Contention {
     /// Begins the transaction of a page. After repeated stalls, it first waits for one of the busy locks, for up to a second.
     pub(super) async fn begin(
-        &mut self,
+        &self,
         store: &SeaOrmStore,
         table: &SourceTable<'_>,
-    ) -> Result<GuardedTransaction, Obstacle> {
+    ) -> Result<GuardedTransaction, DbErr> {
         let tx = store.begin_with_lock_timeout().await?;
         // The choice is random, so that one lock which is held for hours doesn't hide the others.
         let lock = fastrand::choice(&self.busy).filter(|_| self.stalls >= ATTEMPTS_BEFORE_WAITING);
@@ -76,12 +76,12 @@ impl Contention {
             None => Ok(()),
         };
         match waited {
+            // The other rows may be free by now.
             Err(error) if is_lock_conflict(&error) => {
-                self.stalls = self.stalls.saturating_add(1);
                 tx.rollback().await?;
-                Err(self.obstacle(table))
+                store.begin_with_lock_timeout().await
             }
-            waited => Ok(waited.map(|()| tx)?),
+            waited => waited.map(|()| tx),
         }
     }
 

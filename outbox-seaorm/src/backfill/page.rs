@@ -44,7 +44,7 @@ const MAX_PAGE_TIME: Duration = Duration::from_secs(1);
 const MAX_PENDING: usize = 100;
 
 /// The fewest rows that count as a whole page if all of them fail. A last page of one bad row mustn't stop a run.
-const MIN_FAILED_PAGE: usize = 10;
+pub(super) const MIN_FAILED_PAGE: usize = 10;
 
 /// How far a backfill has got.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -96,13 +96,15 @@ impl Position {
 #[derive(Debug, Default)]
 pub(super) struct Page {
     pub(super) events: Vec<Envelope>,
-    /// The number of rows whose events were built.
+    /// The number of rows that these events belong to.
     pub(super) rows: u64,
     pub(super) left_out: Vec<LeftOutRow>,
     /// The locks because of which rows stay pending.
     pub(super) busy: Vec<BusyLock>,
     /// Whether any key has stopped being pending, also because its row was deleted.
     pub(super) has_progress: bool,
+    /// Whether the events of any row were built, even if it stays pending for a named key.
+    has_good_row: bool,
 }
 
 impl Page {
@@ -158,6 +160,8 @@ impl Page {
             }
         }
 
+        self.has_good_row |= !built.is_empty();
+
         // A row that wasn't returned is either locked or deleted.
         keys.retain(|key| !locked.contains(key));
         let mut skipped = if keys.is_empty() { keys } else { table.existing(tx, &keys).await? };
@@ -181,7 +185,7 @@ impl Page {
 
     /// Rejects a page that has only rows which are left out. The cause is then probably the build, and not the rows.
     pub(super) fn require_a_row(&self) -> Result<(), Obstacle> {
-        match self.left_out.first().filter(|_| self.rows == 0 && self.busy.len() < self.left_out.len()) {
+        match self.left_out.first().filter(|_| !self.has_good_row && self.busy.len() < self.left_out.len()) {
             Some(LeftOutRow { key, reason, .. }) => Err(Obstacle::Problem(format!(
                 "a whole page would be left out, beginning with the key {key}: {reason}"
             ))),

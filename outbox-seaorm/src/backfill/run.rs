@@ -8,7 +8,7 @@ use super::{
     key::RowKey,
     locks::Contention,
     obstacle::Obstacle,
-    page::{PAGE_ROWS, Page, Position},
+    page::{MIN_FAILED_PAGE, PAGE_ROWS, Page, Position},
     table::SourceTable,
 };
 use crate::{
@@ -177,8 +177,8 @@ impl Worker {
             self.backfill.rows_per_second.map_or(PAGE_ROWS, |rate| PAGE_ROWS.min(rate.get() as usize));
         let keys = cursor.position.advance(table, &tx, cursor.last.as_ref(), limit).await?;
         let mut page = Page::read(store, table, &tx, &mut cursor.position).await?;
-        // A table that is smaller than a page can fail as a whole too.
-        if run.rows == 0 && cursor.position.is_finished() {
+        // A small table, or a low rate, has no page that is large enough to fail as a whole.
+        if run.rows == 0 && (cursor.position.is_finished() || run.left_out >= MIN_FAILED_PAGE as u64) {
             page.require_a_row()?;
         }
 

@@ -28,6 +28,10 @@ async fn a_locked_row_holds_up_no_other_and_ends_on_its_newest_state(database: &
     let findings = options().store(db).examine(&later).await.unwrap().findings;
     assert!(findings.iter().any(|finding| finding.code.starts_with("backfill-")), "{findings:?}");
 
+    // A second run isn't held up by what the first one has waited for.
+    backfill().start(db).await.unwrap();
+    assert_eq!(bank::waiting_for(db, "another transaction has locked the row").await.rows, 698);
+
     // The run holds no other row while it waits.
     with_balance(4, -2).update(&request).await.unwrap();
     request.commit().await.unwrap();
@@ -64,10 +68,11 @@ struct InBranch {
     id: i32,
 }
 
-/// Each row has events under two keys.
+/// Each row up to 108 has events under two keys.
 fn by_branch() -> Backfill {
     Backfill::new(NAME, |row: &account::Model, events| {
-        events.raise(InBranch { branch: row.id % 10, id: row.id });
+        assert!(row.id <= 108, "a bad row");
+        events.raise(InBranch { branch: row.id % 5, id: row.id });
         events.raise(InBranch { branch: 100 + row.id % 3, id: row.id });
     })
 }
@@ -81,7 +86,7 @@ async fn a_request_that_holds_a_named_key_can_lock_the_rows_of_a_page(database: 
     let relay = options.backfill(by_branch()).start(db).await.unwrap();
     backfill().start(db).await.unwrap();
 
-    until("the other branches have their events", async || latest_run(db).await.rows == 27).await;
+    until("the other branches have their events", async || latest_run(db).await.rows == 24).await;
     bank::waiting_for(db, "the ordering key branch=1").await;
     request.execute_unprepared("UPDATE bank_accounts SET balance = 0").await.unwrap();
     append(&request, InBranch { branch: 1, id: 0 }).await.unwrap();
@@ -99,6 +104,8 @@ async fn events_with_named_keys_are_stored_for_all_rows(database: &TestDatabase)
     bank::create(db, 120).await;
     backfill().start(db).await.unwrap();
     let options = options().router(RouterBuilder::ignore::<InBranch>).backfill(by_branch());
-    options.test_relay(db).await.unwrap().drain().await.assert_no_warnings();
-    assert_eq!((database.count("outbox").await, database.count("outbox_keys").await), (240, 13));
+    options.test_relay(db).await.unwrap().drain().await;
+    // No key has a row at first, so the first page stores nothing. That mustn't count as a page that has failed.
+    assert_eq!(latest_run(db).await.left_out, 12);
+    assert_eq!((database.count("outbox").await, database.count("outbox_keys").await), (216, 8));
 }
