@@ -14,7 +14,7 @@ mod users;
 use mail::Mailer;
 use outbox_seaorm::stop_signal;
 use settings::Settings;
-use std::{env, process::ExitCode};
+use std::{env, pin::pin, process::ExitCode};
 use tokio::net::TcpListener;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -37,16 +37,20 @@ async fn run(process: Option<&str>) -> Result<(), BoxError> {
             return Err(format!("there is no process {other:?}; use `web`, `worker` or nothing").into());
         }
     }
-    let db = database::open(settings.database_url.as_deref()).await?;
+    let mut stop = pin!(stop_signal());
+    let db = tokio::select! {
+        opened = database::open(settings.database_url.as_deref()) => opened?,
+        () = &mut stop => return Ok(()), // A migration can wait for that of another process.
+    };
     let mut options = processes::options(&settings, Mailer::Log);
     if let Some(address) = &settings.metrics_address {
         options = processes::with_metrics(options, TcpListener::bind(address).await?)?;
     }
     if process == Some("worker") {
-        return processes::worker(options, db, stop_signal()).await;
+        return processes::worker(options, db, stop).await;
     }
     let options = if process == Some("web") { options.without_relay() } else { options };
     let listener = TcpListener::bind(&settings.address).await?;
     let routes = api::routes(db.clone(), settings.operator);
-    processes::web(options, db, listener, routes, stop_signal()).await
+    processes::web(options, db, listener, routes, stop).await
 }
