@@ -27,7 +27,7 @@ async fn the_overview_shows_an_unfinished_backfill_with_its_progress() {
     assert_eq!(browser.run("return document.querySelector('#backfills progress').value").await, 50);
 
     options().store(db).cancel_backfill("plan.seats", "ann").await.unwrap();
-    browser.lacks("Running backfills").await;
+    until("the page has followed", async || !browser.text().await.contains("Running backfills")).await;
     browser.close().await;
     relay.shutdown().await.unwrap();
     database.drop().await;

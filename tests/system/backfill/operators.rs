@@ -29,7 +29,7 @@ async fn an_operator_starts_follows_and_cancels_a_run(database: &TestDatabase) {
     run("backfill cancel mirror.accounts").await.failed(1, "isn't running");
     assert_eq!(run("backfill list").await.success().out, "mirror.accounts has never been started\n");
 
-    run("pause --all --by ann").await.success();
+    run("pause --all --by ann --yes").await.success();
     let started = run("backfill start mirror.accounts --by ann --json").await.success().json();
     assert_eq!((&started["state"], &started["started_by"]), (&"running".into(), &"ann".into()));
     bank::waiting_for(db, "paused: everything").await;
@@ -71,7 +71,7 @@ async fn rows_that_were_left_out_fail_the_command_and_the_doctor_until_they_are_
 async fn after_a_rollback_the_run_waits_and_its_keys_can_be_freed(database: &TestDatabase) {
     let db = &database.db;
     bank::create(db, 1_100).await;
-    outbox(database, &["pause", "--all"]).await.success();
+    outbox(database, &["pause", "--all", "--yes"]).await.success();
     backfill().start(db).await.unwrap();
     let ignoring = options().router(|router| router.ignore::<bank::Found>().ignore::<bank::Changed>());
     ignoring.backfill(backfill()).test_relay(db).await.unwrap().drain().await;
