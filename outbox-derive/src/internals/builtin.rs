@@ -28,6 +28,7 @@ pub(crate) fn allow_deprecated<'a>(
     fn is_needed(meta: &Meta) -> bool {
         let is = |name| meta.path().is_ident(name);
         is("deprecated")
+            || is("warnings")
             || ((is("allow") || is("expect") || is("cfg_attr"))
                 && metas(&items(meta)).any(|meta| is_needed(&meta)))
     }

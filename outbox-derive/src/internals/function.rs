@@ -5,16 +5,27 @@ use quote::quote;
 use syn::parse::{ParseStream, Parser as _};
 use syn::{Attribute, Block, ItemImpl, Result, Signature, Visibility, parse2};
 
-/// Parses the attributes and the signature of a function.
+/// Parses the attributes and the signature of a function. The attributes include the inner ones at the start of its body.
 pub(crate) fn parse_signature(item: &TokenStream) -> Result<(Vec<Attribute>, Signature)> {
     let header = |input: ParseStream<'_>| {
-        let attributes = input.call(Attribute::parse_outer)?;
+        let mut attributes = input.call(Attribute::parse_outer)?;
         input.parse::<Visibility>()?;
         let signature = input.parse()?;
-        input.parse::<TokenStream>()?;
+        if let Some(TokenTree::Group(body)) = input.parse::<TokenStream>()?.into_iter().last() {
+            attributes.extend(inner_attributes(&body));
+        }
         Ok((attributes, signature))
     };
     header.parse2(item.clone())
+}
+
+/// Returns no attributes if they have a syntax error, which is left to the compiler.
+fn inner_attributes(body: &Group) -> Vec<Attribute> {
+    let start = |input: ParseStream<'_>| {
+        let attributes = input.call(Attribute::parse_inner)?;
+        input.parse::<TokenStream>().map(|_| attributes)
+    };
+    start.parse2(body.stream()).unwrap_or_default()
 }
 
 /// Parses an `impl` block, tolerating syntax errors in method bodies. Such a body is wrapped in a macro call, so that

@@ -45,6 +45,12 @@ enum Fields {
     Renamed(#[allow(deprecated)] old::RenamedV1),
 }
 
+#[handler(id = "deprecated.inner-attribute")]
+async fn inner_attribute(_: Moved, _: &Context) -> Result<(), HandlerError> {
+    #![allow(deprecated)]
+    Ok(())
+}
+
 #[handler(id = "deprecated.function")]
 #[expect(deprecated)]
 async fn function(_: Moved, _: &Context) -> Result<(), HandlerError> {
