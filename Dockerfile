@@ -10,4 +10,7 @@ FROM scratch
 ARG TARGETARCH
 COPY --from=build /$TARGETARCH/bin/outbox /usr/local/bin/
 USER 1000
+# Creates a folder that this user can write to, for the temporary files of SQLite.
+WORKDIR /tmp
+WORKDIR /
 ENTRYPOINT ["outbox"]
