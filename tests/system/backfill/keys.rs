@@ -97,7 +97,10 @@ async fn each_kind_of_key_is_read_completely(database: &TestDatabase) {
     if database.backend == Backend::Postgres {
         db.execute_unprepared("CREATE EXTENSION IF NOT EXISTS citext").await.unwrap();
     }
-    let words = (0..620).map(|n| word::Model { word: format!("{}'{n}", ["a", "B", "c", "D", "é"][n % 5]) });
+    // The first page ends among the words with "c". Those with "D" follow, although their bytes are lower.
+    let words = (0..620).map(|n| word::Model {
+        word: format!("{}'{n}", ["a", "B", "c", "c", "c", "c", "c", "c", "c", "D"][n % 10]),
+    });
     read_all(db, &format!("word {without_case} PRIMARY KEY"), words).await;
     // PostgreSQL pads these with spaces.
     read_all(db, "code char(8) PRIMARY KEY", (0..620).map(|n| code::Model { code: n.to_string() })).await;
