@@ -11,7 +11,8 @@
 //! * A row *begins* when the relay starts to renew its lease. Until then, it waits only until `begin_by`, so that it can
 //!   be released while the lease still holds.
 //!
-//! Nothing here marks a row. Results are recorded in the [`Row`], from which `run` decides its next state.
+//! Nothing here changes the stored row. Results are recorded in the [`Row`], from which the module `run` decides its next
+//! state. The parent module lists the steps before and after this one.
 
 use super::{
     gate::{Gate, Slot, Slots, Ticket},
@@ -135,8 +136,8 @@ impl<'a> PendingCall<'a> {
     /// Takes a slot, unless the row has one already, or the handler needs none because it only waits for a destination.
     async fn take_slot(&self, slot: &mut Option<Slot>) -> Result<(), NotCalled> {
         if self.entry.takes_slot && slot.is_none() {
-            let has_begun = !self.first.results().reports.is_empty();
-            let deadline = if has_begun { in_half_a_lease(self.shared) } else { self.rows[0].begin_by };
+            let has_results = !self.first.results().reports.is_empty();
+            let deadline = if has_results { in_half_a_lease(self.shared) } else { self.rows[0].begin_by };
             *slot = Some(self.slots.take(self.first.group, deadline).await.ok_or(NotCalled::Abandoned)?);
         }
         Ok(())

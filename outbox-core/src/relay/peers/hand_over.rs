@@ -7,10 +7,12 @@
 //! 2. After a claim, [`HandOvers::read`] finds the handlers that are *behind*: they still have an open delivery with the
 //!    ordering key of a claimed row. A call would overtake that delivery, so they get another one.
 //! 3. [`HandOvers::take`] chooses the handlers of each row. The relay calls only the others.
-//! 4. When the row ends, `in_flight` wraps its next state in `Transition::HandOver`. A successful `first_try` removes a
-//!    batch handler from it again.
+//! 4. When the row ends, `in_flight` wraps its next state in `Transition::HandOver`. A batch handler can be called
+//!    directly before that is written (`first_try`), and needs no delivery if that call succeeds.
 //! 5. The store inserts the deliveries in the transaction that marks the row, so a crash leaves both or neither.
 //! 6. A relay that has the handler claims, calls and marks the delivery like any other row.
+//!
+//! A handler can get deliveries only while it has a *queue*, which is a control row that makes relays search the second table for it.
 //!
 //! Nothing waits for a handler that is behind. That would need an order across both tables, and let its dead letter
 //! block the others.
@@ -103,7 +105,7 @@ impl<'a> HandOvers<'a> {
             .retain(|id| row.progress.get(*id).map_or(!only_again, |state| *state == HandlerState::Again));
         let handlers: Vec<_> = handlers.into_iter().map(str::to_owned).collect();
 
-        // Without its `Again`, the row would be owed to all other handlers, so they count as done too.
+        // A row that is published again is owed only to that publication, so the other handlers count as done too.
         let mut done = handlers.clone();
         if only_again && !handlers.is_empty() {
             done.extend(self.router.readers(&self.router.routes()[route]).map(str::to_owned));
