@@ -7,9 +7,10 @@ use crate::{
     json,
     table::{Table, cell, count, optional, time},
 };
+use chrono::TimeDelta;
 use outbox_core::{
     OutboxStore, OutboxTools,
-    operate::{BackfillRun, BackfillState},
+    operate::{BackfillRun, BackfillState, BackfillWait},
 };
 use serde_json::json;
 use std::time::Duration;
@@ -18,7 +19,10 @@ use std::time::Duration;
 const WAIT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The time without a write after which `--wait` reports that no process works on the run.
-const UNATTENDED_AFTER: Duration = Duration::from_secs(45);
+const UNATTENDED_AFTER: TimeDelta = TimeDelta::seconds(45);
+
+/// The wait for handlers that `--wait` doesn't report, because each page of a healthy run can have it.
+const USUAL_WAIT: TimeDelta = TimeDelta::seconds(10);
 
 /// The width of the progress bar, in characters.
 const BAR_WIDTH: u64 = 20;
@@ -130,9 +134,10 @@ async fn wait_for_end(context: &mut Context<'_>, started: &BackfillRun) -> Resul
                 if !run.is_running() {
                     return Ok(run.clone());
                 }
-                let is_unattended =
-                    (control.at - run.updated_at).to_std().is_ok_and(|age| age > UNATTENDED_AFTER);
-                let wait = run.wait.as_ref().map(|wait| &*wait.reason);
+                let is_unattended = control.at - run.updated_at > UNATTENDED_AFTER;
+                let is_unusual =
+                    |wait: &&BackfillWait| !wait.is_for_handlers || control.at - wait.since >= USUAL_WAIT;
+                let wait = run.wait.as_ref().filter(is_unusual).map(|wait| &*wait.reason);
                 context.console.show_progress(
                     &bar(run),
                     if is_unattended { Some("no process continues it") } else { wait },

@@ -173,20 +173,14 @@ impl Worker {
             return Ok(tx.rollback().await.map(|()| StepResult::Overtaken)?);
         }
 
-        let limit =
-            self.backfill.rows_per_second.map_or(PAGE_ROWS, |rate| PAGE_ROWS.min(rate.get() as usize));
-        let keys = cursor.position.advance(table, &tx, cursor.last.as_ref(), limit).await?;
-        let mut page = Page::read(store, table, &tx, &mut cursor.position).await?;
-        // A small table, or a low rate, has no page that is large enough to fail as a whole.
-        if run.rows == 0 && (cursor.position.is_finished() || run.left_out >= MIN_FAILED_PAGE as u64) {
-            page.require_a_row()?;
-        }
-
-        // The pacing recognises the run's events by it.
-        let correlation_id = run.id.to_string();
-        page.events.iter_mut().for_each(|event| event.correlation_id = Some(correlation_id.clone()));
-        page.insert(store, &tx, has_relay).await?;
-        cursor.pages.extend(IdRange::of(&page.events));
+        let (page, keys) = match self.write_events(run, table, &tx, &mut cursor, has_relay).await {
+            Ok(written) => written,
+            Err(obstacle) => {
+                // A dropped transaction would still hold the run's row when the wait is recorded.
+                drop(tx.rollback().await);
+                return Err(obstacle);
+            }
+        };
 
         let has_progress = keys > 0 || page.has_progress || cursor.position.is_finished();
         if has_progress {
@@ -197,6 +191,32 @@ impl Worker {
         }
         self.contention.record(store, page.busy, has_progress).await?;
         if has_progress { Ok(StepResult::Advanced(keys)) } else { Err(self.contention.obstacle(table)) }
+    }
+
+    /// Inserts the events of the next page, and moves the cursor behind it. Also returns the number of new keys.
+    async fn write_events(
+        &self,
+        run: &BackfillRun,
+        table: &SourceTable<'_>,
+        tx: &GuardedTransaction,
+        cursor: &mut RunCursor,
+        has_relay: &(dyn Fn(&EventName) -> bool + Sync),
+    ) -> Result<(Page, usize), Obstacle> {
+        let limit =
+            self.backfill.rows_per_second.map_or(PAGE_ROWS, |rate| PAGE_ROWS.min(rate.get() as usize));
+        let keys = cursor.position.advance(table, tx, cursor.last.as_ref(), limit).await?;
+        let mut page = Page::read(&self.store, table, tx, &mut cursor.position).await?;
+        // A small table, or a low rate, has no page that is large enough to fail as a whole.
+        if run.rows == 0 && (cursor.position.is_finished() || run.left_out >= MIN_FAILED_PAGE as u64) {
+            page.require_a_row()?;
+        }
+
+        // The pacing recognises the run's events by it.
+        let correlation_id = run.id.to_string();
+        page.events.iter_mut().for_each(|event| event.correlation_id = Some(correlation_id.clone()));
+        page.insert(&self.store, tx, has_relay).await?;
+        cursor.pages.extend(IdRange::of(&page.events));
+        Ok((page, keys))
     }
 
     /// Writes the run with its new cursor, and commits.

@@ -23,7 +23,7 @@ for_each_database! {
     a_run_of_an_empty_table_finishes,
     a_run_ends_at_the_highest_key_of_its_start on [sqlite],
     a_page_that_fails_as_a_whole_waits_for_another_build on [sqlite],
-    no_event_is_stored_until_a_relay_handles_it on [sqlite],
+    no_event_is_stored_until_a_relay_handles_it,
     the_root_of_an_aggregate_can_be_read on [sqlite],
     a_start_refuses_invalid_backfills on [sqlite],
     a_backfill_without_a_run_sends_no_statement on [sqlite],
