@@ -5,8 +5,8 @@ use quote::quote;
 
 use super::{check, contains, messages};
 
-fn handler(arguments: TokenStream, item: &TokenStream) -> TokenStream {
-    crate::handler::attribute(&arguments, item, &syn::parse_quote!(::outbox_core))
+fn handler(arguments: &TokenStream, item: &TokenStream) -> TokenStream {
+    crate::handler::attribute(arguments, item, &syn::parse_quote!(::outbox_core))
 }
 
 #[test]
@@ -22,7 +22,7 @@ fn arguments_are_passed_by_value_and_by_reference() {
             mailer.send(order_id, cx, tenant).await
         }
     };
-    check("handler", &handler(quote!(id = "mail.confirm-order"), &item));
+    check("handler", &handler(&quote!(id = "mail.confirm-order"), &item));
 }
 
 #[test]
@@ -33,7 +33,7 @@ fn an_event_alone_is_enough() {
             Ok(())
         }
     };
-    check("handler_event_only", &handler(quote!(id = "mail.confirm-order", crate = ::facade::core), &item));
+    check("handler_event_only", &handler(&quote!(id = "mail.confirm-order", crate = ::facade::core), &item));
 }
 
 #[test]
@@ -41,7 +41,7 @@ fn a_mistake_leaves_the_function_and_registers_nothing() {
     let item = quote! {
         fn confirm() {}
     };
-    let expansion = handler(quote!(), &item);
+    let expansion = handler(&quote!(), &item);
     assert!(contains(&expansion, "fn confirm() {}") && !contains(&expansion, "inventory"));
 }
 
@@ -51,7 +51,7 @@ fn all_mistakes_are_reported_at_once() {
         unsafe fn confirm<'a, T: Clone>(&self, event: &OrderPlaced, other: impl Clone) {}
     };
     assert_eq!(
-        messages(handler(quote!(id = "Confirm", ids = "a.b", topic(3)), &item)),
+        messages(handler(&quote!(id = "Confirm", ids = "a.b", topic(3)), &item)),
         [
             "handler id \"Confirm\" can't contain 'C'; use lowercase kebab-case segments, e.g. \"mail.confirm\"",
             "unknown handler attribute `ids`; did you mean `id`?",
@@ -76,7 +76,7 @@ fn missing_parts_are_reported() {
         async fn confirm() -> () {}
     );
     assert_eq!(
-        messages(handler(quote!(), &item)),
+        messages(handler(&quote!(), &item)),
         [
             "missing handler id: write `#[handler(id = \"<context>.confirm\")]`; progress is stored under the id, so keep \
              it when you rename the function",
@@ -97,7 +97,7 @@ fn only_functions_can_be_handlers() {
             static CONFIRM: u8 = 1;
         ),
     ] {
-        let expansion = handler(quote!(id = "mail.confirm"), &item);
+        let expansion = handler(&quote!(id = "mail.confirm"), &item);
         assert_eq!(messages(expansion), ["`#[handler]` needs an `async fn`"], "{item}");
     }
 }
@@ -107,7 +107,7 @@ fn a_handler_cannot_be_variadic() {
     let item = quote! {
         async unsafe extern "C" fn confirm(event: OrderPlaced, ...) -> Result<(), HandlerError> {}
     };
-    let messages = messages(handler(quote!(id = "mail.confirm"), &item));
+    let messages = messages(handler(&quote!(id = "mail.confirm"), &item));
     assert!(messages.contains(&"a handler can't be variadic".to_owned()), "{messages:?}");
 }
 
@@ -115,7 +115,7 @@ fn with_settings(settings: &str) -> TokenStream {
     let item = quote! {
         async fn confirm(event: OrderPlaced) -> Result<(), HandlerError> {}
     };
-    handler(format!("id = \"a.b\", {settings}").parse().unwrap(), &item)
+    handler(&format!("id = \"a.b\", {settings}").parse().unwrap(), &item)
 }
 
 #[test]
