@@ -39,8 +39,8 @@ const HEARTBEAT_INTERVAL: TimeDelta = TimeDelta::seconds(5);
 /// The number of a run's events that may wait for their handlers when the next page is stored.
 const MAX_UNHANDLED: u64 = PAGE_ROWS as u64;
 
-/// The most pages whose unhandled events are counted. Older pages have only a few, or the run would have waited for them.
-const MAX_TRACKED_PAGES: usize = 64;
+/// The most pages that may have unhandled events. Each costs a query, and pages of a few events would hardly reach the other limit.
+const MAX_UNHANDLED_PAGES: usize = 64;
 
 /// The most left-out rows that a run names.
 const MAX_NAMED_ROWS: usize = 10;
@@ -124,13 +124,12 @@ impl Worker {
         cursor: &mut RunCursor,
     ) -> Result<(), Obstacle> {
         let unhandled = pacing::unhandled(&self.store, control, run.id, &cursor.pages).await?;
-        if unhandled.events > MAX_UNHANDLED {
+        if unhandled.events > MAX_UNHANDLED || unhandled.pages.len() >= MAX_UNHANDLED_PAGES {
             let scopes: Vec<_> = control.pauses.iter().map(|entry| entry.pause.to_string()).collect();
             let paused = (!scopes.is_empty()).then(|| format!("paused: {}", scopes.join(", ")));
             return Err(Obstacle::Handlers(unhandled.error.or(paused)));
         }
         cursor.pages = unhandled.pages;
-        cursor.pages.drain(..cursor.pages.len().saturating_sub(MAX_TRACKED_PAGES - 1));
         Ok(())
     }
 

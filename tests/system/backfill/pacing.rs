@@ -17,6 +17,7 @@ for_each_database! {
     a_second_run_does_not_wait_behind_1000_dead_letters,
     a_run_does_not_wait_for_retries_or_behind_them,
     a_backlog_of_live_events_of_the_same_type_does_not_hold_up_a_run,
+    pages_of_few_events_wait_for_a_paused_handler_too on [sqlite],
     a_run_does_not_wait_for_scheduled_events on [sqlite],
     a_run_waits_for_the_events_behind_an_outage_under_one_key on [postgres],
 }
@@ -49,6 +50,20 @@ async fn a_run_waits_for_a_paused_handler_also_after_a_restart(database: &TestDa
     store.resume(&pause).await.unwrap();
     second.drain().await.assert_all_dispatched();
     assert_eq!(database.count("outbox").await, 1_100);
+}
+
+async fn pages_of_few_events_wait_for_a_paused_handler_too(database: &TestDatabase) {
+    let db = &database.db;
+    bank::create(db, 33_000).await;
+    let sparse = Backfill::new(NAME, |row: &account::Model, events| {
+        if row.id % 100 == 1 {
+            bank::raise_found(row, events);
+        }
+    });
+    options().store(db).pause(&Pause::All, "ann", None).await.unwrap();
+    backfill().start(db).await.unwrap();
+    let drained = bank::with_mirror().backfill(sparse).test_relay(db).await.unwrap().drain().await;
+    assert!(drained.warnings[0].contains("paused: everything"), "{:?}", drained.warnings);
 }
 
 async fn a_run_waits_for_the_outage_of_an_independent_handler(database: &TestDatabase) {
