@@ -82,14 +82,17 @@ pub(crate) async fn run_seed(
     );
 
     bank::delivered(db, "").await;
-    if let Ok(_consumed) = count(db, "in_outbox").await {
+    // Behind a broker, the mirror has tables for its received events.
+    if count(db, "in_outbox").await.is_ok() {
         let missing = "outbox WHERE message_id NOT IN (SELECT message_id FROM in_outbox)";
         until("the consumer has all events", async || database.count(missing).await == 0).await;
         bank::delivered(db, "in_").await;
     }
     assert_eq!(bank::differences(db).await, [], "seed {seed}");
     scene.is_over.store(true, SeqCst);
-    replicas.into_iter().for_each(|replica| replica.join().unwrap());
+    for replica in replicas {
+        replica.join().unwrap();
+    }
 }
 
 /// Runs a replica on this thread. Returns `false` if it was killed: its runtime is dropped with all tasks and connections.
