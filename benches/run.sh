@@ -15,6 +15,7 @@
 #   ageing      a service with the README's set-up, on new and aged tables
 #   brokers     publishing and receiving
 #   webhooks    webhooks, and the requests to SQS
+#   backfill    a backfill, compared with a transaction for each row and with Debezium, which needs wal_level = logical
 #   mongodb     the store on MongoDB
 #   upgrade     the upgrade from table format 1
 #
@@ -25,7 +26,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/programs.sh
 
-parts=(sustained light usual databases others order growth ageing brokers webhooks mongodb upgrade)
+parts=(sustained light usual databases others order growth ageing brokers webhooks backfill mongodb upgrade)
 programs=${CARGO_TARGET_DIR:-target}/release
 
 # measure PART DATABASE_URL [ARGUMENT]
@@ -95,6 +96,18 @@ webhooks() {
 }
 
 on_sqs() { on_postgres sqs "$OUTBOX_TEST_ELASTICMQ_URL"; }
+
+backfill() {
+  with postgres on_postgres backfill handlers
+  echo MariaDB
+  with mysql backfill_on_mariadb
+  with postgres on_postgres backfill growth
+  OUTBOX_TEST_POSTGRES_SETTINGS="wal_level=logical ${OUTBOX_TEST_POSTGRES_SETTINGS:-}" with 'postgres kafka' backfill_into_kafka
+}
+
+backfill_on_mariadb() { PERCENT=$((${PERCENT:-100} / 2)) measure backfill "$OUTBOX_TEST_MYSQL_URL" handlers; }
+
+backfill_into_kafka() { on_postgres backfill "kafka://$OUTBOX_TEST_KAFKA_URL"; }
 
 upgrade() {
   # The command only prints the SQL, so it needn't be optimised.

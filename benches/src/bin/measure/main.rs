@@ -8,6 +8,7 @@
 // This program prints its results.
 #![allow(clippy::print_stdout)]
 
+mod backfill;
 mod backlog;
 mod compare;
 mod consume;
@@ -47,6 +48,7 @@ async fn main() {
     let size = Size { rounds: rounds.parse().expect(USAGE), percent: percent.parse().expect(USAGE) };
     let argument = || more.first().expect("one more argument");
     match part.as_str() {
+        "backfill" => Box::pin(backfill::run(url, argument(), size)).await,
         "backlog" => Box::pin(backlog::run(url, size)).await,
         "compare" => compare::run(url, argument(), size).await,
         "consume" => Box::pin(consume::run(url, argument(), size)).await,
