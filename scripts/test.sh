@@ -7,7 +7,7 @@
 #   scripts/test.sh repeats     tests that don't depend on a dialect, on the servers on which `rest` doesn't run them
 #   scripts/test.sh quick       for daily work: unit tests, 300 seeds, and the fast tests on SQLite and PostgreSQL
 #   scripts/test.sh databases   saves, relays, stores and commands on all databases, with kills and failovers
-#   scripts/test.sh mysql       saves, costs, connection limits and the conformance suite on MySQL 8.4; other areas use MariaDB
+#   scripts/test.sh mysql       saves, backfills, costs, connection limits and the conformance suite on MySQL 8.4; other areas use MariaDB
 #   scripts/test.sh brokers     Kafka, NATS, RabbitMQ, AMQP 1.0, AWS, Debezium and webhooks
 #   scripts/test.sh service-bus the scenarios for Azure Service Bus, on OUTBOX_TEST_SERVICE_BUS or on a stand-in
 #   scripts/test.sh mongodb     the store on MongoDB
