@@ -29,7 +29,7 @@ fn lacks_temporary_folder() -> bool {
 }
 
 /// Lets SQLite keep its temporary data in memory, if there is no folder for it. Leaves the options of other drivers unchanged.
-#[cfg_attr(not(feature = "sqlite"), allow(unused_variables))]
+#[cfg_attr(not(feature = "sqlite"), allow(unused_variables, dead_code))]
 pub(crate) fn use_memory_if_needed(connect_options: &mut dyn Any) {
     #[cfg(feature = "sqlite")]
     if let Some(options) = connect_options.downcast_mut::<sqlx::sqlite::SqliteConnectOptions>()
