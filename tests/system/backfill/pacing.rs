@@ -1,7 +1,7 @@
 use super::bank::{self, Changed, FOUND, Found, NAME, account, backfill, latest_run, options};
 use outbox_core::{Envelope, OutboxOperator, operate::Pause};
 use outbox_seaorm::{Backfill, RetryPolicy, Scheduled, StartOptions, prelude::*};
-use outbox_tests::{database::TestDatabase, for_each_database, subject::append, wait::until};
+use outbox_tests::{database::TestDatabase, for_each_database, running::fast, subject::append, wait::until};
 use sea_orm::ConnectionTrait;
 use std::{
     sync::{
@@ -104,13 +104,15 @@ async fn a_second_run_does_not_wait_behind_1000_dead_letters(database: &TestData
 async fn a_run_does_not_wait_for_retries_or_behind_them(database: &TestDatabase) {
     let db = &database.db;
     bank::create(db, 1_100).await;
-    // Every fifth call succeeds, so the circuit stays closed.
+    // Every fifth call succeeds, so the circuit stays closed, in whichever order the calls end.
     let calls = Arc::new(AtomicU32::new(0));
     let mostly_later = move || match calls.fetch_add(1, SeqCst) % 5 {
         0 => Ok(()),
         _ => Err(HandlerError::transient("later").retry_after(Duration::from_hours(1))),
     };
-    let relay = failing(mostly_later).start(db).await.unwrap();
+    let mut config = fast();
+    config.circuit.failures = 1_000;
+    let relay = failing(mostly_later).config(config).start(db).await.unwrap();
     for _ in 0..2 {
         backfill().start(db).await.unwrap();
         assert_eq!(bank::finished(db).await.events, 1_100);
