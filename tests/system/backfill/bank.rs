@@ -151,7 +151,12 @@ pub(crate) async fn finished(db: &DatabaseConnection) -> BackfillRun {
 
 /// Waits until the run waits for a reason that contains this text.
 pub(crate) async fn waiting_for(db: &DatabaseConnection, text: &str) -> BackfillRun {
-    until(text, async || latest_run(db).await.wait.is_some_and(|wait| wait.reason.contains(text))).await;
+    until(text, async || {
+        let run = latest_run(db).await;
+        assert!(run.is_running(), "the run has ended without waiting for {text:?}: {run:?}");
+        run.wait.is_some_and(|wait| wait.reason.contains(text))
+    })
+    .await;
     latest_run(db).await
 }
 

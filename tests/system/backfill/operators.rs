@@ -1,6 +1,6 @@
 use super::bank::{self, NAME, account, backfill, latest_run, options, with_mirror};
 use chrono::TimeDelta;
-use outbox_core::OutboxTools;
+use outbox_core::{HealthStatus, OutboxTools};
 use outbox_seaorm::{Backfill, doctor::DoctorOptions};
 use outbox_tests::{command::outbox, database::TestDatabase, for_each_database, wait::until};
 use sea_orm::ConnectionTrait;
@@ -30,6 +30,9 @@ async fn an_operator_starts_follows_and_cancels_a_run(database: &TestDatabase) {
     assert_eq!(run("backfill list").await.success().out, "mirror.accounts has never been started\n");
 
     run("pause --all --by ann --yes").await.success();
+    // A relay needs up to a second to follow a pause, which is enough for the whole run.
+    until("the relay is paused", async || matches!(relay.health().status(), HealthStatus::Blocked { .. }))
+        .await;
     let started = run("backfill start mirror.accounts --by ann --json").await.success().json();
     assert_eq!((&started["state"], &started["started_by"]), (&"running".into(), &"ann".into()));
     bank::waiting_for(db, "paused: everything").await;
