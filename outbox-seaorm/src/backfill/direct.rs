@@ -7,8 +7,8 @@ use super::{
     source::Source,
     table::SourceTable,
 };
-use crate::store::SeaOrmStore;
-use outbox_core::{OutboxStore, operate::LeftOutRow};
+use crate::store::{SeaOrmStore, control};
+use outbox_core::operate::LeftOutRow;
 use schemars::JsonSchema;
 use sea_orm::Condition;
 use serde::{Deserialize, Serialize};
@@ -44,7 +44,7 @@ pub(super) async fn store_page(
     filter: Condition,
     cursor: Option<BackfillCursor>,
 ) -> Result<BackfillPage, Obstacle> {
-    let control = store.control(None).await.map_err(|error| Obstacle::Problem(error.to_string()))?;
+    let control = control::select(store).await?;
     let table = SourceTable::open(store, source, filter).await?;
     let mut position = cursor.map(|cursor| cursor.0).unwrap_or_default();
     table.check_keys(position.keys())?;
@@ -56,9 +56,19 @@ pub(super) async fn store_page(
     while position.has_pending() && contention.stalls < MAX_STALLS {
         tokio::time::sleep(RETRY_DELAY * contention.stalls).await;
         let tx = contention.begin(store, &table).await?;
-        let page = Page::read(store, &table, &tx, &mut position).await?;
-        // The relays of tests and of single passes don't announce themselves.
-        page.insert(store, &tx, |event| control.is_read(event) != Some(false)).await?;
+        let written = async {
+            let page = Page::read(store, &table, &tx, &mut position).await?;
+            // The relays of tests and of single passes don't announce themselves.
+            page.insert(store, &tx, |event| control.is_read(event) != Some(false)).await.map(|()| page)
+        };
+        let page = match written.await {
+            Ok(page) => page,
+            Err(obstacle) => {
+                // On MySQL, a dropped transaction would close the application's connection.
+                drop(tx.rollback().await);
+                return Err(obstacle);
+            }
+        };
         tx.commit().await?;
 
         page.report(store, &source.name);

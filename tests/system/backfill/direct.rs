@@ -1,12 +1,20 @@
 use super::bank::{self, account, backfill, with_balance, with_mirror};
-use outbox_seaorm::{OutboxTransaction, State, append, backfill::BackfillCursor, prelude::*};
-use outbox_tests::{database::TestDatabase, for_each_database, wait::until};
-use sea_orm::{ColumnTrait, Condition, DatabaseConnection};
+use outbox_seaorm::{
+    Backfill, OutboxTransaction, SaveError, State, append, backfill::BackfillCursor, prelude::*,
+};
+use outbox_tests::{
+    database::{TestDatabase, connect},
+    for_each_database,
+    wait::until,
+};
+use sea_orm::{ColumnTrait, Condition, ConnectionTrait, DatabaseConnection, DbErr};
 
 for_each_database! {
     a_handler_stores_the_rows_of_a_filter_page_by_page,
     a_row_that_stays_locked_is_left_to_the_next_call on [postgres, mysql],
     the_stored_form_of_a_cursor_stays_readable on [sqlite],
+    a_refused_page_keeps_its_connection on [postgres, mysql],
+    an_outage_is_returned_as_the_error_of_the_database on [sqlite],
 }
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
@@ -78,4 +86,23 @@ async fn the_stored_form_of_a_cursor_stays_readable(database: &TestDatabase) {
     let of_another_table = cursor(r#"{"after":[{"text":"a"},{"bytes":[1]}]}"#);
     let error = backfill().store_page(db, Condition::all(), of_another_table).await.unwrap_err();
     assert!(error.to_string().contains("doesn't fit the primary key of bank_accounts"), "{error}");
+}
+
+async fn a_refused_page_keeps_its_connection(database: &TestDatabase) {
+    bank::create(&database.db, 10).await;
+    let db = connect(&database.url, 1).await;
+    // A temporary table ends with its session.
+    db.execute_unprepared("CREATE TEMPORARY TABLE of_session (id integer)").await.unwrap();
+    let broken = Backfill::new(bank::NAME, |_: &account::Model, _| panic!("broken"));
+    let error = broken.store_page(&db, Condition::all(), None).await.unwrap_err();
+    assert!(error.to_string().contains("a whole page would be left out"), "{error}");
+    db.execute_unprepared("SELECT id FROM of_session").await.unwrap();
+}
+
+async fn an_outage_is_returned_as_the_error_of_the_database(database: &TestDatabase) {
+    let db = database.connect().await;
+    db.close_by_ref().await.unwrap();
+    let error = backfill().store_page(&db, Condition::all(), None).await.unwrap_err();
+    assert!(matches!(error, DbErr::ConnectionAcquire(_)), "{error:?}");
+    assert!(SaveError::from(error).is_transient());
 }

@@ -213,12 +213,16 @@ pub(super) async fn compare_and_set(
 }
 
 pub(super) async fn read(store: &SeaOrmStore) -> Result<Control, StoreError> {
+    select(store).await.map_err(|error| store_error("read pauses and relays", error))
+}
+
+/// Reads the pauses, relays and runs, for a caller that returns the database's own error.
+pub(crate) async fn select(store: &SeaOrmStore) -> Result<Control, DbErr> {
     let parse = |rows: &[ControlRow]| {
         connections::follow_relays(store, rows);
         parse_rows(store, rows)
     };
-    let control = read_cached(store, parse).await;
-    let control = control.map_err(|error| store_error("read pauses and relays", error))?.completed();
+    let control = read_cached(store, parse).await?.completed();
     store.backfills.as_ref().inspect(|feed| feed.offer(&control));
     Ok(control)
 }
