@@ -1,4 +1,4 @@
-//! Lets signals end the first process of a container. The kernel discards those that such a process doesn't handle.
+//! Lets signals end the first process of a container. The kernel discards a signal for which that process has no handler.
 
 use crate::args::Cli;
 use clap::CommandFactory;

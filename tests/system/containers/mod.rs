@@ -1,6 +1,6 @@
 //! Processes with the restrictions of a container. `unshare` gives each its own namespaces.
 
-/// Signals for the first process, which ignores those that it doesn't handle.
+/// Signals for the first process, which ignores a signal unless it has a handler.
 mod signals;
 
 /// SQLite without a writable folder for temporary files.

@@ -98,8 +98,8 @@ impl<'a> HandOvers<'a> {
         let always = self.plan.hand_over[route].iter().map(String::as_str);
         let mut handlers: BTreeSet<_> = self.with_queues(route).filter(is_behind).chain(always).collect();
 
-        // Keep those that are still owed the row. After `publish-again`, only the publications with the state `Again`
-        // are.
+        // Keep the handlers that are still owed the row. After `publish-again`, these are only the publications with the
+        // state `Again`.
         let only_again = row.progress.values().any(|state| *state == HandlerState::Again);
         handlers
             .retain(|id| row.progress.get(*id).map_or(!only_again, |state| *state == HandlerState::Again));

@@ -410,7 +410,7 @@ async fn first_rows(
         return Ok(<_>::default());
     }
 
-    // Lock them. Those that remain in `wanted` couldn't be locked.
+    // Lock them. The rows that remain in `wanted` couldn't be locked.
     let params = params.with("ids", store.dialect.ids(ids.into_iter()));
     let rows = read(&tx.query_all_raw(store.statement(LOCK_ROWS, &params)).await?)?;
     for row in &rows {
