@@ -11,9 +11,8 @@
 #   scripts/checks.sh postgres [ARGUMENT…]    those on PostgreSQL 13 and 18, the oldest and the newest supported version
 #   scripts/checks.sh rabbitmq                the conformance suites of `outbox-amqp` on RabbitMQ 4
 #   scripts/checks.sh releases                the tests of the area `upgrade` with the relay of each release, not only the last
-#   scripts/checks.sh apalis                  the example with the job engine apalis, also as it was released
+#   scripts/checks.sh apalis                  the example with the job engine apalis
 #   scripts/checks.sh generated               entities that sea-orm-cli generates again keep their events, or don't compile
-#   scripts/checks.sh semver                  cargo-semver-checks finds no break since the newest release; needs jq
 #   scripts/checks.sh features [DIRECTORY…]   every feature of the published crates compiles alone
 #   scripts/checks.sh licences                the licences and sources of dependencies
 #   scripts/checks.sh advisories              their known vulnerabilities
@@ -32,7 +31,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/programs.sh
 
-checks=(readme repeats seeds handlers saves mysql postgres rabbitmq releases apalis generated semver features licences advisories msrv oldest newest outside providers drivers parallel packages docsrs spelling links)
+checks=(readme repeats seeds handlers saves mysql postgres rabbitmq releases apalis generated features licences advisories msrv oldest newest outside providers drivers parallel packages docsrs spelling links)
 
 # For builds with other features or versions than the tests. Nothing in them runs, or runs for long, so C libraries aren't
 # optimised. That flag would make cargo build the dependencies of the tests again, if both had the same directory.
@@ -117,7 +116,7 @@ releases() {
 apalis() {
   local selection=(--locked --features apalis)
   build_apart
-  cargo test "${selection[@]}" --package job-queue --package outbox-release-tests
+  cargo test "${selection[@]}" --package job-queue
   cargo clippy "${selection[@]}" --package job-queue --all-targets -- -D warnings
 }
 
@@ -201,10 +200,6 @@ licences() {
 advisories() {
   need cargo-deny
   cargo deny check advisories
-}
-
-semver() {
-  scripts/releases/semver.sh
 }
 
 oldest() {

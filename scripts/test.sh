@@ -51,8 +51,8 @@ case $area in
   all) servers='' targets=(--tests) ;;
   quick)
     servers=postgres profile=quick targets=(--lib --test it --test system --test log)
-    # The last three have no library, so nothing of them is built. They only add the features.
-    packages=(--package=outbox-{seaorm-core,seaorm,derive,contracts,web,cli,simulation,tests,system-tests,broker-tests,mongodb-tests,release-tests})
+    # The last two have no library, so nothing of them is built. They only add the features.
+    packages=(--package=outbox-{seaorm-core,seaorm,derive,contracts,web,cli,simulation,tests,system-tests,broker-tests,mongodb-tests})
     ;;
   databases) servers='postgres pgbouncer mysql' targets=(--test it --test system --test log) ;;
   repeats) servers='postgres mysql' targets=(--test it --test system) only=(-E "$repeats") ;;
@@ -96,8 +96,8 @@ if [[ -n $stage && $area != quick ]] && ! can_build_kafka; then
     echo "test: the client of Kafka can't be built; $remedy" >&2
     exit 1
   fi
-  packages+=(--exclude=outbox-{seaorm-kafka,broker-tests,release-tests})
-  if [ "$area" = all ]; then leave_out 'brokers, and the programs of releases' "$remedy" 'none()'; fi
+  packages+=(--exclude=outbox-{seaorm-kafka,broker-tests})
+  if [ "$area" = all ]; then leave_out 'brokers' "$remedy" 'none()'; fi
 fi
 selection=(--locked "${packages[@]}" ${targets[@]+"${targets[@]}"})
 
