@@ -148,7 +148,6 @@ pub(crate) fn status(signals: &Signals, keys: &[BlockedKey]) -> Value {
                 "backoff": blocked.backoff,
                 "unroutable": blocked.unroutable,
             },
-            "dead": blocked.dead + blocked.replaying, // deprecated
             "waiting_rows": blocked.followers,
             "since": optional_time(blocked.since),
             "truncated": !blocked.is_complete,

@@ -24,7 +24,6 @@
 mod archive;
 mod args;
 mod commands;
-mod compat;
 mod connect;
 mod console;
 mod failure;

@@ -62,9 +62,6 @@ fn text(signals: &Signals) -> String {
     text.single("outbox_relays", signals.relays.len());
     text.single("outbox_pauses", signals.pauses.len());
     text.single("outbox_monitor_timestamp_seconds", signals.at.timestamp());
-    // Deprecated names.
-    text.single("outbox_blocked_followers", blocked.followers);
-    text.single("outbox_signals_time_seconds", signals.at.timestamp());
     text.text
 }
 

@@ -122,9 +122,6 @@ pub(crate) struct Replay {
     /// Replay all dead letters, except those of class uncertain
     #[arg(long)]
     pub(crate) all: bool,
-    /// Deprecated: also run the handlers that have succeeded
-    #[arg(long, hide = true)]
-    pub(crate) all_handlers: bool,
     /// List matching dead letters without replaying them
     #[arg(long)]
     pub(crate) dry_run: bool,

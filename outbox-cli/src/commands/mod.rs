@@ -24,7 +24,6 @@ mod web;
 
 use crate::{
     args::{Cli, Command, Migrate, MigrateAction},
-    compat::with_old_keys,
     connect::{Target, connect},
     console::Console,
     failure::{Exit, Failure},
@@ -37,14 +36,13 @@ use tokio::time::timeout;
 pub(crate) struct Context<'a> {
     target: Target,
     console: &'a mut Console,
-    command: &'a Command,
     json: bool,
 }
 
 impl Context<'_> {
     /// Prints the result in the requested format.
     fn print(&mut self, text: impl FnOnce() -> String, json: impl FnOnce() -> Value) {
-        let output = if self.json { with_old_keys(self.command, json()).to_string() } else { text() };
+        let output = if self.json { json().to_string() } else { text() };
         self.console.print(&output);
     }
 }
@@ -65,7 +63,7 @@ pub(crate) async fn run(cli: &Cli, console: &mut Console) -> Result<Exit, Failur
     let target =
         connect(&cli.global, !matches!(cli.command, Command::Doctor(_) | Command::Migrate(_))).await?;
     let connection = target.connection.clone();
-    let mut context = Context { target, console, command: &cli.command, json: cli.global.json };
+    let mut context = Context { target, console, json: cli.global.json };
     let result = match &cli.command {
         Command::Status => status::run(&mut context).await,
         Command::Events => events::run(&mut context).await,

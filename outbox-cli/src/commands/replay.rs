@@ -54,18 +54,11 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::Replay) -> Resul
     }
     let store = &context.target.store;
     let by = &*by;
-    let results = for_each_row(&args.ids, |id| async move {
-        if args.all_handlers {
-            store.replay_all_handlers(id, by, reason).await.map(Some)
-        } else {
-            store.replay(id, by, reason).await.map(Some)
-        }
-    })
-    .await;
+    let results =
+        for_each_row(&args.ids, |id| async move { store.replay(id, by, reason).await.map(Some) }).await;
     report(context, "replayed", results).await
 }
 
-#[expect(deprecated, reason = "`--all-handlers` needs `carry_out`")]
 async fn replay_matching(context: &mut Context<'_>, args: &args::Replay, by: &str) -> Result<Exit, Failure> {
     let mut filter = filter::resolve(context, &args.filter).await?;
     let uncertain = filter.exclude_uncertain();
@@ -100,9 +93,9 @@ async fn replay_matching(context: &mut Context<'_>, args: &args::Replay, by: &st
         ))?;
     }
     let reason = args.operator.reason.as_deref();
-    let reports = plan.carry_out(&context.target.store, by, reason, args.all_handlers).await?;
+    let reports = plan.execute(&context.target.store, by, reason).await?;
     let results = reports.into_iter();
-    let results = results.map(|done| RowResult { id: done.dead, result: done.replayed.map(Some) });
+    let results = results.map(|done| RowResult { id: done.dead_letter, result: done.result.map(Some) });
     report(context, "replayed", results.collect()).await
 }
 

@@ -180,11 +180,6 @@ async fn metrics_have_the_documented_names_units_and_labels() {
     assert_eq!(found["outbox.attempts"].sum(Some(("result", "dispatched"))), 1.0);
     assert_eq!(found["outbox.delivery.duration"].sum(None), 1.0);
     assert_eq!(found["outbox.handler.calls"].sum(Some(("outcome", "terminal"))), 1.0);
-    // Deprecated names.
-    assert_eq!(found["outbox.claimed"].values, found["outbox.rows.claimed"].values);
-    assert_eq!(found["outbox.signals.time"].values, found["outbox.monitor.timestamp"].values);
-    let waiting = found["outbox.attempts"].sum(Some(("result", "waiting")));
-    assert_eq!(found["outbox.ended"].sum(Some(("end", "waits"))), waiting);
 }
 
 #[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]

@@ -28,15 +28,13 @@ pub struct Metrics(Arc<Instruments>);
 
 #[derive(Debug)]
 struct Instruments {
-    _written: [ObservableCounter<u64>; 2],
+    _written: ObservableCounter<u64>,
     claimed: Counter<u64>,
-    old_claimed: Counter<u64>,
     claim_duration: Histogram<f64>,
     attempts: Counter<u64>,
     handler_duration: Histogram<f64>,
     handler_latency: Histogram<f64>,
     ended: Counter<u64>,
-    old_ended: Counter<u64>,
     delivery_duration: Histogram<f64>,
     leases_lost: Counter<u64>,
     store_failures: Counter<u64>,
@@ -49,7 +47,6 @@ struct Instruments {
     dead_letters: Gauge<u64>,
     blocked_keys: Gauge<u64>,
     blocked_followers: Gauge<u64>,
-    old_blocked_followers: Gauge<u64>,
     handler_backlog: Gauge<u64>,
     handler_lag: Gauge<f64>,
     handler_dead: Gauge<u64>,
@@ -59,7 +56,6 @@ struct Instruments {
     relays: Gauge<u64>,
     pauses: Gauge<u64>,
     signals_at: Gauge<f64>,
-    old_signals_at: Gauge<f64>,
     /// The label values recorded so far, by shard and table name. Each outbox has its own monitor.
     seen: Mutex<BTreeMap<(Option<String>, String), Seen>>,
 }
@@ -77,21 +73,17 @@ struct Seen {
 impl Metrics {
     /// Creates the instruments. Call it once in a process.
     pub fn new(meter: &Meter) -> Self {
-        let written = [names::WRITTEN, names::OLD_WRITTEN].map(|info| {
-            let counter =
-                meter.u64_observable_counter(info.name).with_unit(info.unit).with_description(info.meaning);
-            counter.with_callback(|observer| observer.observe(written_events(), &[])).build()
-        });
+        let info = names::WRITTEN;
+        let written =
+            meter.u64_observable_counter(info.name).with_unit(info.unit).with_description(info.meaning);
         Self(Arc::new(Instruments {
-            _written: written,
+            _written: written.with_callback(|observer| observer.observe(written_events(), &[])).build(),
             claimed: counter(meter, names::CLAIMED),
-            old_claimed: counter(meter, names::OLD_CLAIMED),
             claim_duration: durations(meter, names::CLAIM_DURATION),
             attempts: counter(meter, names::ATTEMPTS),
             handler_duration: durations(meter, names::HANDLER_DURATION),
             handler_latency: histogram(meter, names::HANDLER_LATENCY, [&SHORT[..], &LONG].concat()),
             ended: counter(meter, names::ENDED),
-            old_ended: counter(meter, names::OLD_ENDED),
             delivery_duration: durations(meter, names::DELIVERY_DURATION),
             leases_lost: counter(meter, names::LEASES_LOST),
             store_failures: counter(meter, names::STORE_FAILURES),
@@ -104,7 +96,6 @@ impl Metrics {
             dead_letters: gauge(meter, names::DEAD_LETTERS),
             blocked_keys: gauge(meter, names::BLOCKED_KEYS),
             blocked_followers: gauge(meter, names::BLOCKED_FOLLOWERS),
-            old_blocked_followers: gauge(meter, names::OLD_BLOCKED_FOLLOWERS),
             handler_backlog: gauge(meter, names::HANDLER_BACKLOG),
             handler_lag: seconds(meter, names::HANDLER_LAG),
             handler_dead: gauge(meter, names::HANDLER_DEAD),
@@ -114,7 +105,6 @@ impl Metrics {
             relays: gauge(meter, names::RELAYS),
             pauses: gauge(meter, names::PAUSES),
             signals_at: seconds(meter, names::SIGNALS_AT),
-            old_signals_at: seconds(meter, names::OLD_SIGNALS_AT),
             seen: Mutex::default(),
         }))
     }
@@ -138,7 +128,6 @@ impl Instruments {
         match *observed {
             Observed::Claimed { rows, took } => {
                 self.claimed.add(rows, &[]);
-                self.old_claimed.add(rows, &[]);
                 self.claim_duration.record(took.as_secs_f64(), &[]);
             }
             Observed::Handled { handler, row, took, result } => {
@@ -169,8 +158,7 @@ impl Instruments {
                 self.behind.record(messages, &[KeyValue::new("subscription", subscription.to_owned())]);
             }
             Observed::StoreFailed { operation, .. } => {
-                let doing = KeyValue::new("doing", deprecated_label_value(operation));
-                self.store_failures.add(1, &[KeyValue::new("operation", operation), doing]);
+                self.store_failures.add(1, &[KeyValue::new("operation", operation)]);
             }
         }
     }
@@ -202,11 +190,9 @@ impl Instruments {
             AttemptResult::TooLate { event } => (event.to_string(), "too-late", ""),
             AttemptResult::Released { event } => (event.to_string(), "released", ""),
         };
-        let mut labels =
+        let labels =
             [KeyValue::new("event", event), KeyValue::new("result", result), KeyValue::new("class", class)];
         self.ended.add(1, &labels);
-        labels[1] = KeyValue::new("end", deprecated_label_value(result));
-        self.old_ended.add(1, &labels);
     }
 
     fn signals(&self, signals: &Signals) {
@@ -214,7 +200,6 @@ impl Instruments {
         let tables = KeyValue::new("tables", signals.tables.clone());
         let label = std::slice::from_ref(&tables);
         self.signals_at.record(now.as_secs_f64(), label);
-        self.old_signals_at.record(now.as_secs_f64(), label);
         self.relays.record(signals.relays.len() as u64, label);
         self.pauses.record(signals.pauses.len() as u64, label);
         let blocked = &signals.blocked;
@@ -222,7 +207,6 @@ impl Instruments {
             self.blocked_keys.record(keys, &[tables.clone(), KeyValue::new("cause", cause)]);
         }
         self.blocked_followers.record(blocked.followers, label);
-        self.old_blocked_followers.record(blocked.followers, label);
         // No user code runs while the lock is held.
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         let seen = seen.entry((Origin::current().shard.clone(), signals.tables.clone())).or_default();
@@ -304,16 +288,5 @@ impl Instruments {
     fn dead(&self, tables: &KeyValue, event: &str, class: &'static str, count: u64) {
         let event = KeyValue::new("event", event.to_owned());
         self.dead_letters.record(count, &[tables.clone(), event, KeyValue::new("class", class)]);
-    }
-}
-
-/// Maps a metric label value to the text that the deprecated labels `end` and `doing` use.
-fn deprecated_label_value(value: &'static str) -> &'static str {
-    match value {
-        "waiting" => "waits",
-        "recover rows" => "take over",
-        "read pauses and other relays" => "read what is paused",
-        purge if purge.starts_with("purge ") => "purge",
-        unchanged => unchanged,
     }
 }

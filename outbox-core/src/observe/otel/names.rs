@@ -37,12 +37,9 @@ metrics! {
     ENDED = "outbox.attempts", "{row}", ["event", "result", "class"], "finished attempts by result: dispatched, retried, waiting, dead, released";
     DELIVERY_DURATION = "outbox.delivery.duration", "s", ["event"], "time from raising an event to its dispatch, by the clocks of the applications";
     LEASES_LOST = "outbox.leases.lost", "{lease}", [], "leases that were lost before their rows could be marked";
-    STORE_FAILURES = "outbox.store.failures", "{failure}", ["operation", "doing"], "failed database operations";
+    STORE_FAILURES = "outbox.store.failures", "{failure}", ["operation"], "failed database operations";
     RECEIVED = "outbox.consumer.messages", "{message}", ["subscription", "result"], "messages received from a broker by result: stored, duplicate, ignored (by the reader), skipped (no handler), missed (deleted unread)";
     BEHIND = "outbox.consumer.behind", "{message}", ["subscription"], "messages that wait in the broker";
-    OLD_WRITTEN = "outbox.written", "{event}", [], "deprecated: use outbox.events.written";
-    OLD_CLAIMED = "outbox.claimed", "{row}", [], "deprecated: use outbox.rows.claimed";
-    OLD_ENDED = "outbox.ended", "{row}", ["event", "end", "class"], "deprecated: use outbox.attempts";
     LAG = "outbox.lag", "s", ["tables", "event"], "how long the oldest due row of an event has waited; unroutable events are excluded";
     ROWS = "outbox.rows", "{row}", ["tables", "event", "state"], "unfinished rows by state: ready, blocked, retrying, scheduled, claimed, expired; counted up to 10,000 per event";
     UNROUTABLE = "outbox.unroutable", "{row}", ["tables", "event"], "unfinished rows of events that no live relay handles";
@@ -59,6 +56,4 @@ metrics! {
     RELAYS = "outbox.relays", "{relay}", ["tables"], "live relays";
     PAUSES = "outbox.pauses", "{pause}", ["tables"], "active pauses";
     SIGNALS_AT = "outbox.monitor.timestamp", "s", ["tables"], "when the monitor last read the signals, in seconds since 1970 by the database's clock";
-    OLD_BLOCKED_FOLLOWERS = "outbox.blocked_followers", "{row}", ["tables"], "deprecated: use outbox.blocked_rows";
-    OLD_SIGNALS_AT = "outbox.signals.time", "s", ["tables"], "deprecated: use outbox.monitor.timestamp";
 }

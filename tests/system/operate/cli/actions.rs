@@ -143,9 +143,9 @@ async fn purge_shows_what_it_deletes_and_needs_a_confirmation(database: &TestDat
         let purge =
             |last: &'static str| ["purge", "--older-than", "7d", "--json", last].into_iter().chain(what);
         let dry = outbox(database, &purge("--dry-run").collect::<Vec<_>>()).await.success().json();
-        assert_eq!(dry, json!({ "dry_run": true, "count": n, "rows": n }), "{what:?}");
+        assert_eq!(dry, json!({ "dry_run": true, "count": n }), "{what:?}");
         let done = outbox(database, &purge("--yes").collect::<Vec<_>>()).await.success().json();
-        assert_eq!(done, json!({ "dry_run": false, "count": n, "rows": n }), "{what:?}");
+        assert_eq!(done, json!({ "dry_run": false, "count": n }), "{what:?}");
         assert_eq!(database.count("outbox").await, left);
     }
     assert_eq!(database.count("outbox WHERE status = 'dead'").await, 1, "unresolved dead letters stay");

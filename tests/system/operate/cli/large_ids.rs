@@ -40,10 +40,7 @@ async fn every_command_keeps_64_bit_ids_exact(database: &TestDatabase) {
         };
         let replayed = json(&["replay", &first]).await;
         let second = (start + 1).to_string();
-        assert_eq!(
-            replayed["results"],
-            json!([{ "id": first, "done": true, "new_row": second, "replayed_as": second }])
-        );
+        assert_eq!(replayed["results"], json!([{ "id": first, "done": true, "new_row": second }]));
         let shown = json(&["show", &first]).await;
         assert_eq!((&shown["row"]["id"], &shown["row"]["replayed_as"]), (&json!(first), &json!(second)));
         assert_eq!(shown["replay_chain"], json!([first, second]));
