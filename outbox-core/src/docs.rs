@@ -50,7 +50,7 @@ in any order. The function itself doesn't change, so a test can call it.
 | --- | --- | --- |
 | `id = "mail.confirm-order"` | Stored with every failed attempt and with the progress of a row, so keep it when you rename the function. It follows the same rules as event names. | required |
 | `independent` | The handler has [a queue of its own](RouterBuilder::independent), and holds up no other handler. | off |
-| `timeout = "5s"` | The timeout of one call: a whole number with `ms`, `s`, `m`, `h` or `d`, at most 24 h. | [`RelayConfig::handler_timeout`] |
+| `timeout = "5s"` | The timeout of one call: numbers with `ms`, `s`, `m`, `h` or `d`, such as `"1m30s"`; at most 24 h. | [`RelayConfig::handler_timeout`] |
 | `max_running = 4` | The [number of concurrent calls](RouterBuilder::max_running) in each process. | the relay's limit |
 | `rate = "10/s"` | The [number of calls in a period](RouterBuilder::rate), across all relays; also `"600/m"` or `"5/10s"`. Makes the handler independent. | no limit |
 | `batch = 100` | The first argument is a [`Batch`] of up to this many events; 1 to 1,000. Makes the handler independent, and excludes `rate`. | single events |

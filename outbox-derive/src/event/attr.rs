@@ -1,5 +1,7 @@
 //! The settings of `#[outbox(...)]` on the type.
 
+use std::time::Duration;
+
 use proc_macro2::{Ident, TokenStream};
 use quote::ToTokens as _;
 use syn::ext::IdentExt as _;
@@ -9,6 +11,7 @@ use syn::{DeriveInput, Error, LitInt, LitStr, Path, Result, Type, parenthesized,
 use super::upcast::{self, Step};
 use crate::internals::attribute::AttributeSpec;
 use crate::internals::ctxt::Ctxt;
+use crate::internals::duration::parse_duration;
 use crate::internals::names::EVENT_NAME;
 use crate::internals::setting::{Setting, Single, skip_to_comma};
 use crate::internals::symbol::{
@@ -116,21 +119,13 @@ fn on_dead(setting: &Setting<'_>) -> Result<(bool, Ident)> {
 
 fn give_up_after(setting: &Setting<'_>) -> Result<u64> {
     const EXAMPLES: &[&str] = &["\"15m\"", "\"2h\""];
+    // The limit keeps the deadline within the dates that databases store.
+    const MAX_SECONDS: u64 = 65_535 * 86_400;
     let text: LitStr = setting.value(EXAMPLES)?;
-    seconds(&text.value()).ok_or_else(|| setting.invalid_value(text, EXAMPLES))
-}
-
-/// Parses a positive duration with the unit s, m, h or d, such as `15m`, into seconds.
-fn seconds(text: &str) -> Option<u64> {
-    let unit = match text.chars().last()? {
-        's' => 1,
-        'm' => 60,
-        'h' => 3_600,
-        'd' => 86_400,
-        _ => return None,
-    };
-    let number: u16 = text[..text.len() - 1].parse().ok()?;
-    (number > 0).then(|| u64::from(number) * unit)
+    match parse_duration(&text.value(), Duration::from_secs(1)) {
+        Some(seconds @ 1..=MAX_SECONDS) => Ok(seconds),
+        _ => Err(setting.invalid_value(text, EXAMPLES)),
+    }
 }
 
 /// Parses the parenthesized field name in the ordering policy `key(field)`.

@@ -1,8 +1,11 @@
 //! Parses the values of a handler's limits, with the same ranges as the router.
 
+use std::time::Duration;
+
 use proc_macro2::Span;
 use syn::{Error, LitInt, LitStr, Result};
 
+use crate::internals::duration::parse_duration;
 use crate::internals::setting::Setting;
 
 const DAY_MILLIS: u64 = 86_400_000;
@@ -31,7 +34,8 @@ pub(super) fn rate(setting: &Setting<'_>) -> Result<Rate> {
     let text = text(setting, EXAMPLES)?;
     let span = text.span();
     let parsed = text.value().split_once('/').and_then(|(calls, period)| {
-        let period_millis = unit_millis(period).or_else(|| millis(period))?;
+        let one = if period.starts_with(char::is_alphabetic) { "1" } else { "" };
+        let period_millis = millis(&format!("{one}{period}"))?;
         Some(Rate { calls: calls.parse().ok()?, period_millis, span })
     });
     match parsed {
@@ -71,19 +75,6 @@ fn number(setting: &Setting<'_>, examples: &[&str]) -> Result<(usize, Span)> {
     }
 }
 
-/// Parses a whole number with a unit, such as `15m`, into milliseconds.
 fn millis(text: &str) -> Option<u64> {
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit())?);
-    Some(number.parse::<u64>().ok()?.saturating_mul(unit_millis(unit)?))
-}
-
-fn unit_millis(unit: &str) -> Option<u64> {
-    Some(match unit {
-        "ms" => 1,
-        "s" => 1_000,
-        "m" | "min" => 60_000,
-        "h" => 3_600_000,
-        "d" => DAY_MILLIS,
-        _ => return None,
-    })
+    parse_duration(text, Duration::from_millis(1))
 }

@@ -3,6 +3,7 @@
 pub(crate) mod attribute;
 pub(crate) mod builtin;
 pub(crate) mod ctxt;
+pub(crate) mod duration;
 pub(crate) mod function;
 pub(crate) mod message;
 pub(crate) mod names;

@@ -215,7 +215,8 @@ fn an_event_is_given_up_after_a_number_with_a_unit() {
         let expansion = derive(&syn::parse_str(&input).unwrap());
         assert!(contains(&expansion, seconds), "{expansion}");
     }
-    for time in ["\"\"", "\"15\"", "\"m\"", "\"0m\"", "\"1.5h\"", "\"99999d\"", "\"7é\"", "15", ""] {
+    for time in ["\"\"", "\"15\"", "\"m\"", "\"0m\"", "\"1.5s\"", "\"15M\"", "\"99999d\"", "\"7é\"", "15", ""]
+    {
         let input = format!("#[outbox(name = \"a.b\", version = 1, give_up_after = {time})] struct E;");
         let messages = messages(derive(&syn::parse_str(&input).unwrap()));
         assert!(messages.len() == 1 && messages[0].contains("\"15m\""), "{time}: {messages:?}");

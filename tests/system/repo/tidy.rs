@@ -128,7 +128,7 @@ fn members() -> Vec<String> {
 
 #[test]
 fn the_macros_have_only_small_dependencies() {
-    let allowed = ["proc-macro2", "quote", "strsim", "syn"].map(str::to_owned);
+    let allowed = ["humantime", "proc-macro2", "quote", "strsim", "syn"].map(str::to_owned);
     assert_eq!(dependencies("outbox-derive", &NORMAL), BTreeSet::from(allowed));
     // Not even for development: `outbox-tests` tests the macros.
     let all = dependencies("outbox-derive", &ALL);
