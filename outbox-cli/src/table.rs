@@ -1,8 +1,7 @@
 //! Plain-text output: tables, times and counts.
 
 use chrono::{DateTime, Utc};
-pub(crate) use outbox_core::spi::one_line as cell;
-use std::time::Duration;
+pub(crate) use outbox_core::spi::{one_line as cell, span};
 
 /// A text table with aligned columns.
 #[derive(Debug)]
@@ -67,16 +66,6 @@ pub(crate) fn time(at: DateTime<Utc>) -> String {
 
 pub(crate) fn optional_time(at: Option<DateTime<Utc>>) -> String {
     at.map_or_else(|| "-".to_owned(), time)
-}
-
-/// Formats a duration in a single unit: `12 s`, `3 min`, `4 h` or `5 d`.
-pub(crate) fn span(span: Duration) -> String {
-    match span.as_secs() {
-        seconds @ 0..120 => format!("{seconds} s"),
-        seconds @ 120..7_200 => format!("{} min", seconds / 60),
-        seconds @ 7_200..172_800 => format!("{} h", seconds / 3_600),
-        seconds => format!("{} d", seconds / 86_400),
-    }
 }
 
 /// Formats a count with a singular or plural noun: `1 row`, `2 rows`.

@@ -74,6 +74,7 @@ mod panics;
 mod printed;
 mod start;
 mod stop_signal;
+mod time_span;
 mod tools;
 mod tuning;
 #[cfg_attr(not(clippy), doc(hidden))]

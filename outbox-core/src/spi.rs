@@ -35,6 +35,7 @@ pub use crate::{
         ScheduleAdvance, ScheduleCursors, Selection, StoreError, StoreErrorKind, WITHOUT_TURN, catch_up,
         delivery, shown_as_uncertain, with_time_limit,
     },
+    time_span::{exact_span, span},
     tools::forget_handlers,
     tuning::{MAX_LOOKS, MAX_RUN, MAX_WINDOW, STORE_TIMEOUT},
     wake::{LocalCommits, OutboxName, wake_local_relays, wake_local_relays_of, wake_relays_of},

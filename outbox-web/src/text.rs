@@ -1,6 +1,6 @@
 //! Numbers, durations and payloads as text.
 
-use std::time::Duration;
+pub(crate) use outbox_core::spi::span;
 
 /// Formats a number with thousands separators: 1,234.
 pub(crate) fn number(n: u64) -> String {
@@ -28,19 +28,6 @@ pub(crate) fn plural(n: u64, noun: &str) -> String {
 /// Formats a possibly incomplete count with its noun: 10,000+ events.
 pub(crate) fn counted(n: u64, is_complete: bool, noun: &str) -> String {
     format!("{} {noun}{}", at_least(n, is_complete), if n == 1 { "" } else { "s" })
-}
-
-/// Formats a duration with one or two units: 40 s, 1 h 12 min.
-pub(crate) fn span(duration: Duration) -> String {
-    let seconds = duration.as_secs();
-    let (days, hours, minutes) = (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60);
-    let two = |first: String, n: u64, unit: &str| if n == 0 { first } else { format!("{first} {n} {unit}") };
-    match seconds {
-        0..60 => format!("{seconds} s"),
-        60..3_600 => format!("{minutes} min"),
-        3_600..86_400 => two(format!("{hours} h"), minutes, "min"),
-        _ => two(format!("{days} d"), hours, "h"),
-    }
 }
 
 /// Returns the text with its first letter in upper case.
@@ -105,10 +92,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_and_times_are_short() {
+    fn thousands_are_separated() {
         assert_eq!([0, 999, 1_000, 1_234_567].map(number), ["0", "999", "1,000", "1,234,567"]);
-        let spans = [0, 59, 60, 3_599, 3_600, 4_320, 86_400, 90_000].map(|s| span(Duration::from_secs(s)));
-        assert_eq!(spans, ["0 s", "59 s", "1 min", "59 min", "1 h", "1 h 12 min", "1 d", "1 d 1 h"]);
     }
 
     #[test]

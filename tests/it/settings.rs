@@ -73,7 +73,7 @@ fn each_setting_can_come_from_the_environment() {
         ("CIRCUIT__FAILURES", "2"),
         ("CIRCUIT__BASE", "3s"),
         ("CIRCUIT__CAP", "4s"),
-        ("RETENTION__DISPATCHED", "0"),
+        ("RETENTION__DISPATCHED", "0s"),
         ("RETENTION__RESOLVED", "90d"),
         ("RETENTION__HISTORY", "forever"),
     ];
@@ -142,14 +142,14 @@ fn an_error_names_the_key_and_what_is_expected() {
         (
             "RETRY__ATTEMPTS",
             "3",
-            "unknown field `retry.attempts`, expected one of `max_attempts`, `base`, `cap`",
+            "`retry`: unknown field `attempts`, expected one of `max_attempts`, `base`, `cap`",
         ),
         ("RETRY", "3", "expected a section with the keys `max_attempts`, `base`, `cap`"),
-        ("LEASE", "30", "`lease`: \"30\" isn't a time with a unit, such as 30s or 2m"),
+        ("LEASE", "30", "`lease`: \"30\" isn't a time with a unit, such as 0s, 30s or 2m"),
         ("LEASE", "forever", "`lease`: \"forever\" isn't a time with a unit"),
-        ("CIRCUIT__CAP", "15M", "`circuit.cap`: \"15M\" isn't a time with a unit"),
-        ("RETENTION__DISPATCHED", "", "`retention.dispatched`: \"\" isn't a time with a unit"),
-        ("RETENTION__HISTORY", "never", "such as 12h or 7d, or `forever`"),
+        ("CIRCUIT__CAP", "15M", "`circuit`: `cap`: \"15M\" isn't a time with a unit"),
+        ("RETENTION__DISPATCHED", "", "`retention`: `dispatched`: \"\" isn't a time with a unit"),
+        ("RETENTION__HISTORY", "never", "or `forever` for no limit"),
         ("CONCURRENCY", "-1", "`concurrency`: \"-1\" isn't a whole number"),
         (
             "BATCH_SIZE",
@@ -162,9 +162,29 @@ fn an_error_names_the_key_and_what_is_expected() {
         assert!(error.contains(expected), "{error}");
     }
     for (file, expected) in [
-        (json!({ "lease": 30 }), "`lease`: 30 isn't a time with a unit, such as 30s or 2m"),
+        (json!({ "lease": 30 }), "`lease`: 30 isn't a time with a unit, such as 0s, 30s or 2m"),
         (json!({ "program": 1.10 }), "`program`: 1.1 isn't a text; put it in quotes"),
     ] {
         assert_eq!(from_json(&file).unwrap_err(), expected);
     }
+}
+
+#[test]
+fn a_zero_without_a_unit_is_an_error_that_says_what_to_write() {
+    for converts in [false, true] {
+        for (key, advice) in [
+            ("RETENTION__DISPATCHED", "write `0s` for immediately, or `forever` for no limit"),
+            ("WAIT_FOR_PROGRAMS", "write `0s` for immediately, or `forever` for no limit"),
+            ("SHUTDOWN_TIMEOUT", "such as 0s"),
+        ] {
+            let error = from_environment(&[(key, "0")], converts).unwrap_err().to_string();
+            assert!(error.contains(advice), "{error}");
+        }
+    }
+}
+
+#[test]
+fn a_section_whose_lines_are_all_commented_out_keeps_its_defaults() {
+    let loaded = config::Config::builder().set_default("outbox", None::<String>).unwrap().build().unwrap();
+    assert_eq!(loaded.try_deserialize::<Application>().unwrap().outbox, RelayConfig::default());
 }

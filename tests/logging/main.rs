@@ -24,9 +24,6 @@ mod relay;
 /// What relays log about recurring events.
 mod schedules;
 
-/// Warnings about settings.
-mod settings;
-
 /// What `start` adds to the application's log.
 mod start;
 

@@ -4,6 +4,7 @@ use super::{EventSignals, HandlerSignals, Signals};
 use crate::{
     event::EventName,
     printed::{code, shell},
+    time_span::span,
     tuning::RESTART_GRACE_PERIOD,
 };
 use std::{fmt, time::Duration};
@@ -53,11 +54,7 @@ impl fmt::Display for Absence<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { handler, event, waiting, lasted } = self;
         write!(f, "no running relay has handler {}", handler.name())?;
-        let ago = match lasted.as_secs() {
-            seconds @ 0..120 => format!("{seconds} s"),
-            seconds @ 120..7_200 => format!("{} min", seconds / 60),
-            seconds => format!("{} h", seconds / 3_600),
-        };
+        let ago = span(*lasted);
         match (event, &handler.registered_by) {
             (Some(event), _) => write!(f, " for {event}")?,
             (None, Some(by)) if handler.seen_at.is_none() => {

@@ -2,9 +2,8 @@
 
 mod serialization;
 
-pub(super) use serialization::warn_of_bare_zeros;
-
-use crate::{router::CircuitPolicy, row::RetryPolicy, store::FENCE};
+use crate::{router::CircuitPolicy, row::RetryPolicy, store::FENCE, time_span};
+use serde::Serialize;
 use std::{
     fmt,
     path::Path,
@@ -23,7 +22,7 @@ use std::{
 ///
 /// The configuration deserializes from any self-describing format, with the names of its fields as keys. A missing key keeps
 /// its default, and an unknown one is an error. A number can be a string, as in an environment variable. A duration needs a
-/// unit, and `"forever"` stands for `None`.
+/// unit, even if it is zero, and `"forever"` stands for `None`.
 ///
 /// ```
 /// # use outbox_core as outbox_seaorm;
@@ -34,7 +33,7 @@ use std::{
 /// assert_eq!((config.concurrency, config.lease.as_secs(), config.retention.dispatched), (8, 90, None));
 /// # Ok::<(), serde_json::Error>(())
 /// ```
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RelayConfig {
     /// The relay's name, which operators see; 1 to 150 bytes, default: the host name. Each run of a relay appends the
     /// process id, a number and random digits, so relays can have the same name.
@@ -49,6 +48,7 @@ pub struct RelayConfig {
     /// order between the handlers. After this time, this relay calls its own handlers, and queues a copy of the event
     /// for each missing handler. Events always wait for about 30 s. After a crash, the wait can end up to a minute
     /// early.
+    #[serde(serialize_with = "time_span::serialize")]
     pub wait_for_programs: Option<Duration>,
     /// The number of rows that a relay usually claims and keeps in memory; 1 to 1,000, default 100. During a backlog
     /// the relay holds up to twenty times as many rows (except on SQLite), provided that its handlers can finish those
@@ -66,18 +66,23 @@ pub struct RelayConfig {
     pub max_crashes: u32,
     /// How long a claim lasts; 100 ms to 24 h, default 30 s. The relay renews it while a handler runs. After a crash,
     /// rows are recovered when it has expired.
+    #[serde(serialize_with = "time_span::serialize")]
     pub lease: Duration,
     /// The timeout of one handler call; more than zero, at most 24 h, default 30 s. It can be longer than `lease`.
     /// [`RouterBuilder::timeout`](crate::RouterBuilder::timeout) sets it for a single handler.
+    #[serde(serialize_with = "time_span::serialize")]
     pub handler_timeout: Duration,
     /// The shortest wait after a claim that returned fewer rows than requested; default 50 ms. The wait doubles up to
     /// `poll_max` while no rows are found.
+    #[serde(serialize_with = "time_span::serialize")]
     pub poll_min: Duration,
     /// Longest wait between claims; default 1 s. A commit in the same process ends the wait, unless the last eight
     /// commits had no event for this relay. An idle relay also checks for pauses and for rows of crashed relays only
     /// this often.
+    #[serde(serialize_with = "time_span::serialize")]
     pub poll_max: Duration,
     /// How long running handlers can continue when the relay stops; at most 24 h, default 20 s.
+    #[serde(serialize_with = "time_span::serialize")]
     pub shutdown_timeout: Duration,
     /// When and how often failed rows are retried. [`RouterBuilder::retry`](crate::RouterBuilder::retry) sets it for a
     /// single event.
@@ -88,27 +93,32 @@ pub struct RelayConfig {
     pub retention: Retention,
     /// A placeholder for settings of later versions. Fill it with `..RelayConfig::default()`.
     #[doc(hidden)]
+    #[serde(skip)]
     pub more: (),
 }
 
 /// How long finished rows are kept. Unfinished rows are never deleted.
 ///
 /// Each relay purges about once a minute, in batches of 1,000 rows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Retention {
     /// How long to keep dispatched rows, cancelled events, and events that were given up as too late; default 7 days.
     /// `None`: forever. `Some(Duration::ZERO)` deletes a row instead of marking it as dispatched, which is cheaper on
     /// PostgreSQL. A save that has to find out whether an earlier save was committed can then return
     /// `SaveError::LastSaveUnknown`.
+    #[serde(serialize_with = "time_span::serialize")]
     pub dispatched: Option<Duration>,
     /// How long to keep dead letters that an operator has skipped, or has replayed successfully; default `None`:
     /// forever. A replayed dead letter stays at least until the new row that the replay created is deleted.
+    #[serde(serialize_with = "time_span::serialize")]
     pub resolved: Option<Duration>,
     /// How long to keep the records of failed attempts of dispatched, resolved or deleted rows, and the `AtMostOnce`
     /// receipts of deleted rows; default 30 days. `None`: forever.
+    #[serde(serialize_with = "time_span::serialize")]
     pub history: Option<Duration>,
     /// A placeholder for settings of later versions. Fill it with `..Retention::default()`.
     #[doc(hidden)]
+    #[serde(skip)]
     pub more: (),
 }
 
@@ -142,9 +152,8 @@ impl Default for RelayConfig {
 }
 
 fn host_name() -> String {
-    let host = std::env::var("HOSTNAME").or_else(|_| std::fs::read_to_string("/etc/hostname"));
-    let host = host.unwrap_or_default();
-    Some(host.trim()).filter(|host| !host.is_empty()).unwrap_or("relay").chars().take(100).collect()
+    let host = whoami::hostname().ok().filter(|host| !host.is_empty());
+    host.as_deref().unwrap_or("relay").chars().take(100).collect()
 }
 
 fn program_name() -> String {

@@ -387,7 +387,6 @@ impl Relay<DynStore> {
     /// Validates the configuration, the router and the store, and builds the relay's shared state.
     async fn start(&self, now: Option<DateTime<Utc>>) -> Result<(Arc<Peers>, Control), RelayError> {
         self.config.validate()?;
-        config::warn_of_bare_zeros();
         with_time_limit(LOCK_TIMEOUT, self.store.check()).await?;
         let forgotten = self.router.forgotten_handlers();
         if !forgotten.is_empty() {

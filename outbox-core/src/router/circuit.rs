@@ -1,5 +1,7 @@
 //! The settings of circuit breakers.
 
+use crate::time_span;
+use serde::Serialize;
 use std::time::Duration;
 
 /// When a handler is paused because its calls fail, and for how long.
@@ -12,16 +14,19 @@ use std::time::Duration;
 ///
 /// The handler may fail for only some events. So the newest events are tried during a pause too: at first up to a hundred, and
 /// then one in each `base`. Defaults: 10 events, 1 s and 1 min.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct CircuitPolicy {
     /// The number of consecutive failures, for different events, that opens the circuit; 1 to 1,000.
     pub failures: u32,
     /// The initial delay before an open circuit is probed; at least 1 ms.
+    #[serde(serialize_with = "time_span::serialize")]
     pub base: Duration,
     /// The longest delay between probes of an open circuit; at most 1 h.
+    #[serde(serialize_with = "time_span::serialize")]
     pub cap: Duration,
     /// A placeholder for settings of later versions. Fill it with `..CircuitPolicy::default()`.
     #[doc(hidden)]
+    #[serde(skip)]
     pub more: (),
 }
 

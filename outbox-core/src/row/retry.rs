@@ -1,5 +1,7 @@
 //! Retries of failed rows.
 
+use crate::time_span;
+use serde::Serialize;
 use std::time::Duration;
 
 /// Longest delay that a handler can request with `retry_after`.
@@ -11,17 +13,20 @@ const MAX_REQUESTED_DELAY: Duration = Duration::from_hours(24);
 /// rows that failed together from being retried together. Defaults: 100 attempts, base 1 s, cap 1 h. The last attempt
 /// is then made more than three days after the first. Events that have failed for ten minutes are reported as
 /// [failing](crate::operate::EventSignals::failing), so that an error doesn't stay unseen.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct RetryPolicy {
     /// Maximum number of attempts; at least 1. After the last one, the row is a dead letter.
     pub max_attempts: u32,
     /// The upper bound of the first retry delay; at most `cap`. Later delays double this value, so it can be zero only
     /// if `cap` is zero.
+    #[serde(serialize_with = "time_span::serialize")]
     pub base: Duration,
     /// The upper bound of the backoff. A delay that a handler requests can be longer.
+    #[serde(serialize_with = "time_span::serialize")]
     pub cap: Duration,
     /// A placeholder for settings of later versions. Fill it with `..RetryPolicy::default()`.
     #[doc(hidden)]
+    #[serde(skip)]
     pub more: (),
 }
 

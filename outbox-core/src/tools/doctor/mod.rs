@@ -23,7 +23,7 @@ pub use problems::{AffectedRows, DeliveryProblems, LateRows};
 #[doc(hidden)]
 pub use received::check_received;
 #[doc(hidden)]
-pub use text::{purge_behind, span, time};
+pub use text::{purge_behind, time};
 
 use super::OutboxTools;
 use crate::store::StoreError;

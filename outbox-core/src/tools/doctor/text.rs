@@ -2,17 +2,8 @@
 
 use super::{Context, Finding, OutboxTools};
 pub(super) use crate::printed::{prose, shell};
+use crate::time_span::exact_span;
 use chrono::{DateTime, Utc};
-use std::time::Duration;
-
-/// Formats a time span as the command line accepts it: `7d`, `36h`.
-pub fn span(span: Duration) -> String {
-    let seconds = span.as_secs();
-    let units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')];
-    let (length, unit) =
-        units.into_iter().find(|(length, _)| seconds.is_multiple_of(*length)).unwrap_or((1, 's'));
-    format!("{}{unit}", seconds / length)
-}
 
 /// Formats a time in UTC, for the text of a finding.
 pub fn time(at: DateTime<Utc>) -> String {
@@ -28,7 +19,7 @@ pub fn purge_behind(
     oldest: DateTime<Utc>,
 ) -> Finding {
     let more = if has_more { "at least " } else { "" };
-    let retention = span(cx.options.retention);
+    let retention = exact_span(cx.options.retention);
     Finding::warning(
         "purge-behind",
         format!(

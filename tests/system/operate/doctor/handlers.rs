@@ -44,7 +44,7 @@ async fn a_missing_handler_is_a_warning_at_first_and_then_an_error(database: &Te
         (finding.severity, &*finding.what, &*finding.fix),
         (
             Severity::Error,
-            "no running relay has handler fax.send (last seen 2 h ago, registered by office on web-3); 3 events wait for it",
+            "no running relay has handler fax.send (last seen 2 h 30 min ago, registered by office on web-3); 3 events wait for it",
             "start it, or add `.retired(\"fax.send\")`, or run `outbox retire fax.send`"
         )
     );
