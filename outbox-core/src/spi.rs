@@ -13,7 +13,11 @@ pub use crate::{
         BatchArguments, ByStruct, Deadline, DeadlinePause, Dispatch, Finish, HandledRow, HandlerFuture,
         HandlerOutput, States, Verdict, Verdicts,
     },
-    observe::{count_written, dead_letter_observer, written_events},
+    observe::{
+        count_written, dead_letter_observer,
+        gauges::{Gauge, GaugeValue, gauges},
+        written_events,
+    },
     origin::{Origin, command_line, log},
     panics::catch_panic,
     printed::{code, code_parts, one_line, prose, shell, visible},

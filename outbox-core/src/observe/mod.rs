@@ -16,7 +16,13 @@
 //! }
 //! ```
 
+pub(crate) mod gauges;
 mod monitor;
+#[cfg_attr(
+    not(feature = "opentelemetry"),
+    allow(dead_code, unreachable_pub, reason = "the console has only gauges")
+)]
+mod names;
 #[cfg(feature = "opentelemetry")]
 pub mod otel;
 

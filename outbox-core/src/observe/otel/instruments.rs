@@ -1,10 +1,12 @@
 //! Instruments that add the label `shard`, if the task that records has one.
 
-use super::names::MetricInfo;
-use crate::origin::Origin;
+use crate::{
+    observe::{gauges::GaugeValue, names::MetricInfo},
+    origin::Origin,
+};
 use opentelemetry::{
     KeyValue,
-    metrics::{self, Meter},
+    metrics::{self, InstrumentBuilder, Meter},
 };
 use std::borrow::Cow;
 
@@ -14,15 +16,6 @@ pub(super) struct Counter<T>(metrics::Counter<T>);
 impl<T> Counter<T> {
     pub(super) fn add(&self, value: T, labels: &[KeyValue]) {
         self.0.add(value, &with_shard(labels));
-    }
-}
-
-#[derive(Debug)]
-pub(super) struct Gauge<T>(metrics::Gauge<T>);
-
-impl<T> Gauge<T> {
-    pub(super) fn record(&self, value: T, labels: &[KeyValue]) {
-        self.0.record(value, &with_shard(labels));
     }
 }
 
@@ -43,19 +36,25 @@ fn with_shard(labels: &[KeyValue]) -> Cow<'_, [KeyValue]> {
 }
 
 pub(super) fn counter(meter: &Meter, info: MetricInfo) -> Counter<u64> {
-    Counter(meter.u64_counter(info.name).with_unit(info.unit).with_description(info.meaning).build())
+    Counter(described(meter.u64_counter(info.name), info).build())
 }
 
-pub(super) fn gauge(meter: &Meter, info: MetricInfo) -> Gauge<u64> {
-    Gauge(meter.u64_gauge(info.name).with_unit(info.unit).with_description(info.meaning).build())
+/// Records the value of a gauge. The meter keeps one instrument for each name, and gauges are recorded only every few seconds.
+pub(super) fn record_gauge(meter: &Meter, info: MetricInfo, labels: &[String], value: GaugeValue) {
+    let labels: Vec<_> =
+        info.labels.iter().zip(labels).map(|(name, value)| KeyValue::new(*name, value.clone())).collect();
+    let labels = with_shard(&labels);
+    match value {
+        GaugeValue::Count(n) => described(meter.u64_gauge(info.name), info).build().record(n, &labels),
+        GaugeValue::Id(id) => described(meter.i64_gauge(info.name), info).build().record(id, &labels),
+        GaugeValue::Time(time) => {
+            described(meter.f64_gauge(info.name), info).build().record(time.as_secs_f64(), &labels);
+        }
+    }
 }
 
-pub(super) fn id_gauge(meter: &Meter, info: MetricInfo) -> Gauge<i64> {
-    Gauge(meter.i64_gauge(info.name).with_unit(info.unit).with_description(info.meaning).build())
-}
-
-pub(super) fn seconds(meter: &Meter, info: MetricInfo) -> Gauge<f64> {
-    Gauge(meter.f64_gauge(info.name).with_unit(info.unit).with_description(info.meaning).build())
+fn described<T>(builder: InstrumentBuilder<'_, T>, info: MetricInfo) -> InstrumentBuilder<'_, T> {
+    builder.with_unit(info.unit).with_description(info.meaning)
 }
 
 /// The bucket boundaries of all durations, in seconds.

@@ -1,14 +1,13 @@
 //! Records OpenTelemetry metrics.
 
-use super::{
-    instruments::{
-        Counter, Gauge, Histogram, LONG, SHORT, counter, durations, gauge, histogram, id_gauge, seconds,
-    },
-    names,
-};
+use super::instruments::{Counter, Histogram, LONG, SHORT, counter, durations, histogram, record_gauge};
 use crate::{
-    observe::{AttemptResult, Observed, time_since, written_events},
-    operate::{BlockedSchedule, EventSignals, HandlerSignals, Signals},
+    observe::{
+        AttemptResult, Observed,
+        gauges::{Gauge, GaugeValue, gauges},
+        names, time_since, written_events,
+    },
+    operate::Signals,
     origin::Origin,
     row::ErrorClass,
 };
@@ -39,36 +38,12 @@ struct Instruments {
     leases_lost: Counter<u64>,
     store_failures: Counter<u64>,
     received: Counter<u64>,
-    behind: Gauge<u64>,
-    lag: Gauge<f64>,
-    rows: Gauge<u64>,
-    unroutable: Gauge<u64>,
-    failing: Gauge<u64>,
-    dead_letters: Gauge<u64>,
-    blocked_keys: Gauge<u64>,
-    blocked_followers: Gauge<u64>,
-    handler_backlog: Gauge<u64>,
-    handler_lag: Gauge<f64>,
-    handler_dead: Gauge<u64>,
-    handler_unroutable: Gauge<u64>,
-    handler_running: Gauge<u64>,
-    schedule_blocked: Gauge<i64>,
-    relays: Gauge<u64>,
-    pauses: Gauge<u64>,
-    signals_at: Gauge<f64>,
-    /// The label values recorded so far, by shard and table name. Each outbox has its own monitor.
-    seen: Mutex<BTreeMap<(Option<String>, String), Seen>>,
+    meter: Meter,
+    /// The gauges that were recorded last. Each outbox has its own monitor.
+    last: Mutex<BTreeMap<ShardAndTables, Vec<Gauge>>>,
 }
 
-/// The label values for which gauges have been recorded. A gauge keeps its last value, so it must be reset to zero when
-/// its event, dead letters or handler disappear.
-#[derive(Debug, Default)]
-struct Seen {
-    events: BTreeSet<String>,
-    dead: BTreeSet<(String, &'static str)>,
-    handlers: BTreeSet<String>,
-    schedules: Vec<BlockedSchedule>,
-}
+type ShardAndTables = (Option<String>, String);
 
 impl Metrics {
     /// Creates the instruments. Call it once in a process.
@@ -88,24 +63,8 @@ impl Metrics {
             leases_lost: counter(meter, names::LEASES_LOST),
             store_failures: counter(meter, names::STORE_FAILURES),
             received: counter(meter, names::RECEIVED),
-            behind: gauge(meter, names::BEHIND),
-            lag: seconds(meter, names::LAG),
-            rows: gauge(meter, names::ROWS),
-            unroutable: gauge(meter, names::UNROUTABLE),
-            failing: gauge(meter, names::FAILING),
-            dead_letters: gauge(meter, names::DEAD_LETTERS),
-            blocked_keys: gauge(meter, names::BLOCKED_KEYS),
-            blocked_followers: gauge(meter, names::BLOCKED_FOLLOWERS),
-            handler_backlog: gauge(meter, names::HANDLER_BACKLOG),
-            handler_lag: seconds(meter, names::HANDLER_LAG),
-            handler_dead: gauge(meter, names::HANDLER_DEAD),
-            handler_unroutable: gauge(meter, names::HANDLER_UNROUTABLE),
-            handler_running: gauge(meter, names::HANDLER_RUNNING),
-            schedule_blocked: id_gauge(meter, names::SCHEDULE_BLOCKED),
-            relays: gauge(meter, names::RELAYS),
-            pauses: gauge(meter, names::PAUSES),
-            signals_at: seconds(meter, names::SIGNALS_AT),
-            seen: Mutex::default(),
+            meter: meter.clone(),
+            last: Mutex::default(),
         }))
     }
 
@@ -155,7 +114,12 @@ impl Instruments {
                 self.count_received(subscription, &[("missed", missed)]);
             }
             Observed::Behind { subscription, messages } => {
-                self.behind.record(messages, &[KeyValue::new("subscription", subscription.to_owned())]);
+                record_gauge(
+                    &self.meter,
+                    names::BEHIND,
+                    &[subscription.to_owned()],
+                    GaugeValue::Count(messages),
+                );
             }
             Observed::StoreFailed { operation, .. } => {
                 self.store_failures.add(1, &[KeyValue::new("operation", operation)]);
@@ -196,97 +160,26 @@ impl Instruments {
     }
 
     fn signals(&self, signals: &Signals) {
-        let now = Duration::from_millis(u64::try_from(signals.at.timestamp_millis()).unwrap_or(0));
-        let tables = KeyValue::new("tables", signals.tables.clone());
-        let label = std::slice::from_ref(&tables);
-        self.signals_at.record(now.as_secs_f64(), label);
-        self.relays.record(signals.relays.len() as u64, label);
-        self.pauses.record(signals.pauses.len() as u64, label);
-        let blocked = &signals.blocked;
-        for (cause, keys) in blocked.by_cause() {
-            self.blocked_keys.record(keys, &[tables.clone(), KeyValue::new("cause", cause)]);
-        }
-        self.blocked_followers.record(blocked.followers, label);
         // No user code runs while the lock is held.
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        let seen = seen.entry((Origin::current().shard.clone(), signals.tables.clone())).or_default();
-        let mut stale_events = seen.events.clone();
-        let mut stale_dead = seen.dead.clone();
-        for event in &signals.events {
-            let name = event.event_name().to_string();
-            stale_events.remove(&name);
-            self.event(&tables, &name, event, signals.lag_of(event));
-            for (class, count) in &event.dead {
-                stale_dead.remove(&(name.clone(), class.as_str()));
-                self.dead(&tables, &name, class.as_str(), *count);
-                seen.dead.insert((name.clone(), class.as_str()));
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = last.entry((Origin::current().shard.clone(), signals.tables.clone())).or_default();
+        let earlier = std::mem::replace(last, gauges(signals));
+        for gauge in &*last {
+            for (labels, value) in &gauge.values {
+                record_gauge(&self.meter, gauge.metric, labels, *value);
             }
-            seen.events.insert(name);
         }
-        for name in stale_events {
-            self.event(&tables, &name, &EventSignals::empty(String::new(), 0, None), Duration::ZERO);
+        // A gauge keeps its last value, so it must be reset when its event, dead letters or handler disappear.
+        for (earlier, gauge) in earlier.iter().zip(&*last) {
+            let current: BTreeSet<_> = gauge.values.iter().map(|(labels, _)| labels).collect();
+            for (labels, value) in earlier.values.iter().filter(|(labels, _)| !current.contains(labels)) {
+                let zero = match value {
+                    GaugeValue::Count(_) => GaugeValue::Count(0),
+                    GaugeValue::Id(_) => GaugeValue::Id(0),
+                    GaugeValue::Time(_) => GaugeValue::Time(Duration::ZERO),
+                };
+                record_gauge(&self.meter, gauge.metric, labels, zero);
+            }
         }
-        for (name, class) in stale_dead {
-            self.dead(&tables, &name, class, 0);
-        }
-        let current = signals.handlers.iter().map(|handler| handler.id.clone()).collect();
-        for id in std::mem::replace(&mut seen.handlers, current).difference(&seen.handlers) {
-            self.handler(&tables, id, &HandlerSignals::default(), signals);
-        }
-        for handler in &signals.handlers {
-            self.handler(&tables, &handler.id, handler, signals);
-        }
-        let earlier = std::mem::replace(&mut seen.schedules, signals.blocked_schedules.clone());
-        for freed in earlier.iter().filter(|blocked| !seen.schedules.contains(blocked)) {
-            self.schedule(&tables, freed, 0);
-        }
-        for blocked in &seen.schedules {
-            self.schedule(&tables, blocked, blocked.row.0);
-        }
-    }
-
-    fn schedule(&self, tables: &KeyValue, blocked: &BlockedSchedule, row: i64) {
-        let labels = [
-            tables.clone(),
-            KeyValue::new("schedule", blocked.schedule.clone()),
-            KeyValue::new("event", blocked.event.name.to_string()),
-            KeyValue::new("handler", blocked.handler.clone().unwrap_or_default()),
-        ];
-        self.schedule_blocked.record(row, &labels);
-    }
-
-    fn handler(&self, tables: &KeyValue, id: &str, handler: &HandlerSignals, signals: &Signals) {
-        let labels = [tables.clone(), KeyValue::new("handler", id.to_owned())];
-        self.handler_backlog.record(handler.backlog(), &labels);
-        self.handler_lag.record(signals.age(handler.ready_since()).as_secs_f64(), &labels);
-        self.handler_dead.record(handler.dead_letters(), &labels);
-        self.handler_unroutable.record(signals.unroutable_of(handler), &labels);
-        self.handler_running.record(handler.is_running.into(), &labels);
-    }
-
-    fn event(&self, tables: &KeyValue, name: &str, event: &EventSignals, lag: Duration) {
-        let labels = [tables.clone(), KeyValue::new("event", name.to_owned())];
-        // Events that no relay handles aren't late; `outbox.unroutable` counts them.
-        let lag = if event.is_routable == Some(false) { Duration::ZERO } else { lag };
-        self.lag.record(lag.as_secs_f64(), &labels);
-        self.unroutable.record(event.unroutable(), &labels);
-        self.failing.record(event.failing, &labels);
-        let states = [
-            ("ready", event.ready),
-            ("blocked", event.blocked),
-            ("retrying", event.retrying),
-            ("scheduled", event.scheduled),
-            ("claimed", event.claimed),
-            ("expired", event.expired),
-        ];
-        for (state, rows) in states {
-            let [tables, name] = labels.clone();
-            self.rows.record(rows, &[tables, name, KeyValue::new("state", state)]);
-        }
-    }
-
-    fn dead(&self, tables: &KeyValue, event: &str, class: &'static str, count: u64) {
-        let event = KeyValue::new("event", event.to_owned());
-        self.dead_letters.record(count, &[tables.clone(), event, KeyValue::new("class", class)]);
     }
 }

@@ -26,7 +26,6 @@
 
 mod instruments;
 mod metrics;
-mod names;
 #[cfg(feature = "prometheus")]
 mod prometheus;
 mod trace;
@@ -34,6 +33,6 @@ mod w3c;
 
 #[cfg(feature = "prometheus")]
 pub use self::prometheus::Prometheus;
+pub use super::names::{METRICS, MetricInfo};
 pub use metrics::Metrics;
-pub use names::{METRICS, MetricInfo};
 pub use trace::{Propagation, propagate};

@@ -34,7 +34,7 @@ metrics! {
     ATTEMPTS = "outbox.handler.calls", "{attempt}", ["event", "handler", "outcome"], "handler calls by outcome: done, or the class of the error";
     HANDLER_DURATION = "outbox.handler.duration", "s", ["event", "handler", "outcome"], "duration of a handler call";
     HANDLER_LATENCY = "outbox.handler.latency", "s", ["event", "handler"], "time from when an event was due to the success of a handler, with all retries";
-    ENDED = "outbox.attempts", "{row}", ["event", "result", "class"], "finished attempts by result: dispatched, retried, waiting, dead, released";
+    ENDED = "outbox.attempts", "{row}", ["event", "result", "class"], "finished attempts by result: dispatched, retried, waiting, dead, too-late, released";
     DELIVERY_DURATION = "outbox.delivery.duration", "s", ["event"], "time from raising an event to its dispatch, by the clocks of the applications";
     LEASES_LOST = "outbox.leases.lost", "{lease}", [], "leases that were lost before their rows could be marked";
     STORE_FAILURES = "outbox.store.failures", "{failure}", ["operation"], "failed database operations";
@@ -45,7 +45,7 @@ metrics! {
     UNROUTABLE = "outbox.unroutable", "{row}", ["tables", "event"], "unfinished rows of events that no live relay handles";
     FAILING = "outbox.failing", "{row}", ["tables", "event"], "unfinished rows that have failed for ten minutes or longer";
     DEAD_LETTERS = "outbox.dead_letters", "{row}", ["tables", "event", "class"], "dead letters that wait for an operator";
-    BLOCKED_KEYS = "outbox.blocked_keys", "{key}", ["tables", "cause"], "blocked ordering keys by cause: dead, backoff, unroutable";
+    BLOCKED_KEYS = "outbox.blocked_keys", "{key}", ["tables", "cause"], "blocked ordering keys by cause: dead, replaying, backoff, unroutable";
     BLOCKED_FOLLOWERS = "outbox.blocked_rows", "{row}", ["tables"], "rows that wait behind blocked keys";
     HANDLER_BACKLOG = "outbox.handler.backlog", "{row}", ["tables", "handler"], "unfinished rows of a handler's events, and its unfinished deliveries";
     HANDLER_LAG = "outbox.handler.lag", "s", ["tables", "handler"], "how long the oldest due row of that backlog has waited";
