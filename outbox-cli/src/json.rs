@@ -234,10 +234,6 @@ fn event(event: &EventSignals) -> Value {
     })
 }
 
-pub(crate) fn cause(cause: BlockCause) -> &'static str {
-    cause.as_str()
-}
-
 fn blocked_key(key: &BlockedKey) -> Value {
     let retry_at = match key.cause {
         BlockCause::Backoff { until } => Some(time(until)),
@@ -248,7 +244,7 @@ fn blocked_key(key: &BlockedKey) -> Value {
         "head": key.head.to_string(),
         "blocked_by": key.newest.to_string(),
         "event": key.event,
-        "cause": cause(key.cause),
+        "cause": key.cause.as_str(),
         "since": time(key.since),
         "retry_at": retry_at,
         "waiting_rows": key.followers,

@@ -18,6 +18,7 @@ pub use crate::{
         gauges::{Gauge, GaugeValue, gauges},
         written_events,
     },
+    operate::purge::{PurgeStop, purge_in_batches},
     origin::{Origin, command_line, log},
     panics::catch_panic,
     printed::{code, code_parts, one_line, prose, shell, visible},

@@ -1,6 +1,7 @@
 //! Accepts values that begin with a hyphen, as in `--tenant -1001234`.
 //!
-//! With clap's `allow_hyphen_values`, `--reason $EMPTY --dry-run` would take the flag as the reason, and make the change.
+//! clap has no setting for this. With `allow_hyphen_values`, `--reason $EMPTY --dry-run` would take the flag as the reason,
+//! and make the change. `allow_negative_numbers` suffices for row ids, but rejects a key or a reason such as `-x7`.
 
 use clap::{Arg, Command};
 use std::ffi::OsString;

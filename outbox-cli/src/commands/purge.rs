@@ -5,21 +5,18 @@ use crate::{
     archive::ArchiveFile,
     args,
     failure::{Exit, Failure},
-    table::{count, span},
+    table::count,
 };
 use outbox_core::{
-    AnyStore, Archive, OutboxStore, OutboxTools,
+    Archive, OutboxTools,
     operate::{Purge, PurgeTarget},
+    spi::{PurgeStop, exact_span, purge_in_batches},
 };
 use serde_json::json;
-use std::time::{Duration, Instant};
-use tokio::time::sleep;
+use std::time::Duration;
 
-/// Number of rows deleted in one transaction.
-const BATCH_SIZE: u32 = 1_000;
 /// The maximum time that a purge waits for another purge, or for a catch-up (resending past events to a handler).
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
-const BUSY_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) async fn run(context: &mut Context<'_>, args: &args::Purge) -> Result<Exit, Failure> {
     let (target, noun) = match (args.resolved, args.history) {
@@ -35,7 +32,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::Purge) -> Result
             "{} in {}, finished more than {} ago{more}",
             count(n, noun),
             context.target.url,
-            span(args.older_than.0)
+            exact_span(args.older_than.0)
         );
         if args.dry_run || (n == 0 && !args.without_archive) {
             context.print(|| format!("would delete {what}"), || json!({ "dry_run": true, "count": n }));
@@ -57,39 +54,19 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::Purge) -> Result
         let file = ArchiveFile::open(path)?;
         store = store.archived_to(Archive::new(move |rows| std::future::ready(file.append(&rows))));
     }
-    let deleted = delete(&store, purge, noun).await?;
+    let deleted = match purge_in_batches(&store, purge, BUSY_TIMEOUT).await {
+        (deleted, None) => deleted,
+        (_, Some(PurgeStop::Failed(error))) => return Err(error.into()),
+        (deleted, Some(PurgeStop::Busy)) => {
+            return Err(Failure::refused(format!(
+                "another purge is running, or a catch-up needs the events; this one deleted {} so far; try again later, or run `outbox doctor` if this persists",
+                count(deleted, noun)
+            )));
+        }
+    };
     context.print(
         || format!("deleted {}", count(deleted, noun)),
         || json!({ "dry_run": false, "count": deleted }),
     );
     Ok(Exit::Success)
-}
-
-/// Purges rows in batches, and returns the number deleted. Only one purge runs at a time, so this waits while a relay
-/// is purging.
-async fn delete(store: &AnyStore, purge: Purge, noun: &str) -> Result<u64, Failure> {
-    let mut deleted = 0;
-    let mut left = purge.limit;
-    let mut last_progress = Instant::now();
-    while left > 0 {
-        let limit = left.min(BATCH_SIZE);
-        let purged = store.purge(&Purge { limit, ..purge }).await?;
-        if purged.busy {
-            if last_progress.elapsed() > BUSY_TIMEOUT {
-                return Err(Failure::refused(format!(
-                    "another purge is running, or a catch-up needs the events; this one deleted {} so far; try again later, or run `outbox doctor` if this persists",
-                    count(deleted, noun)
-                )));
-            }
-            sleep(BUSY_RETRY_INTERVAL).await;
-            continue;
-        }
-        last_progress = Instant::now();
-        deleted += purged.rows;
-        left -= limit;
-        if purged.rows < u64::from(limit) {
-            break;
-        }
-    }
-    Ok(deleted)
 }

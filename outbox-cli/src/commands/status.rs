@@ -138,7 +138,7 @@ fn blocked(signals: &Signals, keys: &[BlockedKey]) -> Option<String> {
             cell(&key.key),
             key.newest.to_string(),
             cell(&key.event.to_string()),
-            json::cause(key.cause).to_owned(),
+            key.cause.as_str().to_owned(),
             time(key.since),
             format!("{}{}", key.followers, if key.is_counted() { "" } else { "+" }),
         ]);

@@ -22,6 +22,7 @@ mod outage;
 mod outages;
 mod parse;
 mod publish_again;
+pub(crate) mod purge;
 mod replay_plan;
 mod search;
 mod signals;

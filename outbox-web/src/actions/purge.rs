@@ -17,21 +17,16 @@ use axum::{
 };
 use maud::{Markup, html};
 use outbox_core::{
-    AnyStore, OutboxStore, OutboxTools,
+    OutboxTools,
     operate::{Purge, PurgeTarget, SPAN_HINT, parse_span},
+    spi::{PurgeStop, purge_in_batches},
 };
 use std::time::Duration;
-use tokio::time::sleep;
 
 /// The most rows that one submitted form deletes.
 const MAX_ROWS: u32 = 10_000;
-/// The most rows that one transaction deletes.
-const BATCH_SIZE: u32 = 1_000;
-
-/// The most retries while another purge is running.
-const MAX_RETRIES: u32 = 25;
-/// The delay before a retry while another purge is running.
-const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The maximum time that a purge waits for another one. It is shorter than the timeout of the page.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
 const TARGETS: [(&str, PurgeTarget, &str); 3] = [
     ("dispatched", PurgeTarget::Dispatched, "dispatched event"),
@@ -62,47 +57,26 @@ pub(crate) async fn run(Extension(cx): Cx, Form(fields): Fields) -> Result<Respo
         return page(&cx, &fields, Some((named, "Type the number to confirm.".to_owned()))).await;
     }
     let purge = purge(&fields, target)?;
-    let count = u32::try_from(fields.number("count")).unwrap_or(MAX_ROWS).min(MAX_ROWS);
+    let limit = u32::try_from(fields.number("count")).unwrap_or(MAX_ROWS).min(MAX_ROWS);
     let deleted = cx.change(|cx| async move {
-        let (deleted, failure) = delete(&cx.shared.store, purge, count).await;
+        let (deleted, stop) =
+            purge_in_batches(&cx.shared.store, Purge { limit, ..purge }, BUSY_TIMEOUT).await;
         let what = format!("{}, older than {}", plural(deleted, noun), span(purge.older_than));
         if deleted > 0 {
             cx.report("purge", &what, None);
         }
-        let Some(failure) = failure else { return Ok(what) };
+        let failure = match stop {
+            None => return Ok(what),
+            Some(PurgeStop::Failed(error)) => error.into(),
+            Some(PurgeStop::Busy) => {
+                let text = "another purge is running, or a catch-up needs the events.";
+                Failure::new(StatusCode::CONFLICT, "Try again later", text)
+            }
+        };
         Err(Failure { text: format!("Deleted {what}. Then it stopped: {}", failure.text), ..failure })
     });
     let what = deleted.await?;
     page(&cx, &fields, Some(("", format!("Deleted {what}.")))).await
-}
-
-/// Deletes up to `left` rows in batches. Returns the number deleted, and the failure if one stopped the purge early.
-async fn delete(store: &AnyStore, mut purge: Purge, mut left: u32) -> (u64, Option<Failure>) {
-    let mut deleted = 0;
-    let mut tries = 0;
-    while left > 0 {
-        purge.limit = left.min(BATCH_SIZE);
-        let report = match store.purge(&purge).await {
-            Ok(report) => report,
-            Err(error) => return (deleted, Some(error.into())),
-        };
-        if report.busy && tries < MAX_RETRIES {
-            // A relay may be purging, which takes only a moment.
-            tries += 1;
-            sleep(RETRY_DELAY).await;
-            continue;
-        }
-        if report.busy {
-            let text = "another purge is running, or a catch-up needs the events.";
-            return (deleted, Some(Failure::new(StatusCode::CONFLICT, "Try again later", text)));
-        }
-        deleted += report.rows;
-        left -= purge.limit;
-        if report.rows < u64::from(purge.limit) {
-            break;
-        }
-    }
-    (deleted, None)
 }
 
 async fn page(cx: &Context, fields: &Params, message: Option<(&str, String)>) -> Result<Response, Failure> {
