@@ -1,4 +1,7 @@
 //! W3C Trace Context, for applications that have set no propagator, and for events that were stored without theirs.
+//!
+//! The SDK has a propagator for it, but this feature depends only on OpenTelemetry's API. That propagator also accepts
+//! truncated ids.
 
 use crate::raise::trace::TraceContext;
 use opentelemetry::trace::{SpanContext, SpanId, TraceFlags, TraceId, TraceState};
