@@ -57,7 +57,7 @@ async fn dead_deliveries_are_replayed_for_their_handler_alone() {
     browser.sees("for mail.old").await;
     browser.lacks("ledger.book").await;
     browser.click(&format!("Replay event {mail}")).await;
-    browser.sees("Replayed as event -").await;
+    browser.sees("Replay 1 of this message, by ann").await;
     browser.goto(&service.url("replay?handler=mail.old")).await;
     browser.write("#reason", "addresses are fixed").await;
     browser.click("Replay 1 event").await;

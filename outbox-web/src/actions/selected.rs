@@ -208,11 +208,9 @@ pub(super) type Outcome = (RowId, Result<RowId, Failure>);
 /// first.
 pub(super) fn outcome(cx: &Context, done: &str, mut outcomes: Vec<Outcome>) -> Result<Response, Failure> {
     if outcomes.len() == 1
-        && let Some((id, result)) = outcomes.pop()
+        && let Some((_, result)) = outcomes.pop()
     {
-        // Relays of 0.1.4 delete the replay of a delivery when it has succeeded, and its dead letter stays.
-        let shown = result.map(|new| if id.is_delivery() { id } else { new });
-        return shown.map(|id| Redirect::to(&format!("events/{id}")).into_response());
+        return result.map(|id| Redirect::to(&format!("events/{id}")).into_response());
     }
     let n = outcomes.iter().filter(|(_, result)| result.is_ok()).count() as u64;
     let title = format!("{} {done}", plural(n, "event"));
