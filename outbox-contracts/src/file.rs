@@ -3,37 +3,27 @@
 use crate::errors::ContractError;
 use serde::Serialize;
 use serde_json::Value;
-use std::{fs, io, path::Path};
+use std::{error::Error, fs, io, path::Path};
 
-/// The most open brackets with which a text is parsed as YAML. The parser accepts only 128 levels, but first scans all of
-/// them in quadratic time. The margin is for unmatched brackets in strings.
-const MAX_OPEN_BRACKETS: usize = 1_000;
-
-/// Reads a file in JSON or YAML; `None` if it doesn't exist.
+/// Reads a file as JSON, or as YAML if it has that extension; `None` if it doesn't exist.
 pub(crate) fn read(path: &Path) -> Result<Option<Value>, ContractError> {
-    match fs::read(path) {
-        Ok(bytes) => {
-            let value = decode_text(&bytes)
-                .ok_or_else(|| "it isn't text in UTF-8".to_owned())
-                .and_then(|text| parse(&text, is_yaml(path)));
-            value.map(Some).map_err(|reason| ContractError::malformed(path, reason))
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(ContractError::io(path, &error)),
-    }
-}
-
-/// Decodes UTF-8, or UTF-16 with a byte order mark, and removes the mark. Editors on Windows write such a mark, and
-/// PowerShell writes UTF-16.
-fn decode_text(bytes: &[u8]) -> Option<String> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        String::from_utf16(&bytes.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>()).ok()
+    let bytes = match fs::read(path) {
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(ContractError::io(path, &error)),
     };
-    match bytes {
-        [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xEF, 0xBB, 0xBF, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
-    }
+    // A byte order mark overrides the encoding. Editors on Windows write such a mark, and PowerShell writes UTF-16.
+    let (text, _, has_invalid_bytes) = encoding_rs::UTF_8.decode(&bytes);
+    // The parser of YAML can't read all JSON: it rejects escaped surrogate pairs, and some characters that we write.
+    let value = if has_invalid_bytes {
+        Err("it isn't text in UTF-8".to_owned())
+    } else if is_yaml(path) {
+        parse_yaml(&text).map_err(|error| error.to_string())
+    } else {
+        serde_json::from_str(&text)
+            .map_err(|error| format!("{error} (it is read as JSON, because its name doesn't end in `.yaml`)"))
+    };
+    value.map(Some).map_err(|reason| ContractError::malformed(path, reason))
 }
 
 fn is_yaml(path: &Path) -> bool {
@@ -41,43 +31,15 @@ fn is_yaml(path: &Path) -> bool {
         .is_some_and(|ending| ending.eq_ignore_ascii_case("yaml") || ending.eq_ignore_ascii_case("yml"))
 }
 
-/// Parses text as JSON, or else as YAML. Unless `is_yaml`, the YAML must be a mapping that doesn't begin with a brace,
-/// because damaged JSON is often valid YAML.
-fn parse(text: &str, is_yaml: bool) -> Result<Value, String> {
-    let yaml = || {
-        let mut yaml: yaml_serde::Value = yaml_serde::from_str(text).map_err(|error| error.to_string())?;
-        // Each call follows only one step of a chain of `<<`.
-        let mut before = yaml_serde::Value::Null;
-        while yaml != before {
-            before = yaml.clone();
-            yaml.apply_merge().map_err(|error| error.to_string())?;
-        }
-        serde_json::to_value(yaml).map_err(|error| error.to_string())
-    };
-    serde_json::from_str(text).or_else(|error| {
-        if has_too_many_open_brackets(text) {
-            return Err(format!("it is nested more than {MAX_OPEN_BRACKETS} levels deep"));
-        }
-        if is_yaml {
-            return yaml();
-        }
-        yaml()
-            .ok()
-            .filter(|value| value.is_object() && !text.trim_start().starts_with('{'))
-            .ok_or_else(|| error.to_string())
-    })
-}
-
-fn has_too_many_open_brackets(text: &str) -> bool {
-    let mut open = 0_usize;
-    text.bytes().any(|byte| {
-        match byte {
-            b'[' | b'{' => open += 1,
-            b']' | b'}' => open = open.saturating_sub(1),
-            _ => {}
-        }
-        open > MAX_OPEN_BRACKETS
-    })
+fn parse_yaml(text: &str) -> Result<Value, Box<dyn Error>> {
+    let mut yaml: yaml_serde::Value = yaml_serde::from_str(text)?;
+    // Each call follows only one step of a chain of `<<`.
+    let mut before = yaml_serde::Value::Null;
+    while yaml != before {
+        before = yaml.clone();
+        yaml.apply_merge()?;
+    }
+    Ok(serde_json::to_value(yaml)?)
 }
 
 /// Writes a file as JSON, or as YAML if it has that extension. The file is replaced atomically by a rename.

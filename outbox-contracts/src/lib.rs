@@ -31,7 +31,6 @@ mod asyncapi;
 mod canonical;
 mod compare;
 mod compare_lock;
-mod compat;
 mod difference;
 mod errors;
 mod export;
@@ -41,8 +40,6 @@ mod lock;
 mod schema;
 
 pub use asyncapi::{AsyncApi, Broker, check_received};
-#[doc(hidden)]
-pub use compat::catalog;
 pub use difference::{Compatibility, Difference};
 pub use errors::{ContractError, ContractErrors};
 pub use export::export;

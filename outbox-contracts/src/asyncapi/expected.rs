@@ -15,8 +15,8 @@ use std::{collections::BTreeSet, path::Path};
 
 /// Checks that a consumer can read what others publish.
 ///
-/// `documents` are copies of the publishers' AsyncAPI 3 documents, in JSON or YAML. Every event that the router handles must be in one of
-/// them, in versions that it reads.
+/// `documents` are copies of the publishers' AsyncAPI 3 documents, in JSON, or in YAML if a name ends in `.yaml` or `.yml`.
+/// Every event that the router handles must be in one of them, in versions that it reads.
 ///
 /// ```no_run
 /// # fn mail() -> outbox_core::Router { todo!() }

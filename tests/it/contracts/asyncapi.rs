@@ -241,7 +241,9 @@ fn the_schema_of_a_deleted_type_is_kept() {
 #[test]
 fn a_file_of_another_kind_is_not_overwritten() {
     let (document, path) = published("kind", |_| ());
-    for text in ["[]", r#"{"asyncapi":"2.6.0"}"#, "openapi: 3.0.0"] {
+    for (extension, text) in [("json", "[]"), ("json", r#"{"asyncapi":"2.6.0"}"#), ("yaml", "openapi: 3.0.0")]
+    {
+        let path = path.with_extension(extension);
         fs::write(&path, text).unwrap();
         let error = only_error(document.clone().update(true).check(&path)).to_string();
         assert!(error.contains("it isn't an AsyncAPI 3 document"), "{error}");

@@ -317,8 +317,8 @@ fn an_invalid_lock_file_is_rejected_and_not_changed() {
     let event = "\"name\": \"contract-tests.order-placed\"";
     for (broken, reason) in [
         ("<<<<<<< ours\n".to_owned() + &text, "line 1"),
-        ("[".repeat(10_000) + &"]".repeat(10_000), "nested more than 1000 levels"),
-        ("{\"a\":".repeat(10_000), "nested more than 1000 levels"),
+        ("[".repeat(10_000) + &"]".repeat(10_000), "recursion limit"),
+        ("format: 1\nevents: []\n".to_owned(), "its name doesn't end in `.yaml`"),
         (text.replace("\"format\": 1", "\"format\": 2"), "it has format 2, but this version supports only format 1"),
         (text.replace("\"format\": 1,", ""), "`format` is missing"),
         (text.replace("\"version\"", "\"versoin\""), "unknown field"),

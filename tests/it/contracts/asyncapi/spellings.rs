@@ -19,31 +19,37 @@ pub(in crate::contracts) fn encodings(text: &str) -> [Vec<u8>; 4] {
     [text.into(), marked.clone().into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)]
 }
 
-/// The same document in JSON and YAML, with and without `schemaFormat`.
-fn spellings(document: &Value) -> Vec<Vec<u8>> {
+/// The same document in JSON and YAML, with and without `schemaFormat`, each with the extension of its file.
+fn spellings(document: &Value) -> Vec<(&'static str, Vec<u8>)> {
     let mut framed = document.clone();
     let frame = |schema: &mut Value| {
         *schema = json!({ "schemaFormat": "application/schema+json;version=draft-07", "schema": schema });
     };
     frame(payload(&mut framed));
     framed["components"]["schemas"].as_object_mut().unwrap().values_mut().for_each(frame);
-    let texts = [document, &framed]
-        .into_iter()
-        .flat_map(|own| [format!("{own:#}"), yaml_serde::to_string(own).unwrap()]);
-    texts.flat_map(|text| encodings(&text)).collect()
+    let texts = [document, &framed].into_iter().flat_map(|own| {
+        [
+            ("json", format!("{own:#}")),
+            ("yml", format!("{own:#}")),
+            ("YAML", yaml_serde::to_string(own).unwrap()),
+        ]
+    });
+    texts.flat_map(|(extension, text)| encodings(&text).map(|bytes| (extension, bytes))).collect()
 }
 
 #[test]
 fn each_spelling_gives_the_result_of_the_plain_file() {
     let (document, path) = published("spellings", |_| ());
     let mut json = document.to_json();
-    for bytes in spellings(&json) {
+    for (extension, bytes) in spellings(&json) {
+        let path = path.with_extension(extension);
         fs::write(&path, bytes).unwrap();
         document.check(&path).unwrap();
         check_received(&received(), [&path]).unwrap();
     }
     payload(&mut json)["properties"]["weight"] = json!({ "type": "string" });
-    for bytes in spellings(&json) {
+    for (extension, bytes) in spellings(&json) {
+        let path = path.with_extension(extension);
         fs::write(&path, bytes).unwrap();
         assert_eq!(differences(&document.check(&path).unwrap_err()), ["> type-changed weight"]);
         assert_eq!(
@@ -51,6 +57,19 @@ fn each_spelling_gives_the_result_of_the_plain_file() {
             ["= type-changed weight"]
         );
     }
+}
+
+#[test]
+fn json_can_have_escaped_surrogates_but_no_invalid_bytes() {
+    let (document, path) = published("escapes", |_| ());
+    let json = document.to_json().to_string();
+    let with_note = |note: &[u8]| {
+        fs::write(&path, [br#"{"x-note":""#, note, br#"","#, &json.as_bytes()[1..]].concat()).unwrap();
+        check_received(&received(), [&path])
+    };
+    with_note(br"\ud83d\ude00").unwrap();
+    let errors = with_note(b"caf\xe9").unwrap_err();
+    assert!(errors.to_string().contains("isn't text in UTF-8"), "{errors}");
 }
 
 #[test]
