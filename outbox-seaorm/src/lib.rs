@@ -404,6 +404,6 @@ pub use outbox_derive::SeaOrmEventSet as EventSet;
 /// Generic code that calls SeaORM's
 /// traits needs a transaction; on a pool, it gets an error before anything is written.
 ///
-/// **`Entity::insert`, `update_many`, `delete_by_id` and the like run no hook, so they raise nothing.** With `name`, the
+/// **`Entity::insert`, `update_many`, `delete_by_id` and the like run no hook, so they raise nothing.** The
 /// compiler warns of them; use [`WithEvents`]. Follow SQL with [`append_for`].
 pub use outbox_derive::on_save;

@@ -27,6 +27,9 @@ pub(super) struct OnSave {
     pub(super) settings: Option<Settings>,
     /// Whether foreign keys may change the entity's rows without a warning.
     pub(super) accepts_cascades: bool,
+    /// Whether SeaORM generates an inherent `delete_by_id` for the entity, as it does if the column `id` is marked
+    /// `unique`.
+    pub(super) has_unique_id: bool,
 }
 
 /// The settings of an entity whose `OutboxEntity` the macro implements.
@@ -35,9 +38,6 @@ pub(super) struct Settings {
     pub(super) tables: Option<Path>,
     pub(super) version: Option<Ident>,
     pub(super) is_numbered: bool,
-    /// Whether SeaORM generates an inherent `delete_by_id` for the entity, as it does if the column `id` is marked
-    /// `unique`.
-    pub(super) has_unique_id: bool,
 }
 
 impl OnSave {
@@ -123,6 +123,7 @@ fn on_function(cx: &Ctxt, mut attrs: Attrs, signature: &Signature, item: &TokenS
         block: parse_quote!(impl __o::ActiveModelBehavior for #active {}),
         active,
         accepts_cascades: attrs.accept_cascades.is_given(),
+        has_unique_id: attrs.unique_id.is_given(),
         settings: Some(settings(cx, attrs)),
     })
 }
@@ -175,6 +176,7 @@ fn on_block(cx: &Ctxt, mut attrs: Attrs, block: ItemImpl) -> Option<OnSave> {
         block,
         active,
         accepts_cascades: attrs.accept_cascades.is_given(),
+        has_unique_id: attrs.unique_id.is_given(),
         settings: has_settings.then(|| settings(cx, attrs)),
     })
 }
@@ -191,6 +193,5 @@ fn settings(cx: &Ctxt, attrs: Attrs) -> Settings {
         tables: attrs.tables.into_value(),
         version: attrs.version.into_value(),
         is_numbered: attrs.numbered.is_given(),
-        has_unique_id: attrs.unique_id.is_given(),
     }
 }

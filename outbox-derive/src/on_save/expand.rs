@@ -102,7 +102,7 @@ fn as_own_hook(item: &ImplItem) -> ImplItem {
     item
 }
 
-fn entity(on_save: &OnSave, Settings { name, tables, version, is_numbered, .. }: &Settings) -> TokenStream {
+fn entity(on_save: &OnSave, Settings { name, tables, version, is_numbered }: &Settings) -> TokenStream {
     let entity = on_save.path("Entity");
     let model = on_save.path("Model");
     let tables = tables.as_ref().map(|tables| quote!(const TABLES: __o::TableNames = #tables;));

@@ -3,15 +3,10 @@
 use proc_macro2::TokenStream;
 use quote::quote;
 
-use super::check::{OnSave, Settings};
+use super::check::OnSave;
 
 pub(super) fn expand(on_save: &OnSave) -> TokenStream {
-    let impls = [
-        Some(save_methods(on_save)),
-        Some(link_methods(on_save)),
-        // Programs that implement `OutboxEntity` themselves compiled without these warnings.
-        on_save.settings.as_ref().map(|settings| deprecated_wrappers(on_save, settings)),
-    ];
+    let impls = [save_methods(on_save), link_methods(on_save), deprecated_wrappers(on_save)];
     quote! {
         #[allow(dead_code, unreachable_pub, unused_imports, clippy::missing_errors_doc, clippy::same_name_method, clippy::wildcard_imports)]
         const _: () = { #(#impls)* };
@@ -23,23 +18,15 @@ fn save_methods(on_save: &OnSave) -> TokenStream {
     let active = &on_save.block.self_ty;
     let model = on_save.path("Model");
     let entity = quote!(<#model as __o::ModelTrait>::Entity);
-    // Detecting a mock needs `ConnectionTrait`. Without settings, existing callers may have only `TransactionTrait`.
-    let detects_mocks = on_save.settings.is_some();
-    let bound = if detects_mocks { quote!(__o::OutboxConnection) } else { quote!(__o::TransactionTrait) };
     let method = |name: TokenStream, output: TokenStream| {
-        let on_mock = quote!(__o::on_save::mock::#name::<#entity>);
-        let on_connection = detects_mocks.then(
-            || quote!(if __o::on_save::mock::is_mock(db) { return __o::Box::pin(#on_mock(self, db)).await; }),
-        );
-        let in_transaction = (!detects_mocks)
-            .then(|| quote!(if __o::on_save::mock::is_mock(tx) { return __m::erased(#on_mock(self, tx)); }));
         quote! {
             /// SeaORM's method of this name, in one transaction with its events.
-            pub async fn #name<C: #bound>(self, db: &C) -> __o::Result<#output, __o::DbErr> {
+            pub async fn #name<C: __o::OutboxConnection>(self, db: &C) -> __o::Result<#output, __o::DbErr> {
                 use __o::on_save::methods as __m;
-                #on_connection
+                if __o::on_save::mock::is_mock(db) {
+                    return __o::Box::pin(__o::on_save::mock::#name::<#entity>(self, db)).await;
+                }
                 __m::typed(__m::call(db, <Self as __o::OwnHooks>::HAS_HOOKS, __o::Box::new(move |tx, undo| {
-                    #in_transaction
                     __m::erased(__m::#name::<#entity>(self, tx, undo))
                 })).await)
             }
@@ -56,7 +43,7 @@ fn save_methods(on_save: &OnSave) -> TokenStream {
             #(#methods)*
 
             /// SeaORM's method of this name, in one transaction with its events.
-            pub async fn save<C: #bound>(self, db: &C) -> __o::Result<Self, __o::DbErr> {
+            pub async fn save<C: __o::OutboxConnection>(self, db: &C) -> __o::Result<Self, __o::DbErr> {
                 let has_key = __o::ActiveModelTrait::get_primary_key_value(&self).is_some();
                 if has_key { self.update(db).await } else { self.insert(db).await }.map(__o::From::from)
             }
@@ -64,7 +51,7 @@ fn save_methods(on_save: &OnSave) -> TokenStream {
 
         impl #model {
             /// SeaORM's method of this name, in one transaction with its events.
-            pub async fn delete<C: #bound>(self, db: &C) -> __o::Result<__o::DeleteResult, __o::DbErr> {
+            pub async fn delete<C: __o::OutboxConnection>(self, db: &C) -> __o::Result<__o::DeleteResult, __o::DbErr> {
                 <#active as __o::From<Self>>::from(self).delete(db).await
             }
         }
@@ -114,7 +101,7 @@ const UPSERT: &str = "for an upsert, add `.on_conflict(unique_columns, updated_c
 const COUNT: &str = "and `.len()` for `.rows_affected`";
 
 /// Generates deprecated wrappers of the SeaORM functions that bypass hooks, so that calling them causes a warning.
-fn deprecated_wrappers(on_save: &OnSave, settings: &Settings) -> TokenStream {
+fn deprecated_wrappers(on_save: &OnSave) -> TokenStream {
     let entity = on_save.path("Entity");
     let warning = |instead: &str| {
         let note = format!(
@@ -134,7 +121,7 @@ fn deprecated_wrappers(on_save: &OnSave, settings: &Settings) -> TokenStream {
     let delete = warning("`model.delete(db)`");
     let delete_many = warning(&format!("`Entity::delete_with_events()`, {COUNT}"));
     let delete_by_id = warning(&format!("`Entity::delete_by_id_with_events(key)`, {COUNT}"));
-    let delete_by_id = (!settings.has_unique_id).then(|| {
+    let delete_by_id = (!on_save.has_unique_id).then(|| {
         quote! {
             #delete_by_id
             pub fn delete_by_id<T>(key: T) -> __o::ValidatedDeleteOne<Self>

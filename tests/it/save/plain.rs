@@ -156,7 +156,7 @@ async fn each_way_to_save_a_row_shares_its_key_and_version(database: &TestDataba
     aggregate.raise(Changed("of the aggregate".into()));
     let model = aggregate.save(db).await.unwrap();
     let tx = db.begin().await.unwrap();
-    members::Entity::update_many()
+    <members::Entity as EntityTrait>::update_many()
         .col_expr(members::Column::Name, Expr::value("di"))
         .exec(&tx)
         .await
@@ -216,7 +216,7 @@ async fn generic_code_needs_a_transaction(database: &TestDatabase) {
 async fn a_change_is_undone_if_its_event_fails_even_if_the_caller_commits(database: &TestDatabase) {
     let (model, db) = (ann(database).await, &database.db);
     let huge = members::ActiveModel { version: Set(1), ..member("huge one") };
-    let huge = members::Entity::insert(huge).exec_with_returning(db).await.unwrap();
+    let huge = <members::Entity as EntityTrait>::insert(huge).exec_with_returning(db).await.unwrap();
     let tx = db.begin().await.unwrap();
     for failed in [
         ActiveModelTrait::insert(member("huge"), &tx).await.map(drop),
