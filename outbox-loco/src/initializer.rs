@@ -10,8 +10,8 @@ use loco_rs::{
     doctor::{Check, CheckStatus},
 };
 use outbox_seaorm::{
-    OutboxStore, Relay, RelayConfig, RelayHandle, Router, RouterBuilder, SeaOrmStore, StartError,
-    StartOptions, StoreErrorKind, TableNames,
+    OutboxStore, Relay, RelayConfig, RelayHandle, RouterBuilder, SeaOrmStore, StartError, StartOptions,
+    StoreErrorKind,
     doctor::{DoctorOptions, Severity, examine},
 };
 use outbox_web::{Console, Operator};
@@ -20,23 +20,20 @@ use std::{convert::Infallible, fmt, sync::Arc};
 type Handlers = dyn Fn(RouterBuilder, &AppContext) -> RouterBuilder + Send + Sync;
 type Options = dyn Fn(StartOptions, &AppContext) -> StartOptions + Send + Sync;
 type Login = dyn Fn(axum::Router, AppContext) -> axum::Router + Send + Sync;
-type OutboxRelay = Relay<SeaOrmStore>;
 
 /// Creates the tables and starts a relay when the application boots. Return it from `Hooks::initializers`.
 #[must_use]
 pub struct OutboxInitializer {
     handlers: Arc<Handlers>,
     config: RelayConfig,
-    relay: Arc<dyn Fn(OutboxRelay) -> OutboxRelay + Send + Sync>,
     options: Box<Options>,
-    tables: TableNames,
     /// The console's path, and the function that wraps it in the application's authentication.
     console: Option<(String, Box<Login>)>,
 }
 
 /// A relay that was built but not started, which tests drive with [`deliver`].
 #[derive(Clone)]
-struct IdleRelay(Arc<OutboxRelay>);
+struct IdleRelay(Arc<Relay<SeaOrmStore>>);
 
 impl Default for OutboxInitializer {
     fn default() -> Self {
@@ -48,17 +45,15 @@ impl OutboxInitializer {
     /// Creates an initializer whose relay runs all functions with `#[handler]`.
     pub fn new() -> Self {
         Self {
-            handlers: Arc::new(|router, _| router.discover()),
+            handlers: Arc::new(|router, _| router),
             config: RelayConfig::default(),
-            relay: Arc::new(|relay| relay),
             options: Box::new(|options, _| options),
-            tables: TableNames::new(),
             console: None,
         }
     }
 
-    /// Sets the function that registers handlers on the router's builder; it should call `.discover()` first. The
-    /// builder already has the state that handlers need to take [`Ctx`](crate::Ctx) and `Tx` as arguments.
+    /// Changes the router, as [`start_with`](outbox_seaorm::start_with) does. The builder already has all functions with
+    /// `#[handler]`, and the state that they need to take [`Ctx`](crate::Ctx) and `Tx` as arguments.
     pub fn router(
         mut self,
         build: impl Fn(RouterBuilder, &AppContext) -> RouterBuilder + Send + Sync + 'static,
@@ -73,24 +68,12 @@ impl OutboxInitializer {
         self
     }
 
-    /// Configures the relay before it starts, for example with `on_dead_letter`.
-    pub fn relay(mut self, add: impl Fn(OutboxRelay) -> OutboxRelay + Send + Sync + 'static) -> Self {
-        self.relay = Arc::new(add);
-        self
-    }
-
-    /// Changes the options with which the relay starts, for example to add an archive, metrics or a consumer.
+    /// Changes the options with which the relay starts, for example to name other tables, or to add metrics or a consumer.
     pub fn options(
         mut self,
         change: impl Fn(StartOptions, &AppContext) -> StartOptions + Send + Sync + 'static,
     ) -> Self {
         self.options = Box::new(change);
-        self
-    }
-
-    /// Sets the names of the outbox tables. They must be the tables that your entities use.
-    pub fn tables(mut self, tables: TableNames) -> Self {
-        self.tables = tables;
         self
     }
 
@@ -109,7 +92,7 @@ impl OutboxInitializer {
     }
 
     fn start_options(&self, ctx: &AppContext, settings: &Settings) -> StartOptions {
-        let (handlers, relay) = (self.handlers.clone(), self.relay.clone());
+        let handlers = self.handlers.clone();
         let mut inline = ctx.clone();
         inline.config.workers.mode = WorkerMode::ForegroundBlocking;
         let add_handlers = move |router: RouterBuilder, store: SeaOrmStore| {
@@ -122,13 +105,8 @@ impl OutboxInitializer {
             let context = with_current_pool();
             Ok::<_, Infallible>(handlers(router.provide_state(|_| true, with_current_pool), &context))
         };
-        let mut options = StartOptions::new()
-            .tables(self.tables)
-            .config(settings.applied_to(self.config.clone()))
-            // The application's function decides whether handlers are discovered.
-            .router(|_| Router::builder())
-            .router_with(add_handlers)
-            .relay(move |built| relay(built));
+        let mut options =
+            StartOptions::new().config(settings.applied_to(self.config.clone())).router_with(add_handlers);
         if let Some(connections) = settings.connections() {
             options = options.handler_connections(connections);
         }

@@ -31,9 +31,9 @@ async fn the_doctor_reports_a_wrong_router_and_missing_tables() {
     let check = async |outbox: OutboxInitializer| outbox.check(&ctx).await.unwrap().unwrap();
     let healthy = check(OutboxInitializer::new()).await;
     assert_eq!(healthy.status, CheckStatus::Ok, "{healthy:?}");
-    let typo =
-        check(OutboxInitializer::new().router(|router, _| router.discover().independent("mail.welcom")))
-            .await;
+    let found = check(OutboxInitializer::new().router(|router, _| router.independent("mail.welcome"))).await;
+    assert_eq!(found.status, CheckStatus::Ok, "{found:?}");
+    let typo = check(OutboxInitializer::new().router(|router, _| router.independent("mail.welcom"))).await;
     assert!(!typo.valid() && typo.description.unwrap().contains("did you mean"));
     ctx.db.execute_unprepared("DROP TABLE outbox_attempts").await.unwrap();
     assert!(!check(OutboxInitializer::new()).await.valid());
