@@ -46,6 +46,8 @@ pub use crate::{
     wake::{LocalCommits, OutboxName, wake_local_relays, wake_local_relays_of, wake_relays_of},
 };
 
+#[cfg(feature = "tls")]
+pub use crate::publish::tls::tls_config;
 #[cfg(feature = "testing")]
 pub use crate::testing::side_work::{SideStep, SideWork};
 

@@ -6,7 +6,6 @@ use crate::{
     broker::{Address, Broker, Node, Product},
     fault::{Fault, Kind, Result},
     service_bus::{Renewal, Tokens},
-    tls,
     wire::{Traffic, WRAP_BYTES, wrap},
 };
 use fe2o3_amqp::{
@@ -19,8 +18,12 @@ use fe2o3_amqp::{
         messaging::Source,
     },
 };
-use outbox_core::{MessageId, spi::connect_to_any};
+use outbox_core::{
+    MessageId,
+    spi::{connect_to_any, tls_config},
+};
 use std::{
+    error::Error,
     fmt::Debug,
     net::Shutdown,
     sync::{
@@ -35,6 +38,7 @@ use tokio::{
     sync::Mutex,
     time::timeout,
 };
+use tokio_rustls::{TlsConnector, client::TlsStream};
 
 /// The timeout for a response from the broker. It is shorter than the timeout of a relay's destination check, which
 /// would otherwise cancel the wait.
@@ -105,7 +109,7 @@ impl Connection {
         }
         let (stream, socket) = connect_socket(address).await.map_err(Fault::other)?;
         let mut stream: Box<dyn Stream> = if address.is_encrypted {
-            let stream = tls::encrypt(stream, &address.host, broker.authorities.as_deref()).await;
+            let stream = encrypt(stream, &address.host, broker.authorities.as_deref()).await;
             Box::new(stream.map_err(|error| Fault::other(format!("TLS has failed: {error}")))?)
         } else {
             Box::new(stream)
@@ -249,4 +253,13 @@ async fn connect_socket(address: &Address) -> std::io::Result<(TcpStream, std::n
     let socket = connect_to_any(resolved, TcpStream::connect).await?.into_std()?;
     socket.set_nodelay(true)?;
     Ok((TcpStream::from_std(socket.try_clone()?)?, socket))
+}
+
+async fn encrypt(
+    socket: TcpStream,
+    host: &str,
+    authorities: Option<&str>,
+) -> std::result::Result<TlsStream<TcpStream>, Box<dyn Error + Send + Sync>> {
+    let connector = TlsConnector::from(Arc::new(tls_config(authorities, None)?));
+    Ok(connector.connect(host.to_owned().try_into()?, socket).await?)
 }

@@ -6,7 +6,6 @@ mod consume;
 mod fault;
 mod publish;
 mod service_bus;
-mod tls;
 mod wire;
 
 pub use consume::Subscription;

@@ -57,6 +57,7 @@ pub(crate) async fn with_provider(
 }
 
 /// Adds a TLS configuration that uses `provider` and, like the client's default, trusts the system's root certificates.
+/// `spi::tls_config` doesn't fit: it fails on a system without certificates, and here the server may not need TLS.
 async fn with_config(
     options: ConnectOptions,
     provider: CryptoProvider,

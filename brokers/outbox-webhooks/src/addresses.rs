@@ -1,12 +1,11 @@
 //! Prevents server-side request forgery (SSRF): keeps requests out of the network in which the service runs.
 
-use crate::urls;
+use crate::{BoxError, urls};
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
 };
 use tokio::net::{TcpSocket, lookup_host};
-use tower::BoxError;
 use url::Url;
 
 pub(crate) type Allowed = Arc<dyn Fn(IpAddr) -> bool + Send + Sync>;

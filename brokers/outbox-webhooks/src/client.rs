@@ -2,7 +2,7 @@
 //! response it reads.
 
 use crate::{
-    Endpoint, WebhookError,
+    BoxError, Endpoint, WebhookError,
     addresses::{Allowed, Refused, is_public, resolve},
     connect::Connector,
     connection::Connection,
@@ -23,7 +23,6 @@ use std::{
     time::{Duration, SystemTime},
 };
 use tokio::time::{Instant, timeout};
-use tower::BoxError;
 use url::Url;
 
 /// How long a request waits for free capacity in the connection pool.

@@ -42,6 +42,8 @@ use pool::Pool;
 use send::Sender;
 use std::{fmt, net::IpAddr, sync::Arc, time::Duration};
 
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
 /// The id of the relay's fan-out step, which stores one webhook request for each endpoint that should receive an event.
 pub const FAN_OUT: &str = "webhooks.fan-out";
 

@@ -1,5 +1,6 @@
 //! Opens tunnels through an HTTP proxy, and classifies its refusals.
 
+use crate::BoxError;
 use hyper::{
     Request, Response, StatusCode,
     client::conn::http1::handshake,
@@ -7,7 +8,6 @@ use hyper::{
     rt::{Read, Write},
 };
 use std::pin::pin;
-use tower::BoxError;
 use url::Url;
 
 pub(crate) struct Proxy {

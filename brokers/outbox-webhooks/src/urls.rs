@@ -34,11 +34,6 @@ pub(crate) fn authority(url: &Url) -> &str {
     &url[Position::BeforeHost..Position::AfterPort]
 }
 
-/// Returns the URL's scheme, host and port.
-pub(crate) fn server(url: &Url) -> Result<Uri, InvalidUri> {
-    format!("{}://{}", url.scheme(), authority(url)).parse()
-}
-
 /// Returns the URL's path and query.
 pub(crate) fn path(url: &Url) -> Result<Uri, InvalidUri> {
     url[Position::BeforePath..Position::AfterQuery].parse()

@@ -9,6 +9,8 @@ mod descriptor;
 pub(crate) mod dial;
 mod message;
 mod publication;
+#[cfg(feature = "tls")]
+pub(crate) mod tls;
 
 pub(crate) use checks::CHECK_TIMEOUT;
 pub use descriptor::{PublicationDescriptor, PublishedEvent};

@@ -70,14 +70,11 @@ async fn https_needs_a_trusted_certificate() {
     let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let config = Arc::new(config.with_single_cert(vec![certificate], key).unwrap());
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let table = Table::default().with(
-        "a",
-        &format!("https://localhost:{}", listener.local_addr().unwrap().port()),
-        &[SECRET],
-    );
-    let proxy = tunnelling(listener.local_addr().unwrap()).await;
+    let address = listener.local_addr().unwrap();
+    let table = Table::default().with("a", &format!("https://localhost:{}", address.port()), &[SECRET]);
+    let proxy = tunnelling(address).await;
     std::thread::spawn(move || {
-        for stream in listener.incoming().take(3) {
+        for stream in listener.incoming().take(4) {
             let mut tls = rustls::StreamOwned::new(
                 rustls::ServerConnection::new(config.clone()).unwrap(),
                 stream.unwrap(),
@@ -94,10 +91,16 @@ async fn https_needs_a_trusted_certificate() {
     // A byte order mark hides only the first section of a file, which is the key here.
     let pem = String::from_utf8(pem).unwrap();
     let marked = format!("\u{feff}{}", &pem[pem.find("-----BEGIN CERTIFICATE").unwrap()..]);
+    let marked = marked.replace(" CERTIFICATE-", " X509 CERTIFICATE-");
     for (proxy, pem) in [(None, &pem), (Some(&*proxy), &marked)] {
         let store = stored(&[numbered(1)]);
         let webhooks = local(&store, table.clone()).trust(pem);
         let rows = try_once(&store, proxy.into_iter().fold(webhooks, Webhooks::proxy)).await;
         assert_eq!(rows["a"].status, Status::Dispatched, "{rows:?}");
     }
+    // The certificate is trusted, but names only `localhost`.
+    let store = stored(&[numbered(1)]);
+    let table = Table::default().with("a", &format!("https://{address}"), &[SECRET]);
+    let error = try_once(&store, local(&store, table).trust(&pem)).await["a"].last_error.clone().unwrap().1;
+    assert!(error.contains("not valid for name"), "{error}");
 }
