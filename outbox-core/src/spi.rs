@@ -22,7 +22,7 @@ pub use crate::{
     origin::{Origin, command_line, log},
     panics::catch_panic,
     printed::{code, code_parts, one_line, prose, shell, visible},
-    publish::dial::connect_to_any,
+    publish::{cached::Cached, dial::connect_to_any},
     raise::{buffer::LastSave, transaction_outcome::*},
     router::HandlerDescriptor,
     row::{

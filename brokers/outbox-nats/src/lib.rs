@@ -17,16 +17,12 @@ use async_nats::{
     jetstream::{ErrorCode, context::PublishErrorKind},
 };
 use connection::Connection;
-use outbox_core::publish::{DestinationProblem, Outgoing, PUBLISH_TIMEOUT, PublishError, Publisher};
-use std::{
-    collections::BTreeSet,
-    fmt,
-    sync::{Arc, PoisonError, RwLock},
+use outbox_core::{
+    publish::{DestinationProblem, Outgoing, PUBLISH_TIMEOUT, PublishError, Publisher},
+    spi::Cached,
 };
-use tokio::{
-    sync::Mutex,
-    time::{Instant, timeout},
-};
+use std::{collections::BTreeSet, fmt, sync::Arc};
+use tokio::time::timeout;
 
 /// Publishes events to the streams of a NATS server, and receives them. Clones share the connection.
 #[derive(Clone)]
@@ -38,10 +34,7 @@ pub struct Nats {
     origin: tls::Origin,
     declares: bool,
     lossy: BTreeSet<String>,
-    connection: Arc<RwLock<Option<Arc<Connection>>>>,
-    /// The lock that serializes connection attempts. It holds the time and error of the last failed attempt, which is
-    /// shared by all callers that waited for that attempt.
-    connecting: Arc<Mutex<Option<(Instant, String)>>>,
+    connection: Arc<Cached<Connection, String>>,
 }
 
 impl Nats {
@@ -79,8 +72,6 @@ impl Nats {
         let names = connection::names(servers, &parsed).into();
         let servers = parsed;
         let options = connection::with_login(options, &servers);
-        let connection = Arc::default();
-        let connecting = Arc::default();
         Ok(Self {
             servers,
             names,
@@ -88,8 +79,7 @@ impl Nats {
             origin: tls::Origin::Application,
             declares: false,
             lossy: BTreeSet::new(),
-            connection,
-            connecting,
+            connection: Arc::default(),
         })
     }
 
@@ -114,40 +104,17 @@ impl Nats {
     /// service: its instances share the name, and one of them receives at a time.
     pub fn subscribe(&self, name: &str, stream: &str) -> Subscription {
         // A message with malformed headers closes the connection, so don't share the connection with publications.
-        let separate = Self { connection: Arc::default(), connecting: Arc::default(), ..self.clone() };
+        let separate = Self { connection: Arc::default(), ..self.clone() };
         Subscription::new(separate, name, stream)
     }
 
-    fn open_connection(&self) -> Option<Arc<Connection>> {
-        let connection = self.connection.read().unwrap_or_else(PoisonError::into_inner);
-        connection.as_ref().filter(|connection| connection.is_open()).cloned()
-    }
-
     async fn connection(&self) -> Result<Arc<Connection>, PublishError> {
-        if let Some(connection) = self.open_connection() {
-            return Ok(connection);
-        }
-        let requested_at = Instant::now();
-        let mut last_failure = self.connecting.lock().await;
-        if let Some(connection) = self.open_connection() {
-            return Ok(connection);
-        }
-        if let Some((_, failure)) = last_failure.as_ref().filter(|(at, _)| *at >= requested_at) {
-            return Err(PublishError::unavailable(failure.clone()));
-        }
-        let options = tls::with_provider(self.options.clone(), self.origin, &self.servers).await;
-        match Connection::open(&self.servers, &self.names, options.map_err(PublishError::unavailable)?).await
-        {
-            Ok(connection) => {
-                let connection = Arc::new(connection);
-                *self.connection.write().unwrap_or_else(PoisonError::into_inner) = Some(connection.clone());
-                Ok(connection)
-            }
-            Err(failure) => {
-                *last_failure = Some((Instant::now(), failure.clone()));
-                Err(PublishError::unavailable(failure))
-            }
-        }
+        let open = async {
+            let options = tls::with_provider(self.options.clone(), self.origin, &self.servers).await?;
+            // Boxed, because this future is large and most messages reuse the connection.
+            Box::pin(Connection::open(&self.servers, &self.names, options)).await
+        };
+        self.connection.get(Connection::is_open, open).await.map_err(PublishError::unavailable)
     }
 
     async fn send(&self, message: Outgoing) -> Result<(), PublishError> {

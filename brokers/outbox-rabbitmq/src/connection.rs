@@ -9,12 +9,9 @@ use lapin::{
     tcp::{AMQPUriTcpExt, OwnedTLSConfig},
     uri::AMQPUri,
 };
-use outbox_core::publish::PublishError;
+use outbox_core::{publish::PublishError, spi::Cached};
 use std::{collections::HashMap, fmt, io, sync::Arc, time::Duration};
-use tokio::{
-    sync::{Mutex, MutexGuard},
-    time::{Instant, timeout},
-};
+use tokio::{sync::Mutex, time::timeout};
 
 /// A channel with publisher confirms.
 pub(crate) struct Route {
@@ -25,79 +22,73 @@ pub(crate) struct Route {
 /// A publisher's lazily opened connection, with its channels.
 pub(crate) struct Connection {
     pub(crate) servers: Servers,
-    state: Mutex<State>,
+    open: Cached<Open, String>,
 }
 
-#[derive(Default)]
-struct State {
-    connection: Option<lapin::Connection>,
+struct Open {
+    connection: lapin::Connection,
     /// The open channels, one per exchange and routing key. Routes don't share a channel, because a missing exchange
     /// closes it for all messages, and a slow queue delays all later confirmations on it.
-    channels: HashMap<String, Arc<Route>>,
-    /// The time and error of the last failed connection attempt. Callers that waited for that attempt share the error.
-    failure: Option<(Instant, String)>,
+    channels: Mutex<HashMap<String, Arc<Route>>>,
 }
 
-impl State {
-    fn connection(&self) -> &lapin::Connection {
-        self.connection.as_ref().expect("it is open")
+impl Open {
+    /// Fails while the server blocks the connection. Messages would wait in its socket, and could arrive after their
+    /// retries.
+    fn check_unblocked(&self) -> Result<(), PublishError> {
+        if self.connection.status().blocked() {
+            let text = "RabbitMQ accepts no messages, because its memory or disk is nearly full";
+            return Err(PublishError::unavailable(text));
+        }
+        Ok(())
+    }
+
+    async fn new_channel(&self) -> Result<Channel, PublishError> {
+        self.check_unblocked()?;
+        self.connection.create_channel().await.map_err(PublishError::unavailable)
     }
 }
 
 impl Connection {
     pub(crate) fn new(servers: Servers) -> Self {
-        Self { servers, state: Mutex::default() }
+        Self { servers, open: Cached::default() }
     }
 
     /// Returns the channel for an exchange and a routing key, opening one if necessary.
     pub(crate) async fn route(&self, exchange: &str, routing_key: &str) -> Result<Arc<Route>, PublishError> {
         let name = format!("{exchange} {routing_key}");
-        let mut state = self.open().await?;
+        let open = self.open().await?;
+        let mut channels = open.channels.lock().await;
+        open.check_unblocked()?;
         let is_usable = |route: &&Arc<Route>| route.channel.status().connected() && !route.returns.is_spent();
-        if let Some(route) = state.channels.get(&name).filter(is_usable) {
+        if let Some(route) = channels.get(&name).filter(is_usable) {
             return Ok(route.clone());
         }
-        let channel = new_channel(&state).await?;
+        let channel = open.new_channel().await?;
         channel.confirm_select(ConfirmSelectOptions::default()).await.map_err(PublishError::unavailable)?;
         // The server limits the channels per connection. Evicted channels stay open until their last message is
         // confirmed.
-        if state.channels.len() >= usize::from(state.connection().configuration().channel_max() / 2) {
-            state.channels.clear();
+        if channels.len() >= usize::from(open.connection.configuration().channel_max() / 2) {
+            channels.clear();
         }
         let route = Arc::new(Route { channel, returns: Returns::default() });
-        state.channels.insert(name, route.clone());
+        channels.insert(name, route.clone());
         Ok(route)
     }
 
     /// Opens a separate channel, for a request whose failure would close the channel.
     pub(crate) async fn new_channel(&self) -> Result<Channel, PublishError> {
-        new_channel(&*self.open().await?).await
+        self.open().await?.new_channel().await
     }
 
-    /// Locks and returns the state, connecting first if necessary. Fails while the server blocks the connection.
-    async fn open(&self) -> Result<MutexGuard<'_, State>, PublishError> {
-        let requested_at = Instant::now();
-        let mut state = self.state.lock().await;
-        match state.connection.as_ref().map(lapin::Connection::status) {
-            // Messages sent on a blocked connection would wait in the socket, and could arrive after their retries.
-            Some(status) if status.connected() && status.blocked() => Err(PublishError::unavailable(
-                "RabbitMQ accepts no messages, because its memory or disk is nearly full",
-            )),
-            Some(status) if status.connected() => Ok(state),
-            _ => {
-                if let Some((_, failure)) = state.failure.as_ref().filter(|(at, _)| *at >= requested_at) {
-                    return Err(PublishError::unavailable(failure.clone()));
-                }
-                match self.servers.connect(connect).await {
-                    Ok(connection) => *state = State { connection: Some(connection), ..State::default() },
-                    Err(failure) => {
-                        state.failure = Some((Instant::now(), failure.clone()));
-                        return Err(PublishError::unavailable(failure));
-                    }
-                }
-                Ok(state)
-            }
-        }
+    async fn open(&self) -> Result<Arc<Open>, PublishError> {
+        let open = async {
+            Ok(Open { connection: self.servers.connect(connect).await?, channels: Mutex::default() })
+        };
+        self.open
+            .get(|open| open.connection.status().connected(), open)
+            .await
+            .map_err(PublishError::unavailable)
     }
 }
 
@@ -111,10 +102,6 @@ async fn connect(uri: AMQPUri, settings: OwnedTLSConfig) -> lapin::Result<lapin:
     };
     let properties = ConnectionProperties::default().with_connection_name("outbox".into());
     lapin::Connection::connector(uri, default_runtime()?, open, properties).await
-}
-
-async fn new_channel(state: &State) -> Result<Channel, PublishError> {
-    state.connection().create_channel().await.map_err(PublishError::unavailable)
 }
 
 /// Omits passwords.

@@ -3,6 +3,7 @@
 //! A [`Publication`] defines which events are published and where to. A [`Publisher`] sends one message and
 //! waits for the broker's confirmation; each broker has its own crate for it.
 
+pub(crate) mod cached;
 mod checks;
 mod cloud_event;
 mod descriptor;

@@ -3,7 +3,6 @@
 //! All messages for a destination share one link, and don't wait for each other's confirmations. On Service Bus, the
 //! messages of one ordering key can also share a request, because Service Bus stores a batch atomically.
 
-mod cached;
 mod check;
 mod destinations;
 mod link;

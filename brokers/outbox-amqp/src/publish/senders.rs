@@ -1,7 +1,6 @@
 //! A publisher's connection, and an LRU cache of its links to destinations.
 
 use super::{
-    cached::Cached,
     destinations::Destinations,
     link::{Deadline, Link},
     write::Request,
@@ -11,6 +10,7 @@ use crate::{
     connection::{Connection, Purpose},
     fault::{BUSY_BACKOFF, Fault, Kind, Result},
 };
+use outbox_core::spi::Cached;
 use std::{
     collections::HashMap,
     sync::{Arc, Mutex, PoisonError},
@@ -24,12 +24,12 @@ const MAX_LINKS: usize = 48;
 pub(crate) struct Senders {
     pub(crate) broker: Broker,
     pub(crate) destinations: Destinations,
-    connection: Cached<Connection>,
+    connection: Cached<Connection, Fault>,
     links: Mutex<HashMap<String, LinkEntry>>,
 }
 
 struct LinkEntry {
-    link: Arc<Cached<Link>>,
+    link: Arc<Cached<Link, Fault>>,
     last_used: Instant,
 }
 
@@ -74,7 +74,7 @@ impl Senders {
         link.map_err(|_| Fault::other("it doesn't answer"))??.send(request, deadline).await
     }
 
-    fn cached_link(&self, destination: &str) -> Arc<Cached<Link>> {
+    fn cached_link(&self, destination: &str) -> Arc<Cached<Link, Fault>> {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         if let Some(entry) = links.get_mut(destination) {
