@@ -28,10 +28,6 @@ pub struct Kafka {
     lossy: BTreeSet<String>,
 }
 
-// These auto traits are part of the released API, and the boxed token function would remove them.
-impl std::panic::UnwindSafe for Kafka {}
-impl std::panic::RefUnwindSafe for Kafka {}
-
 impl Kafka {
     /// Creates a client of a cluster, by the address of one or more brokers: `127.0.0.1:9092,127.0.0.1:9093`.
     ///

@@ -11,7 +11,7 @@ use outbox_core::consume::{Jump, Positions};
 pub(crate) struct Cursor {
     stream: String,
     /// The key `{stream}@{creation time}`, under which the next sequence number is stored in the consumer's database.
-    /// Older versions of this crate store only this entry.
+    /// Stored positions can have this entry without `{stream}.next` and `{stream}.time`.
     pub(crate) partition: String,
     /// The stream sequence number of the next message to receive.
     pub(crate) next: u64,
@@ -38,8 +38,8 @@ impl Cursor {
         let former = positions.iter().rfind(|(name, _)| name.starts_with(&format!("{stream}@")));
         let (next, time) = match (own, current.or(former.map(|(_, next)| *next))) {
             (Some(own), _) if current.is_none_or(|next| next <= own.0) => own,
-            // An older version of this crate stored the latest position. A stream with messages from before its
-            // creation time was edited, not recreated.
+            // The latest position is only in `{stream}@{creation time}`, which has no timestamp. A stream with messages
+            // from before its creation time was edited, not recreated.
             (_, Some(next)) => {
                 let is_same = current.is_some() || state.first_timestamp < info.created;
                 let has_reached = is_same && next <= state.last_sequence + 1;

@@ -80,12 +80,14 @@ pub(crate) fn unescaped(text: &str) -> String {
 /// wins.
 pub(crate) fn decode(headers: &[(String, String)]) -> BTreeMap<String, String> {
     let get = |wanted: &str| headers.iter().find(|(name, _)| name == wanted).map(|(_, value)| value);
-    // Older versions of this crate send the message id twice. They escape control characters, and don't pack headers.
-    let is_older = get("Nats-Msg-Id").is_some_and(|id| Some(id) == get("ce-id"));
+    // Streams can hold messages whose `Nats-Msg-Id` equals their `ce-id`. Their headers aren't packed, and have escaped
+    // control characters.
+    let has_escaped_values = get("Nats-Msg-Id").is_some_and(|id| Some(id) == get("ce-id"));
     let decode = |(name, value): &(String, String)| {
         let plain = unescaped(value);
         let is_attribute = name.get(..3).is_some_and(|prefix| prefix.eq_ignore_ascii_case("ce-"));
-        let is_escaped = is_attribute || (is_older && escaped(&plain, |c| !c.is_control()) == *value);
+        let is_escaped =
+            is_attribute || (has_escaped_values && escaped(&plain, |c| !c.is_control()) == *value);
         (unescaped(name), if is_escaped { plain } else { value.clone() })
     };
     headers.iter().rev().filter(|(name, _)| !name.starts_with(RESERVED_PREFIX)).map(decode).collect()

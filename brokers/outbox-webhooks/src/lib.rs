@@ -29,7 +29,7 @@ pub use request::WebhookRequest;
 pub use requests::Requests;
 pub use secret::Secret;
 
-use client::{Client, Settings};
+use client::Settings;
 use fan_out::FanOut;
 use locks::EndpointLocks;
 use lookups::Lookups;
@@ -154,34 +154,18 @@ impl<S: InboundStore, E: Endpoints> Webhooks<S, E> {
     #[track_caller]
     pub fn add_to(self, router: RouterBuilder) -> Result<RouterBuilder, WebhookError> {
         let client = self.settings.client()?;
-        Ok(self.register(client, router))
-    }
-
-    /// Returns a function that adds the same steps as [`add_to`](Self::add_to), for `StartOptions::router` and
-    /// `start_with`.
-    ///
-    /// # Errors
-    ///
-    /// If a setting is invalid, or the system has no certificate authorities.
-    pub fn build(self) -> Result<impl FnOnce(RouterBuilder) -> RouterBuilder, WebhookError> {
-        let client = self.settings.client()?;
-        Ok(move |router| self.register(client, router))
-    }
-
-    #[track_caller]
-    fn register(self, client: Client, router: RouterBuilder) -> RouterBuilder {
         let Self { publication, store, lookups, settings, give_up_after } = self;
         let sender = Arc::new(Sender { store, client, lookups, rate_locks: EndpointLocks::default() });
         let limit = send::handler_timeout(settings.timeout);
         let send = move |_: WebhookRequest, message: MessageContext| sender.clone().send(message);
-        router
+        Ok(router
             .publish(publication)
             .on(SEND, send)
             .circuit_by(SEND, |message| message.header(request::ENDPOINT).map(str::to_owned))
             .allow_reordering(SEND)
             .without_slot(SEND)
             .fail_at_most(SEND, give_up_after, request::age)
-            .timeout(SEND, limit)
+            .timeout(SEND, limit))
     }
 }
 
