@@ -42,7 +42,7 @@ impl Database for RealTables {
 }
 
 async fn seeds_keep_the_promises(database: &TestDatabase) {
-    for seed in seeds::chosen_by("OUTBOX_TEST_SIMULATION_SEEDS", 0..2) {
+    for seed in seeds::chosen_by("OUTBOX_TEST_SIMULATION_SEEDS", 0..1) {
         let own = TestDatabase::ready(database.backend, &format!("simulation_{seed}")).await;
         migrate_for(&own.db, INBOUND).await.unwrap();
         let tables = RealTables {

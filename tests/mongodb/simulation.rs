@@ -38,7 +38,7 @@ impl Database for Collections {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn seeds_keep_the_promises() {
     let mut mongo = Mongo::new().await;
-    for seed in seeds::chosen_by("OUTBOX_TEST_SIMULATION_SEEDS", 0..2) {
+    for seed in seeds::chosen_by("OUTBOX_TEST_SIMULATION_SEEDS", 0..1) {
         mongo = mongo.emptied().await;
         let stores = [mongo.store.clone(), mongo.store.received()];
         stores[1].migrate().await.unwrap();

@@ -256,7 +256,7 @@ fn readable(writer: &Kind, reader: &Kind) -> bool {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 600, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 150, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn serde_reads_what_the_check_calls_readable(

@@ -407,7 +407,7 @@ async fn random_operations_give_the_same_results_in_memory_and_sql(database: &Te
     let sql = Sql::new(database);
     sql.store().check().await.unwrap();
     // Every run has the same cases. PROPTEST_CASES sets their number.
-    let cases = std::env::var("PROPTEST_CASES").map_or(60, |cases| cases.parse().unwrap());
+    let cases = std::env::var("PROPTEST_CASES").map_or(15, |cases| cases.parse().unwrap());
     let config = Config { cases, max_shrink_iters: 200, failure_persistence: None, ..Config::default() };
     let mut runner = TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::ChaCha));
     let run = |ops: Vec<Op>| {

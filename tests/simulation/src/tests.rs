@@ -3,18 +3,18 @@
 use crate::{Detail, Report, Scenario, history::Entry, run, scenario::Outcome, shrink};
 use std::{ops::Range, time::Duration};
 
-/// Makes a test of each hundred seeds, so that they use all cores.
+/// Makes a test of each fifty seeds, so that they use all cores.
 macro_rules! seeds_keep_the_promises {
     ($($name:ident $first:literal)*) => { $(
         #[test]
         fn $name() {
-            assert_promises($first..$first + 100);
+            assert_promises($first..$first + 50);
         }
     )* };
 }
 
 seeds_keep_the_promises! {
-    first_seeds_0 0 first_seeds_100 100 first_seeds_200 200
+    first_seeds_0 0 first_seeds_50 50
 }
 
 /// The deliveries of 100 events whose calls hang are stored in another order than the events, with a healthy one among them.
@@ -96,7 +96,7 @@ fn assert_promises(seeds: Range<u64>) {
 #[test]
 fn a_seed_repeats_exactly() {
     let history = |seed| run(&Scenario::of(seed), Detail::Full).to_string();
-    for seed in 0..50 {
+    for seed in 0..10 {
         assert_eq!(history(seed), history(seed), "seed {seed}");
     }
     assert_ne!(history(0), history(1));

@@ -85,12 +85,15 @@ fn rows_of_a_key_keep_their_order_and_end_whatever_happens() {
 
 #[test]
 fn two_keys_keep_their_order_and_do_not_block_each_other() {
-    let world = World { keys: &[3, 3], ends: Some(0), troubles: 1, ..WORLD };
-    holds("3 rows of 2 keys, one thing goes wrong", world);
-    holds("3 rows of 2 keys in a lane, one thing goes wrong", World { shares_lane: true, ..world });
-    let world = World { keys: &[2, 1], ends: Some(1), troubles: 0, ..WORLD };
-    holds("3 rows of 2 keys, leases end once", world);
+    let troubled = World { keys: &[2, 2], ends: Some(0), troubles: 1, ..WORLD };
+    holds("2 rows of each of 2 keys, one thing goes wrong", troubled);
+    holds("those keys in one lane", World { shares_lane: true, ..troubled });
     if enlarged() {
+        let troubled = World { keys: &[3, 3], ..troubled };
+        holds("3 rows of each of 2 keys, one thing goes wrong", troubled);
+        holds("those keys in one lane", World { shares_lane: true, ..troubled });
+        let world = World { keys: &[2, 1], ends: Some(1), troubles: 0, ..WORLD };
+        holds("3 rows of 2 keys, leases end once", world);
         holds("4 rows of 2 keys, leases end once", World { keys: &[2, 2], ..world });
         holds("2 rows of 2 keys, leases end once, one thing goes wrong", World { troubles: 1, ..world });
         holds(
@@ -127,7 +130,7 @@ fn each_guard_is_needed() {
     assert!(breaks(unguarded).ends_with("was marked by a relay that had lost it"));
 }
 
-/// Larger models take minutes without optimization.
+/// Larger models take minutes without optimisation. `scripts/checks.sh interleavings` explores them.
 fn enlarged() -> bool {
     std::env::var_os("OUTBOX_EXPLORE").is_some()
 }

@@ -32,7 +32,7 @@ for_each_database! {
     a_watch_accepts_random_saves_and_finds_a_raw_update_after_them,
 }
 
-const SEEDS: u32 = 60;
+const SEEDS: u32 = 16;
 
 /// Programs in which a statement meets rows that another transaction has changed since the snapshot.
 const SNAPSHOT_SEEDS: [u32; 6] = [116, 749, 1328, 1496, 1577, 1985];

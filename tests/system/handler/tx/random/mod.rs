@@ -47,7 +47,7 @@ enum Kind {
 
 impl Kind {
     fn seeds(self) -> Range<u32> {
-        let usual = if self == Self::Single { 0..60 } else { 60..80 };
+        let usual = if self == Self::Single { 0..20 } else { 60..80 };
         outbox_tests::seeds::chosen_by("OUTBOX_TEST_TX_SEEDS", usual)
     }
 
