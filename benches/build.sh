@@ -9,10 +9,9 @@ release=${1:?$usage} name=${2:?$usage}-$1 main=$PWD/${3:?$usage}
 
 mkdir -p "${CARGO_TARGET_DIR:-target}"
 target=$(cd "${CARGO_TARGET_DIR:-target}" && pwd)
-project=$target/rates/$name source=$PWD features=deliveries
+project=$target/rates/$name source=$PWD
 if [ "$release" != current ]; then
   source=$target/rates/source-$release
-  if [[ $release =~ ^(bcb0571|1ce79b0) ]]; then features=; fi
   [ -d "$source" ] || scripts/releases/source.sh "$release" "$source"
 fi
 
@@ -29,9 +28,6 @@ path = "$main"
 
 [workspace]
 
-[features]
-deliveries = []
-
 [dependencies]
 outbox-seaorm = { path = "$source/outbox-seaorm", features = ["mysql", "postgres", "sqlite"] }
 axum = { version = "0.8", default-features = false, features = ["http1", "tokio"] }
@@ -41,5 +37,5 @@ serde = "1"
 tokio = { version = "1", features = ["full"] }
 tracing-subscriber = { version = "0.3", default-features = false, features = ["fmt"] }
 TOML
-cargo build --release --quiet --manifest-path "$project/Cargo.toml" --target-dir "$target" --features "$features"
+cargo build --release --quiet --manifest-path "$project/Cargo.toml" --target-dir "$target"
 echo "$target/release/$name"

@@ -16,9 +16,8 @@ case $kind in
   mysql) id="UNHEX(LPAD(HEX(n), 32, '0'))" key="CONCAT('order-', n % 1000)" time='now()' ;;
 esac
 
-OUTBOX_TEST_RELEASES=all "$root/scripts/release.sh" build
 script=$("${OUTBOX:-outbox}" migrate sql "$kind" --from 1)
-"${CARGO_TARGET_DIR:-$root/target}/services/bcb0571/service" migrate "$url" '' '' bench
+sed -E 's/\{(qualified|name):([a-z0-9_]+)\}/\2/g' "$root/tests/releases/bcb0571/tables/$kind.sql" | "${client[@]}" >/dev/null
 
 # Of each hundred rows, ten wait, one is a dead letter and one its replay. Ten have a failure in their history.
 "${client[@]}" >/dev/null <<EOF

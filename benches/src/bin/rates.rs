@@ -1,7 +1,6 @@
 //! Measures one kind of work on an empty database, and prints a figure: `rates URL WORK EVENTS`.
 //!
-//! `benches/release.sh` builds this file with a release too, so it uses only the API of `1ce79b0`, except with the feature
-//! `deliveries`. Without it, there are no batches, and the last three kinds of work have no second handler.
+//! `benches/release.sh` builds this file with a release too, so it can use only names that the last release has.
 //!
 //! | WORK | figure |
 //! | --- | --- |
@@ -199,7 +198,6 @@ fn reporting_router(work: &str, calls: mpsc::UnboundedSender<Instant>) -> Router
     }
 }
 
-#[cfg(feature = "deliveries")]
 fn batches(calls: mpsc::UnboundedSender<Instant>) -> RouterBuilder {
     Router::builder().on_batch(
         "bench.insert-many",
@@ -216,12 +214,6 @@ fn batches(calls: mpsc::UnboundedSender<Instant>) -> RouterBuilder {
     )
 }
 
-#[cfg(not(feature = "deliveries"))]
-fn batches(_: mpsc::UnboundedSender<Instant>) -> RouterBuilder {
-    panic!("this release has no batches")
-}
-
-#[cfg(feature = "deliveries")]
 fn with_failing_handler(router: RouterBuilder, work: &str) -> RouterBuilder {
     let down = async |_| Err::<(), _>(HandlerError::unavailable("it is down"));
     match work {
@@ -229,11 +221,6 @@ fn with_failing_handler(router: RouterBuilder, work: &str) -> RouterBuilder {
         "handing" => router.on_events("bench.down", "bench.*", down).independent("bench.down"),
         _ => router,
     }
-}
-
-#[cfg(not(feature = "deliveries"))]
-fn with_failing_handler(router: RouterBuilder, _: &str) -> RouterBuilder {
-    router
 }
 
 /// Stores 2^20 deliveries with 1,000 keys, or keeps those of an earlier run.
@@ -273,7 +260,7 @@ async fn drain(db: &DatabaseConnection, events: u32, work: &str) -> f64 {
     for part in envelopes.chunks(512) {
         append(db, part).await;
     }
-    if cfg!(feature = "deliveries") && matches!(work, "beside" | "handing") {
+    if matches!(work, "beside" | "handing") {
         fill_deliveries(db).await;
     }
     rate(db, events, work).await
@@ -287,9 +274,7 @@ async fn usual(db: &DatabaseConnection, url: &str, events: u32, keys: u32, work:
     for part in (0..events).map(envelope).collect::<Vec<_>>().chunks(512) {
         append(db, part).await;
     }
-    if cfg!(feature = "deliveries") {
-        db.execute_unprepared("TRUNCATE outbox_deliveries").await.expect("no deliveries of an earlier run");
-    }
+    db.execute_unprepared("TRUNCATE outbox_deliveries").await.expect("no deliveries of an earlier run");
     let delay = delay::Delay::start(url, Duration::from_millis(1));
     rate(&connect(&delay.url(url)).await, events, work).await
 }
