@@ -1,19 +1,18 @@
 #!/usr/bin/env bash
-# Lints the shell scripts and the Python code. Installs ruff, mypy and, as root on Debian, shellcheck and jq, which later checks need.
+# Lints the shell scripts and the Python code. Installs ruff, mypy and, as root on Debian, shellcheck.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 say() { printf 'lint: %s\n' "$*" >&2; }
 . scripts/servers/tools.sh
 
-for program in shellcheck jq; do
-  if command -v "$program" >/dev/null; then continue; fi
+if ! command -v shellcheck >/dev/null; then
   if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then
-    say "$program is missing; install it"
+    say 'shellcheck is missing; install it'
     exit 1
   fi
-  install_packages "$program"
-done
+  install_packages shellcheck
+fi
 # The excluded files are older than this check.
 git ls-files -z '*.sh' .ci/run ':!scripts/install.sh' ':!scripts/servers/'{chromium,pgbouncer,tools}.sh | xargs -0 shellcheck
 

@@ -71,8 +71,6 @@ need() {
     typos) version=1.47.0 crate=typos-cli ;;
     lychee) version=0.23.0 ;;
     sea-orm-cli) version=2.0.4 features=(--no-default-features --features 'codegen,sqlx-sqlite,runtime-tokio') ;;
-    # It has to read the JSON of the rustdoc in rust-toolchain.toml.
-    cargo-semver-checks) version=0.51.0 ;;
   esac
   home=$tools/$1-$version
   export PATH=$home/bin:$PATH

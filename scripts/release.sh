@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# The releases that the tests compare the current build with. tests/releases/list names them.
+# The releases whose data the tests open. tests/releases/list names them.
 #
-#   scripts/release.sh add COMMIT   add a release: freeze what is new in its programs and interfaces, and data that it writes
-#   scripts/release.sh build        build tests/releases/service with the last release, or with each if OUTBOX_TEST_RELEASES=all
+#   scripts/release.sh add COMMIT                  add a release: freeze the data and the lock file that its own build writes
+#   scripts/release.sh build [COMMIT PROGRAM…]     build programs of tests/releases/service; by default `service` with the last release
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 command -v cargo >/dev/null || export PATH="${HOME:-}/.cargo/bin:$PATH"
@@ -12,39 +12,37 @@ CARGO_TARGET_DIR=$(cd "${CARGO_TARGET_DIR:-target}" && pwd)
 export CARGO_TARGET_DIR
 services=$CARGO_TARGET_DIR/services
 
-manifest() { # RELEASE
-  local source=$services/$1/source core features='' cron=''
-  core=$(sed -n '1,3s/^name = "\(.*\)"/\1/p' "$source/outbox-core/Cargo.toml")
-  [ ! -d "$source/outbox-seaorm/src/migration/sql/effects" ] || features='"deliveries"'
-  ! grep -q '^cron = ' "$source/outbox-core/Cargo.toml" || features+=', "cron"' cron=', "cron"'
-  [ ! -d "$source/outbox-core/src/start" ] || features+=', "workers"'
+manifest() { # RELEASE PROGRAM
+  local source=../../../$1/source main dependencies
+  local sql="outbox-seaorm = { path = '$source/outbox-seaorm', features = ['cron', 'mysql', 'postgres', 'seal', 'sqlite'] }"
+  case $2 in
+    service) main=main dependencies=("$sql" {sea-orm,sea-orm-migration,tokio}.workspace=true) ;;
+    mongodb_service)
+      main=mongodb dependencies=("outbox-mongodb = { path = '$source/outbox-mongodb', features = ['seal'] }" tokio.workspace=true)
+      ;;
+    lock_file)
+      main=lock_file dependencies=("$sql" "outbox-contracts.path = '$source/outbox-contracts'" {chrono,serde_json,uuid}.workspace=true)
+      ;;
+    *)
+      echo "there is no program $2; name service, mongodb_service or lock_file" >&2
+      return 2
+      ;;
+  esac
   cat <<EOF
 [package]
-name = "service-$1"
+name = "$2-$1"
 edition = "2024"
 
-[features]
-default = [$features]
-cron = []
-deliveries = []
-workers = []
-
 [[example]]
-name = "service-$1"
-path = "main.rs"
+name = "$2-$1"
+path = "$main.rs"
 
 [dependencies]
-outbox-core = { package = "$core", path = "../../../$1/source/outbox-core", features = ["seal", "testing"$cron] }
-outbox-seaorm = { path = "../../../$1/source/outbox-seaorm", features = ["mysql", "postgres", "sqlite"] }
-schemars.workspace = true
-sea-orm.workspace = true
-sea-orm-migration.workspace = true
-serde.workspace = true
-tokio.workspace = true
 EOF
+  printf '%s\n' "${dependencies[@]}" {schemars,serde}.workspace=true
 }
 
-# Cargo shares a built dependency only if all its features are the same. So the services are members of a mirror of this
+# Cargo shares a built dependency only if all its features are the same. So the programs are members of a mirror of this
 # workspace, and they are examples, which get the features of the tests.
 mirror() {
   local entry
@@ -57,48 +55,61 @@ mirror() {
   cp Cargo.lock "$services/workspace"
 }
 
-add_service() { # RELEASE
-  local home=$services/$1 member=$services/workspace/services/$1
+build() { # [RELEASE PROGRAM…]
+  [ $# != 0 ] || set -- "$(tail -n 1 tests/releases/list)" service
+  local release=$1 home=$services/$1 program member
+  shift
   if [ ! -e "$home/unpacked" ]; then
     rm -rf "$home"
-    scripts/releases/source.sh "$1" "$home/source"
+    scripts/releases/source.sh "$release" "$home/source"
     touch "$home/unpacked"
   fi
-  mkdir -p "$member"
-  manifest "$1" >"$member/Cargo.toml"
-  cp -p tests/releases/service/*.rs "$member"
-  [ ! -e "tests/releases/$1/api.rs" ] || cp -p "tests/releases/$1/api.rs" "$member"
+  mirror
+  for program in "$@"; do
+    member=$services/workspace/services/$program
+    mkdir -p "$member"
+    manifest "$release" "$program" >"$member/Cargo.toml"
+    cp -p tests/releases/service/*.rs "$member"
+  done
+  cargo build --manifest-path "$services/workspace/Cargo.toml" --workspace --example "*-$release"
+  # Relays tell programs apart by the name of the file.
+  for program in "$@"; do ln -f "$CARGO_TARGET_DIR/debug/examples/$program-$release" "$home/$program"; done
 }
 
-build() {
-  local release releases
-  releases=$(tail -n 1 tests/releases/list)
-  if [ "${OUTBOX_TEST_RELEASES:-}" = all ]; then releases=$(cat tests/releases/list); fi
-  mirror
-  for release in $releases; do add_service "$release"; done
-  cargo build --manifest-path "$services/workspace/Cargo.toml" --workspace --example 'service-*'
-  # Relays tell programs apart by the name of the file.
-  for release in $releases; do ln -f "$CARGO_TARGET_DIR/debug/examples/service-$release" "$services/$release/service"; done
+# Keeps the lock file of a release unless an earlier one has the same.
+freeze_lock_file() { # RELEASE
+  local written=$services/$1/events.lock.json earlier
+  rm -f "$written"
+  "$services/$1/lock_file" "$written"
+  for earlier in tests/releases/*/events.lock.json; do
+    if cmp -s "$earlier" "$written"; then return; fi
+  done
+  cp "$written" "tests/releases/$1"
 }
 
 add() { # COMMIT
   local release
-  release=$(git rev-parse --short=7 --verify "$1^{commit}")
+  release=$(git rev-parse --verify "$1^{commit}" | cut -c 1-7)
   if [ -e "tests/releases/$release/data" ]; then
     echo "$release is frozen already; nothing was changed. To begin again, delete tests/releases/$release" >&2
     exit 1
   fi
-  # They exist if an earlier call has failed after this step.
-  [ -e "tests/releases/$release/programs" ] || scripts/releases/programs.sh "$release"
+  build "$release" service mongodb_service lock_file
+  mkdir -p "tests/releases/$release"
+  freeze_lock_file "$release"
   git show "$release:outbox-seaorm/src/migration/steps.rs" | sed -n 's/^    format: \([0-9]*\),$/\1/p' |
     tail -n 1 >"tests/releases/$release/format"
   grep -qx "$release" tests/releases/list || echo "$release" >>tests/releases/list
-  OUTBOX_RELEASE_DATA=$release scripts/test.sh upgrade the_committed_data
+  export OUTBOX_RELEASE_DATA=$release
+  scripts/test.sh upgrade the_committed_data
+  scripts/test.sh mongodb the_committed_data
+  # Its steps lead from the manual of the previous release.
+  : >tests/releases/manual.patch
   echo "Added $release. Commit tests/releases."
 }
 
 case ${1:-}/$# in
-  build/1 | add/2) "$@" ;;
+  build/1 | build/[3-5] | add/2) "$@" ;;
   *)
     sed -n 's/^#   //p' scripts/release.sh >&2
     exit 2

@@ -13,6 +13,7 @@ mod locks;
 mod plans;
 mod races;
 mod relay;
+mod releases;
 mod save;
 mod schedules;
 mod setups;

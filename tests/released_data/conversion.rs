@@ -7,9 +7,7 @@ use super::{
 };
 use outbox_seaorm::{
     doctor::{DoctorOptions, examine},
-    migrate_for,
-    migration::{exclusively, migration_sql_from},
-    migration_sql, migrations_for,
+    migration::{exclusively, migration_sql, migration_sql_from},
 };
 use outbox_tests::{
     command::outbox,
@@ -30,7 +28,7 @@ for_each_empty_database! {
 
 impl MigratorTraitSelf for Site<'_> {
     fn migrations(&self) -> Vec<Box<dyn MigrationTrait>> {
-        migrations_for(self.tables())
+        self.tables().migrations()
     }
 }
 
@@ -91,7 +89,7 @@ async fn an_attached_sqlite_database_is_upgraded() {
     main.execute_unprepared(&format!("ATTACH '{}' AS other", database.url.replace("sqlite://", "file:")))
         .await
         .unwrap();
-    migrate_for(&main, site.tables().schema("other")).await.unwrap();
+    site.tables().schema("other").migrate(&main).await.unwrap();
     main.close().await.unwrap();
     site.assert_takeover().await;
     database.drop().await;

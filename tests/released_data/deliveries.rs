@@ -1,12 +1,14 @@
-//! Deliveries and recorded effects, for every release from table format 4 on. `tests/releases/service/deliveries.rs` writes them.
+//! Deliveries and recorded effects, for every release from table format 4 on.
 
-use super::service::{CURRENT, FORMAT_1, FORMAT_2, Site, built_releases, releases};
+use super::{
+    history::{OWED_DELIVERIES, OWED_DELIVERIES_AFTER_REPAIRS, assert_late_successes, releases_from},
+    service::{CURRENT, Site, last_release},
+};
 use outbox_core::{
     Envelope, MessageId, OutboxOperator, OutboxStore, RowId,
-    operate::{CatchUp, HandlerHistory, HandlerOutcome},
+    operate::CatchUp,
     spi::{ClaimRequest, Mark, Transition},
 };
-use outbox_seaorm::Outbox;
 use outbox_tests::{
     conformance::{BESIDE, request},
     database::TestDatabase,
@@ -18,8 +20,6 @@ use sea_orm::TransactionTrait;
 for_each_empty_database! {
     the_committed_data_of_deliveries_keeps_its_meaning,
     #[ignore = "needs the relay of a release"]
-    a_release_hands_over_beside_the_current_build,
-    #[ignore = "needs the relay of a release"]
     a_release_runs_batches_beside_first_tries_and_after_a_rollback,
     #[ignore = "needs the relay of a release"]
     workers_of_a_release_keep_events_for_a_handler_that_has_never_run,
@@ -27,23 +27,7 @@ for_each_empty_database! {
 
 const FOLDER: &str = "data/deliveries";
 
-fn has_deliveries(release: &&str) -> bool {
-    ![FORMAT_1, FORMAT_2].contains(release)
-}
-
-fn keeps_deliveries(release: &str) -> bool {
-    releases().skip_while(|earlier| *earlier != "78e8cca").any(|later| later == release)
-}
-
 impl Site<'_> {
-    /// Checks that operators see the failure and the success of a kept delivery.
-    async fn assert_late_success(self, delivery: RowId) {
-        let shown = self.store().show(delivery, false).await.unwrap();
-        let handlers = HandlerHistory::read(&self.store(), &shown).await.unwrap();
-        let mail = handlers.iter().find(|history| history.handler == "shop.mail").unwrap();
-        assert_eq!((mail.outcome, mail.failures.len()), (HandlerOutcome::Succeeded, 1), "{mail:?}");
-    }
-
     /// The ids of the deliveries that match, as operators write them.
     async fn deliveries(self, condition: &str) -> Vec<RowId> {
         let sql = format!("SELECT concat(id) FROM {} WHERE {condition}", self.table("outbox_deliveries"));
@@ -51,7 +35,7 @@ impl Site<'_> {
     }
 
     /// Waits until all events are handed over, and the number of waiting deliveries has fallen to the given one.
-    async fn until_deliveries_wait(self, count: usize) {
+    pub(super) async fn until_deliveries_wait(self, count: usize) {
         self.until_live(0).await;
         until("the deliveries end", async || self.deliveries("finished_at IS NULL").await.len() <= count)
             .await;
@@ -63,7 +47,7 @@ impl Site<'_> {
         let event = Envelope::stored(MessageId::new(), "shop.step".to_owned(), 1, payloads[0].clone());
         let (routes, event) = ([event.event_name()], event.with_ordering_key("uncertain"));
         let tx = self.database.db.begin().await.unwrap();
-        Outbox::with_tables(self.tables()).append_envelopes(&tx, &[event]).await.unwrap();
+        self.tables().outbox().append_envelopes(&tx, &[event]).await.unwrap();
         tx.commit().await.unwrap();
         let (store, request) = (self.store(), ClaimRequest { routes: &routes, ..request(1, None) });
         let id = store.claim_ordered(&request, BESIDE).await.unwrap().rows[0].id;
@@ -75,7 +59,7 @@ impl Site<'_> {
     }
 
     /// The labels that a handler was called with, in the order of each key.
-    async fn calls_of(self, handler: &str) -> Vec<String> {
+    pub(super) async fn calls_of(self, handler: &str) -> Vec<String> {
         let mut labels =
             self.texts(&format!("SELECT label FROM calls WHERE handler = '{handler}' ORDER BY id")).await;
         labels.sort_by_key(|label| label.split('/').next().map(str::to_owned));
@@ -84,30 +68,25 @@ impl Site<'_> {
 }
 
 async fn the_committed_data_of_deliveries_keeps_its_meaning(database: &TestDatabase) {
-    for release in releases().filter(has_deliveries) {
+    for release in releases_from("6fa3949") {
         Site::freeze(release, database, "history-of-deliveries", FOLDER).await;
         let site = Site::new(database, &format!("r{release}_")).await;
         site.create(release).await;
         site.load_from(release, FOLDER).await;
         site.migrate().await;
         let store = site.store();
-        let kept = site.deliveries("status = 'dispatched'").await;
-        assert_eq!(kept.len(), if keeps_deliveries(release) { 2 } else { 0 }, "{release}");
-        for id in kept {
-            site.assert_late_success(id).await;
-        }
+        assert_late_successes(&store, release, site.deliveries("status = 'dispatched'").await).await;
         // Its delay may or may not be over.
         let [failing] = site.deliveries("status = 'pending' AND attempts = 1").await[..] else {
             panic!("{release}")
         };
         store.retry_now(failing).await.unwrap();
 
-        // `dead/2` waits for its mail, and `uncertain/2` for its mail and its payment.
         let service = site.start(CURRENT, "serve-deliveries");
         site.until_deliveries_wait(3).await;
-        assert_eq!(site.calls_of("book").await, ["waiting/1"]);
-        assert_eq!(site.calls_of("mail").await, ["failing/1", "replaying/1", "waiting/1"]);
-        assert_eq!(site.calls_of("pay").await, ["waiting/1"]);
+        for (handler, labels) in OWED_DELIVERIES {
+            assert_eq!(site.calls_of(handler).await, labels, "{release}: {handler}");
+        }
         site.execute("DELETE FROM calls").await;
 
         let open = "status = 'dead' AND resolved_at IS NULL AND error_class =";
@@ -119,81 +98,54 @@ async fn the_committed_data_of_deliveries_keeps_its_meaning(database: &TestDatab
             store.replay(id, "ann", None).await.unwrap();
         }
         site.until_deliveries_wait(0).await;
-        // The recorded effects keep a catch-up from paying again.
         let all = CatchUp::new("shop.pay", chrono::DateTime::UNIX_EPOCH);
         store.catch_up(&all, "ann", None).await.unwrap();
         site.until_deliveries_wait(0).await;
         service.stop().await;
-        assert_eq!(site.calls_of("book").await, [""; 0]);
-        assert_eq!(site.calls_of("mail").await, ["dead/1", "dead/2", "uncertain/1", "uncertain/2"]);
-        assert_eq!(site.calls_of("pay").await, ["uncertain/2"]);
-    }
-}
-
-async fn a_release_hands_over_beside_the_current_build(database: &TestDatabase) {
-    for release in built_releases().filter(has_deliveries) {
-        let site = Site::new(database, &format!("r{release}_")).await;
-        site.run(release, "migrate").await.success();
-        let mut old = site.start(release, "serve-deliveries");
-        site.migrate().await;
-        let mut new = site.start(CURRENT, "serve-deliveries");
-        // Both save events of the same keys, until each relay has handled some deliveries.
-        let (keys, mut saved) = (["a", "b", "c"], 0);
-        let relays = "(SELECT DISTINCT relay FROM calls WHERE handler = 'mail') AS relays";
-        while saved < 10 || database.count(relays).await < 2 {
-            assert!(saved < 2_000, "one relay handles nothing");
-            for key in keys {
-                if saved % 2 == 0 { &mut old } else { &mut new }.save(&format!("{key}/{saved}")).await;
-            }
-            saved += 1;
-        }
-        site.until_deliveries_wait(0).await;
-        tokio::join!(old.stop(), new.stop());
-        let labels: Vec<_> =
-            keys.iter().flat_map(|key| (0..saved).map(move |n| format!("{key}/{n}"))).collect();
-        for handler in ["book", "mail", "pay"] {
+        for (handler, labels) in OWED_DELIVERIES_AFTER_REPAIRS {
             assert_eq!(site.calls_of(handler).await, labels, "{release}: {handler}");
         }
+        // No delivery waits for the program that this row names, and the row stays.
+        let fence = format!("{} WHERE name = 'newer-library'", site.table("outbox_control"));
+        assert_eq!(database.count(&fence).await, 1, "{release}");
     }
 }
 
 async fn a_release_runs_batches_beside_first_tries_and_after_a_rollback(database: &TestDatabase) {
-    for release in built_releases().filter(has_deliveries) {
-        let site = Site::new(database, &format!("r{release}_")).await;
-        site.run(release, "migrate").await.success();
-        let mut old = site.start(release, "serve-batches");
-        site.migrate().await;
-        let mut new = site.start(CURRENT, "serve-batches");
-        let (keys, mut saved) = (["a", "b", "c"], 0);
-        let kinds = format!(
-            "(SELECT DISTINCT handler FROM calls WHERE handler = 'first-try' OR (handler = 'ledger' AND relay = '{release}')) AS kinds"
-        );
-        while saved < 12 || database.count(&kinds).await < 2 {
-            assert!(saved < 2_000, "there is no first try, or the release handles nothing");
-            for key in keys {
-                if saved % 2 == 0 { &mut old } else { &mut new }.save(&format!("{key}/{saved}")).await;
-            }
-            saved += 1;
+    let release = last_release();
+    let site = Site::new(database, &format!("r{release}_")).await;
+    site.run(release, "migrate").await.success();
+    let mut old = site.start(release, "serve-batches");
+    site.migrate().await;
+    let mut new = site.start(CURRENT, "serve-batches");
+    let (keys, mut saved) = (["a", "b", "c"], 0);
+    let kinds = format!(
+        "(SELECT DISTINCT handler FROM calls WHERE handler = 'first-try' OR (handler = 'ledger' AND relay = '{release}')) AS kinds"
+    );
+    while saved < 12 || database.count(&kinds).await < 2 {
+        assert!(saved < 2_000, "there is no first try, or the release handles nothing");
+        for key in keys {
+            if saved % 2 == 0 { &mut old } else { &mut new }.save(&format!("{key}/{saved}")).await;
         }
-        // The release finishes what is left.
-        new.stop().await;
-        site.until_deliveries_wait(0).await;
-        old.stop().await;
-        site.store_uncertain_first_try().await;
-        let old = site.start(release, "serve-batches");
-        site.until_deliveries_wait(0).await;
-        old.stop().await;
-        assert_eq!(site.deliveries("status = 'dead' AND error_class = 'uncertain'").await.len(), 1);
-        let labels: Vec<_> =
-            keys.iter().flat_map(|key| (0..saved).map(move |n| format!("{key}/{n}"))).collect();
-        for handler in ["book", "ledger"] {
-            assert_eq!(site.calls_of(handler).await, labels, "{release}: {handler}");
-        }
+        saved += 1;
+    }
+    // The release finishes what is left.
+    new.stop().await;
+    site.until_deliveries_wait(0).await;
+    old.stop().await;
+    site.store_uncertain_first_try().await;
+    let old = site.start(release, "serve-batches");
+    site.until_deliveries_wait(0).await;
+    old.stop().await;
+    assert_eq!(site.deliveries("status = 'dead' AND error_class = 'uncertain'").await.len(), 1);
+    let labels: Vec<_> = keys.iter().flat_map(|key| (0..saved).map(move |n| format!("{key}/{n}"))).collect();
+    for handler in ["book", "ledger"] {
+        assert_eq!(site.calls_of(handler).await, labels, "{release}: {handler}");
     }
 }
 
 async fn workers_of_a_release_keep_events_for_a_handler_that_has_never_run(database: &TestDatabase) {
-    let (site, release) = (Site::new(database, "workers_").await, releases().last().unwrap());
+    let (site, release) = (Site::new(database, "workers_").await, last_release());
     let labels: Vec<_> = (0..30).map(|n| format!("a/{n}")).collect();
     let mut parts = labels.chunks(5);
     let mut start = async |build, command| {
@@ -215,7 +167,7 @@ async fn workers_of_a_release_keep_events_for_a_handler_that_has_never_run(datab
     let crm = start(CURRENT, "worker:crm").await;
     site.until_deliveries_wait(0).await;
     tokio::join!(book.stop(), second_book.stop(), old_mail.stop(), crm.stop());
-    for (handler, first) in [("book", 0), ("mail", if release == "78e8cca" { 5 } else { 0 }), ("crm", 10)] {
+    for (handler, first) in [("book", 0), ("mail", 0), ("crm", 10)] {
         assert_eq!(site.calls_of(handler).await, labels[first..], "{handler}");
     }
 }

@@ -5,7 +5,7 @@ use super::{
     tables::assert_same,
 };
 use outbox_core::OutboxStore;
-use outbox_seaorm::{migrate_for, migration::migrations_of};
+use outbox_seaorm::migration::migrations_of;
 use outbox_tests::{
     database::{Backend, TestDatabase, connect},
     for_each_empty_database,
@@ -47,7 +47,7 @@ async fn a_conversion_that_loses_its_connection_at_each_wait_can_run_again(datab
 async fn a_cancelled_migration_leaves_no_lock_in_the_pool(database: &TestDatabase) {
     let site = Site::of(FORMAT_1, database, "").await;
     let other = database.connect().await;
-    let migration = polls(40, migrate_for(&other, site.tables()));
+    let migration = polls(40, site.tables().migrate(&other));
     assert!(migration.await.is_none_or(|result| result.is_ok()));
     site.migrate().await;
     site.assert_history().await;

@@ -1,6 +1,6 @@
 //! Migrations beside a running service. SQLite has one writer, so there an open transaction holds up all saves anyway.
 
-use super::service::{FORMAT_1, FORMAT_2, Serving, Site, built_releases};
+use super::service::{FORMAT_1, FORMAT_2, Site};
 use outbox_seaorm::migration::exclusively;
 use outbox_tests::{
     database::{Backend, SESSIONS, TestDatabase, count},
@@ -22,22 +22,11 @@ async fn save_and_mark(site: Site<'_>, number: u32) {
     .await;
 }
 
-async fn save_and_finish(site: Site<'_>, service: Option<&mut Serving>, number: u32) {
-    match service {
-        Some(service) => service.save(&format!("a/{number}")).await,
-        None => save_and_mark(site, number).await,
-    }
-    site.until_live(0).await;
-}
-
-/// The transaction that blocks the migration stays open until a save has passed it. If the release is built, as in
-/// `scripts/checks.sh releases`, its own service saves and handles the events.
+/// The transaction that blocks the migration stays open until a save has passed it.
 async fn assert_saves_pass(site: Site<'_>, release: &str, migration: impl Future<Output = ()>) {
     let database = site.database;
     site.create(release).await;
-    let is_built = built_releases().any(|built| built == release);
-    let mut service = is_built.then(|| site.serve(release));
-    save_and_finish(site, service.as_mut(), 1).await;
+    save_and_mark(site, 1).await;
     let report = database.db.begin().await.unwrap();
     count(&report, &site.table("outbox")).await.unwrap();
     let waiting = match database.backend {
@@ -47,17 +36,11 @@ async fn assert_saves_pass(site: Site<'_>, release: &str, migration: impl Future
     tokio::join!(migration, async {
         until("the migration waits", || async { count(&database.db, waiting).await.is_ok_and(|n| n > 0) })
             .await;
-        save_and_finish(site, service.as_mut(), 2).await;
-        if let Some(service) = service {
-            service.stop().await;
-        }
+        save_and_mark(site, 2).await;
         report.commit().await.unwrap();
     });
     let finished = format!("{} WHERE replay = 0 AND status = 'dispatched'", site.table("outbox"));
     assert_eq!(database.count(&finished).await, 2);
-    if is_built {
-        assert_eq!(site.calls().await, ["book a/1, mail a/1, book a/2, mail a/2"]);
-    }
 }
 
 #[outbox_tests::test]

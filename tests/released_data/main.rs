@@ -1,9 +1,9 @@
-//! The current build opens the data of every release, and runs beside each release from table format 2 on.
-//!
-//! `scripts/test.sh` builds the relay of the previous release, and `scripts/checks.sh releases` those of all.
+//! The current build opens the data of every release, and runs alongside the last one, whose relay `scripts/test.sh` builds.
 
+mod backfills;
 mod conversion;
 mod deliveries;
+mod history;
 mod interrupted;
 mod locks;
 mod owed;

@@ -4,7 +4,7 @@ use super::{
     service::{CURRENT, FORMAT_1, FORMAT_2, Site},
     tables::assert_same,
 };
-use outbox_seaorm::{migrate_for, migration::migration_sql_from, migration_sql};
+use outbox_seaorm::migration::{migration_sql, migration_sql_from};
 use outbox_tests::{
     command::outbox,
     database::{Backend, TestDatabase, connect},
@@ -33,7 +33,7 @@ async fn first_error(database: &TestDatabase, script: &str) -> String {
 
 async fn assert_refused(site: Site<'_>, message: &str) {
     let (database, before) = (site.database, site.snapshot().await);
-    let error = migrate_for(&database.db, site.tables()).await.unwrap_err().to_string();
+    let error = site.tables().migrate(&database.db).await.unwrap_err().to_string();
     assert!(error.contains(message) && error.contains(site.prefix), "{error}");
     site.run(CURRENT, "migrator").await.failed(1, message);
     site.execute("DROP TABLE seaql_migrations").await;

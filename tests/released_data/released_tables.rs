@@ -4,7 +4,7 @@
 //! `tests/releases/bcb0571/tables`.
 
 use super::{
-    service::{FORMAT_1, FORMAT_2, ROOT, Site, built_releases},
+    service::{FORMAT_1, FORMAT_2, ROOT, Site, last_release},
     tables::assert_same,
 };
 use outbox_seaorm::migration::{exclusively, migrations_of};
@@ -105,15 +105,13 @@ impl Site<'_> {
 }
 
 async fn the_program_of_a_release_creates_the_same_tables(database: &TestDatabase) {
-    for release in built_releases() {
-        for (record, command, tag) in [(Record::Migrate, "migrate", 'a'), (Record::Migrator, "migrator", 'b')]
-        {
-            let real = Site::new(database, &format!("real{tag}{release}_")).await;
-            real.run(release, command).await.success();
-            let expected = real.shape_and_record(record).await;
-            let like = Site::new(database, &format!("like{tag}{release}_")).await;
-            like.migrate_like(release, record).await.unwrap();
-            assert_same(&like.shape_and_record(record).await, &expected, &format!("{command} of {release}"));
-        }
+    let release = last_release();
+    for (record, command, tag) in [(Record::Migrate, "migrate", 'a'), (Record::Migrator, "migrator", 'b')] {
+        let real = Site::new(database, &format!("real{tag}{release}_")).await;
+        real.run(release, command).await.success();
+        let expected = real.shape_and_record(record).await;
+        let like = Site::new(database, &format!("like{tag}{release}_")).await;
+        like.migrate_like(release, record).await.unwrap();
+        assert_same(&like.shape_and_record(record).await, &expected, &format!("{command} of {release}"));
     }
 }

@@ -2,7 +2,10 @@
 //!
 //! The data has the occurrence of 1 January 2090, which is due at 01:00 UTC.
 
-use super::service::{CURRENT, Site, releases};
+use super::{
+    history::releases_from,
+    service::{CURRENT, Site, last_release},
+};
 use outbox_core::{
     OutboxStore,
     spi::{Announcement, HandlerSets},
@@ -48,9 +51,7 @@ impl<'a> Site<'a> {
 }
 
 async fn the_committed_data_of_a_schedule_is_delivered_once_and_continued(database: &TestDatabase) {
-    let releases: Vec<_> = releases().skip(4).collect();
-    assert!(!releases.is_empty());
-    for release in releases {
+    for release in releases_from("a8e7781") {
         Site::freeze(release, database, "schedules-at-2090-01-01T00:00:00Z", FOLDER).await;
         let site = Site::with_occurrence(release, database, "r").await;
         assert_eq!(site.occurrences().await, ["pending 01"]);
@@ -74,7 +75,7 @@ async fn the_committed_data_of_a_schedule_is_delivered_once_and_continued(databa
 }
 
 async fn a_release_continues_a_schedule_after_a_rollback(database: &TestDatabase) {
-    let release = releases().last().unwrap();
+    let release = last_release();
     let site = Site::with_occurrence(release, database, "r").await;
     assert_eq!(site.pass(CURRENT, "01T01:00:00").await, ["note nightly/2090-01-01"]);
     assert_eq!(site.pass(CURRENT, "01T01:00:30").await, [""; 0]);
@@ -106,7 +107,7 @@ async fn keep_owner_live(site: Site<'_>, now: &str) {
 async fn relays_of_a_release_and_of_this_code_deliver_each_occurrence_once_side_by_side(
     database: &TestDatabase,
 ) {
-    let release = releases().last().unwrap();
+    let release = last_release();
     for (zone, hours) in
         [("Europe/Berlin", [1, 2]), ("America/Vancouver", [9, 10]), ("Africa/Casablanca", [1, 2])]
     {

@@ -1,5 +1,6 @@
-//! Runs `tests/releases/service`, built with a release or with the current crates.
+//! Runs `tests/releases/service`, built with the last release or with the current crates.
 
+use super::history::releases;
 use outbox_seaorm::{SeaOrmStore, TableNames};
 use outbox_tests::{
     command::{Finished, finish},
@@ -19,20 +20,15 @@ pub(super) const FORMAT_2: &str = "1ce79b0";
 pub(super) const CURRENT: &str = "current";
 pub(super) const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
-pub(super) fn releases() -> std::str::Lines<'static> {
-    include_str!("../releases/list").lines()
-}
-
-/// The releases that `scripts/release.sh build` builds: the last one, or all if `OUTBOX_TEST_RELEASES` is `all`.
-pub(super) fn built_releases() -> impl Iterator<Item = &'static str> {
-    let has_all = std::env::var("OUTBOX_TEST_RELEASES").is_ok_and(|which| which == "all");
-    releases().skip(if has_all { 0 } else { releases().count() - 1 })
+/// The release whose service `scripts/release.sh build` builds.
+pub(super) fn last_release() -> &'static str {
+    releases().last().unwrap()
 }
 
 /// The directory with the `source` and the `service` of a release.
 pub(super) fn home(release: &str) -> PathBuf {
     let home = program("../services").join(release);
-    assert!(home.join("service").exists(), "release {release} isn't built; run ./scripts/checks.sh releases");
+    assert!(home.join("service").exists(), "release {release} isn't built; run ./scripts/release.sh build");
     home
 }
 
@@ -63,7 +59,7 @@ impl<'a> Site<'a> {
     }
 
     pub(super) fn store(self) -> SeaOrmStore {
-        SeaOrmStore::with_tables(self.database.db.clone(), self.tables())
+        self.tables().store(self.database.db.clone())
     }
 
     pub(super) fn quoted(self, name: &str) -> String {
@@ -88,7 +84,7 @@ impl<'a> Site<'a> {
     }
 
     pub(super) async fn migrate(self) {
-        outbox_seaorm::migrate_for(&self.database.db, self.tables()).await.unwrap();
+        self.tables().migrate(&self.database.db).await.unwrap();
     }
 
     fn command(self, build: &str, action: &str) -> Command {

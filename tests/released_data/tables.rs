@@ -1,6 +1,9 @@
 //! Reads and loads tables with plain SQL, without the library.
 
-use super::service::{ROOT, Site};
+use super::{
+    history::is_being_added,
+    service::{ROOT, Site},
+};
 use outbox_tests::database::{Backend, TestDatabase};
 use std::{fs, path::PathBuf};
 
@@ -25,14 +28,17 @@ impl<'a> Site<'a> {
 
     /// While `scripts/release.sh` adds this release, lets its service run a command, and writes the tables to a folder.
     pub(super) async fn freeze(release: &str, database: &'a TestDatabase, command: &str, folder: &str) {
-        if std::env::var("OUTBOX_RELEASE_DATA").is_ok_and(|new| new == release) {
-            let site = Self::new(database, &format!("new{release}_")).await;
-            site.run(release, "migrate").await.success();
-            site.run(release, command).await.success();
-            let file = site.data_file(release, folder);
-            fs::create_dir_all(file.parent().unwrap()).unwrap();
-            fs::write(file, site.dump().await).unwrap();
+        if is_being_added(release) {
+            Self::new(database, &format!("new{release}_")).await.write_data(release, command, folder).await;
         }
+    }
+
+    pub(super) async fn write_data(self, release: &str, command: &str, folder: &str) {
+        self.run(release, "migrate").await.success();
+        self.run(release, command).await.success();
+        let file = self.data_file(release, folder);
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::write(file, self.dump().await).unwrap();
     }
 
     /// The tables of a release, with its committed data.

@@ -1,8 +1,9 @@
 //! The current build takes over from the releases in `tests/releases/list`.
 
 use super::{
+    history::releases,
     released_tables::Record,
-    service::{CURRENT, FORMAT_1, FORMAT_2, ROOT, Site, built_releases, home, releases},
+    service::{CURRENT, FORMAT_2, ROOT, Site, home, last_release},
     tables::assert_same,
 };
 use outbox_seaorm::migration::migrations_of;
@@ -20,25 +21,19 @@ for_each_empty_database! {
     #[ignore = "needs the relay of a release"]
     a_release_saves_and_relays_beside_the_current_build,
     upgraded_tables_are_like_new_ones,
-    the_previous_migrator_starts_after_a_rollback,
+    a_migrator_with_pinned_formats_starts_after_a_later_migration,
 }
 
 async fn exactly_the_owed_handlers_run_after_a_release_was_stopped(database: &TestDatabase) {
-    for release in built_releases() {
-        let site = Site::new(database, &format!("r{release}_")).await;
-        site.run(release, "migrator").await.success();
-        site.run(release, "history").await.success();
-        let outbox = site.table("outbox");
-        let deleted = site.texts(&format!("SELECT concat(MAX(id) + 1) FROM {outbox}")).await.remove(0);
-        site.run(CURRENT, "migrator").await.success();
-        site.assert_takeover().await;
-        assert_eq!(
-            database.count(&format!("{outbox} WHERE id = {deleted}")).await,
-            0,
-            "an id was used again"
-        );
-        site.execute("DROP TABLE seaql_migrations").await;
-    }
+    let release = last_release();
+    let site = Site::new(database, &format!("r{release}_")).await;
+    site.run(release, "migrator").await.success();
+    site.run(release, "history").await.success();
+    let outbox = site.table("outbox");
+    let deleted = site.texts(&format!("SELECT concat(MAX(id) + 1) FROM {outbox}")).await.remove(0);
+    site.run(CURRENT, "migrator").await.success();
+    site.assert_takeover().await;
+    assert_eq!(database.count(&format!("{outbox} WHERE id = {deleted}")).await, 0, "an id was used again");
 }
 
 /// Unlike a service that is built today, this data doesn't change with our dependencies.
@@ -52,31 +47,29 @@ async fn the_committed_data_of_each_release_keeps_its_meaning(database: &TestDat
 }
 
 async fn a_release_saves_and_relays_beside_the_current_build(database: &TestDatabase) {
-    for release in built_releases().filter(|release| *release != FORMAT_1) {
-        let site = Site::of(release, database, &format!("r{release}_")).await;
-        let mut old = site.serve(release);
-        site.migrate().await;
-        let mut new = site.serve(CURRENT);
-        site.assert_owed_calls().await;
+    let release = last_release();
+    let site = Site::of(release, database, &format!("r{release}_")).await;
+    let mut old = site.serve(release);
+    site.migrate().await;
+    let mut new = site.serve(CURRENT);
+    site.assert_owed_calls().await;
 
-        // Both save events of the same keys, until each relay has handled some.
-        let (keys, mut saved) = (["a", "b", "c"], 0);
-        while saved < 20 || database.count("(SELECT DISTINCT relay FROM calls) AS relays").await < 2 {
-            assert!(saved < 2_000, "one relay handles nothing");
-            for key in keys {
-                if saved % 2 == 0 { &mut old } else { &mut new }.save(&format!("{key}/{saved}")).await;
-            }
-            saved += 1;
+    // Both save events of the same keys, until each relay has handled some.
+    let (keys, mut saved) = (["a", "b", "c"], 0);
+    while saved < 20 || database.count("(SELECT DISTINCT relay FROM calls) AS relays").await < 2 {
+        assert!(saved < 2_000, "one relay handles nothing");
+        for key in keys {
+            if saved % 2 == 0 { &mut old } else { &mut new }.save(&format!("{key}/{saved}")).await;
         }
-        new.stop().await;
-        site.run(release, "migrate").await.success();
-        site.until_live(1).await;
-        old.stop().await;
-        let calls = |key| {
-            (0..saved).map(|n| format!("book {key}/{n}, mail {key}/{n}")).collect::<Vec<_>>().join(", ")
-        };
-        assert_eq!(site.calls().await, keys.map(calls));
+        saved += 1;
     }
+    new.stop().await;
+    site.run(release, "migrate").await.success();
+    site.until_live(1).await;
+    old.stop().await;
+    let calls =
+        |key| (0..saved).map(|n| format!("book {key}/{n}, mail {key}/{n}")).collect::<Vec<_>>().join(", ");
+    assert_eq!(site.calls().await, keys.map(calls));
 }
 
 async fn upgraded_tables_are_like_new_ones(database: &TestDatabase) {
@@ -96,8 +89,8 @@ async fn upgraded_tables_are_like_new_ones(database: &TestDatabase) {
     }
 }
 
-/// Follows the way of `docs/deploys.md`, and that of `docs/upgrades.md`.
-async fn the_previous_migrator_starts_after_a_rollback(database: &TestDatabase) {
+/// Follows the advice of `docs/deploys.md`.
+async fn a_migrator_with_pinned_formats_starts_after_a_later_migration(database: &TestDatabase) {
     struct Pinned;
     impl MigratorTrait for Pinned {
         fn migrations() -> Vec<Box<dyn MigrationTrait>> {
@@ -105,43 +98,31 @@ async fn the_previous_migrator_starts_after_a_rollback(database: &TestDatabase) 
         }
     }
     let site = Site::new(database, "").await;
-    let migrator_of = async |release| site.migrate_like(release, Record::Migrator).await;
-    migrator_of(FORMAT_2).await.unwrap();
+    site.migrate_like(FORMAT_2, Record::Migrator).await.unwrap();
     Pinned::up(&database.db, None).await.unwrap();
     site.migrate().await;
-    migrator_of(FORMAT_2).await.unwrap();
+    Pinned::up(&database.db, None).await.unwrap();
 
+    // A `Migrator` with all formats records names that the pinned one refuses.
     site.run(CURRENT, "migrator").await.success();
-    assert!(migrator_of(FORMAT_2).await.unwrap_err().to_string().contains("is missing"));
-    let page = fs::read_to_string(format!("{ROOT}/docs/upgrades.md")).unwrap();
-    site.execute(page.lines().find(|line| line.starts_with("DELETE FROM seaql_migrations")).unwrap()).await;
-    migrator_of(FORMAT_2).await.unwrap();
-    site.run(CURRENT, "migrator").await.success();
-
-    assert!(migrator_of("6fa3949").await.unwrap_err().to_string().contains("is missing"));
-    site.execute(page.split('`').find(|code| code.starts_with("DELETE FROM seaql_migrations")).unwrap())
-        .await;
-    migrator_of("6fa3949").await.unwrap();
-    site.run(CURRENT, "migrator").await.success();
+    assert!(Pinned::up(&database.db, None).await.unwrap_err().to_string().contains("is missing"));
 }
 
-/// Skips the first release, because later ones don't contain its scripts.
 #[test]
 #[ignore = "needs the source of a release"]
 fn released_migrations_are_not_edited() {
-    for release in built_releases().filter(|release| *release != FORMAT_1) {
-        let source = home(release).join("source");
-        let (mut paths, mut compared) = (vec![source.join("outbox-seaorm/src/migration/sql")], 0);
-        while let Some(path) = paths.pop() {
-            if path.is_dir() {
-                paths.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
-                continue;
-            }
-            let file = path.strip_prefix(&source).unwrap();
-            let is_same = fs::read(Path::new(ROOT).join(file)).ok() == fs::read(&path).ok();
-            assert!(is_same, "{} was released in {release}; restore it and add a migration", file.display());
-            compared += 1;
+    let release = last_release();
+    let source = home(release).join("source");
+    let (mut paths, mut compared) = (vec![source.join("outbox-seaorm/src/migration/sql")], 0);
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            paths.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
+            continue;
         }
-        assert!(compared >= 3);
+        let file = path.strip_prefix(&source).unwrap();
+        let is_same = fs::read(Path::new(ROOT).join(file)).ok() == fs::read(&path).ok();
+        assert!(is_same, "{} was released in {release}; restore it and add a migration", file.display());
+        compared += 1;
     }
+    assert!(compared >= 3);
 }

@@ -1,27 +1,28 @@
-//! Leaves events in every state. The key of each event names its state. `tests/released_data/owed.rs` says what they mean.
+//! Leaves events and deliveries in every state, on either store. The key of each event names its state.
+//!
+//! The tests state what they mean, in `tests/released_data/history.rs`.
 
 use crate::{
-    Failure, Mail, Note, Service,
-    api::{OutboxOperator, Pause},
+    OutboxOperator, Pause, RowId, Service,
+    shop::{Failure, Mail},
 };
-use outbox_core::RowId;
 
-pub(crate) async fn write(service: &Service) -> Result<(), Failure> {
+pub(crate) async fn write_events(service: &Service) -> Result<(), Failure> {
     service.save("backoff/1").await?;
     service.relay(Mail::Fail)?.pass_at(Some("2100-01-01T00:00:00Z".parse()?)).await?;
     service.save("backoff/2").await?;
-    service.schedule(Note { label: "scheduled/1".to_owned() }).await?;
+    service.schedule("scheduled/1", "2101-01-01T00:00:00Z").await?;
     finished(service).await?;
 
     dead(service, "dead/1", 0).await?;
     dead(service, "dead-again/1", 1).await?;
     let replaying = dead(service, "replaying/1", 1).await?;
-    let inbox_replay = service.replay(dead(service, "inbox-replay/1", 0).await?).await?;
+    let inbox_replay = replay(service, dead(service, "inbox-replay/1", 0).await?).await?;
     let inbox = service.save("inbox/1").await?;
     handle(service, Mail::SendAndFail).await?;
     let half = service.save("half/1").await?;
     for _ in 0..3 {
-        service.retry_now(half).await?;
+        service.store().retry_now(half).await?;
         handle(service, Mail::Fail).await?;
     }
 
@@ -34,27 +35,27 @@ pub(crate) async fn write(service: &Service) -> Result<(), Failure> {
     service.save("claimed/2").await?;
     crash()?;
 
-    service.replay(replaying).await?;
+    replay(service, replaying).await?;
     for id in [half, inbox, inbox_replay] {
-        service.retry_now(id).await?;
+        service.store().retry_now(id).await?;
     }
     for label in ["dead/2", "dead-again/2", "replaying/2", "half/2", "skipped/2", "waiting/1", "waiting/2"] {
         service.save(label).await?;
     }
     service.save_note("paused/1").await?;
-    delete(service, service.save("deleted/1").await?).await
+    service.delete(service.save("deleted/1").await?).await
 }
 
 async fn finished(service: &Service) -> Result<(), Failure> {
-    service.skip(dead(service, "skipped/1", 0).await?).await?;
-    service.skip(dead(service, "skipped-replay/1", 2).await?).await?;
-    service.skip(service.save("skipped-early/1").await?).await?;
+    skip(service, dead(service, "skipped/1", 0).await?).await?;
+    skip(service, dead(service, "skipped-replay/1", 2).await?).await?;
+    skip(service, service.save("skipped-early/1").await?).await?;
     let (replayed, purged) = (dead(service, "replayed/1", 1).await?, dead(service, "purged/1", 1).await?);
-    service.replay(replayed).await?;
-    service.replay(purged).await?;
+    replay(service, replayed).await?;
+    replay(service, purged).await?;
     service.save("done/1").await?;
     handle(service, Mail::Send).await?;
-    delete(service, RowId(purged.0 - 1)).await
+    service.delete(RowId(purged.0 - 1)).await
 }
 
 /// Returns the last dead letter of an event that was replayed so often.
@@ -62,7 +63,7 @@ async fn dead(service: &Service, label: &str, replays: u32) -> Result<RowId, Fai
     let mut id = service.save(label).await?;
     for _ in 0..replays {
         handle(service, Mail::Reject).await?;
-        id = service.replay(id).await?;
+        id = replay(service, id).await?;
     }
     handle(service, Mail::Reject).await?;
     Ok(id)
@@ -73,8 +74,42 @@ async fn handle(service: &Service, mail: Mail) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn delete(service: &Service, id: RowId) -> Result<(), Failure> {
-    service.execute(&format!("DELETE FROM {} WHERE id = {id}", service.table)).await
+/// Here `shop.mail` is independent, and `shop.pay` is called at most once.
+pub(crate) async fn write_deliveries(service: &Service) -> Result<(), Failure> {
+    deliver(service, "done/1", Mail::Send).await?;
+    // The deliveries of these two late successes are kept.
+    deliver(service, "late/1", Mail::Fail).await?;
+    service.store().retry_now(service.mail_of("late/1").await?).await?;
+    drain(service, Mail::Send).await?;
+    deliver(service, "repaired/1", Mail::Reject).await?;
+    replay(service, service.mail_of("repaired/1").await?).await?;
+    drain(service, Mail::Send).await?;
+    deliver(service, "skipped/1", Mail::Reject).await?;
+    skip(service, service.mail_of("skipped/1").await?).await?;
+    for label in ["dead/1", "dead/2", "uncertain/1", "uncertain/2", "replaying/1"] {
+        deliver(service, label, Mail::Reject).await?;
+    }
+    deliver(service, "failing/1", Mail::Fail).await?;
+    replay(service, service.mail_of("replaying/1").await?).await?;
+    service.save("waiting/1").await.map(drop)
+}
+
+async fn deliver(service: &Service, label: &str, mail: Mail) -> Result<(), Failure> {
+    service.save(label).await?;
+    drain(service, mail).await
+}
+
+async fn drain(service: &Service, mail: Mail) -> Result<(), Failure> {
+    while service.relay_with_deliveries(mail)?.pass().await?.claimed > 0 {}
+    Ok(())
+}
+
+async fn replay(service: &Service, id: RowId) -> Result<RowId, Failure> {
+    Ok(service.store().replay(id, "ann", Some("fixed")).await?)
+}
+
+async fn skip(service: &Service, id: RowId) -> Result<(), Failure> {
+    Ok(service.store().skip(id, "bob", Some("cancelled")).await?)
 }
 
 /// Runs a relay whose process ends inside a handler.

@@ -1,58 +1,29 @@
-//! A service that is built with each release and with the current crates: `service COMMAND URL SCHEMA PREFIX NAME`.
+//! A service on SQL that is built with the last release and with the current crates: `service COMMAND URL SCHEMA PREFIX NAME`.
 //!
-//! Its handlers write each successful call to the table `calls`. An event is known by its label, `KEY/NUMBER`.
+//! Its handlers write each successful call to the table `calls`. Like the other programs of this folder, it can use only names that
+//! both builds have.
 
-mod api;
-#[cfg(feature = "deliveries")]
+mod backfills;
 mod deliveries;
 mod history;
-#[cfg(feature = "cron")]
 mod schedules;
-#[cfg(feature = "workers")]
+mod shop;
 mod workers;
 
-use outbox_core::{
-    HandlerError, MessageContext, MessageId, OutboxEvent, OutboxStore, Relay, RelayConfig, Router,
-    RouterBuilder, RowId, State, handler,
-    sensitive::{KeyRing, Sealed, SealingKey, install},
+use outbox_seaorm::{
+    HandlerError, MessageContext, MessageId, OutboxEvent, Relay, RelayConfig, Router, RouterBuilder,
+    Scheduled, SeaOrmStore, StartOptions, State, TableNames, Tx, handler,
+    operate::{OutboxOperator, Pause},
+    relay::RowId,
+    sensitive,
 };
-use outbox_seaorm::{SeaOrmStore, TableNames, Tx, migrations_for};
-use schemars::JsonSchema;
 use sea_orm::{
-    ConnectOptions, ConnectionTrait, Database, DatabaseConnection, DbBackend, DbErr, TransactionTrait,
+    ConnectOptions, ConnectionTrait, Database, DatabaseConnection, DbBackend, DbErr, Statement,
+    TransactionTrait,
 };
 use sea_orm_migration::{MigrationTrait, migrator::MigratorTraitSelf};
-use serde::{Deserialize, Serialize};
+use shop::{Failure, Mail, Note, Step};
 use std::time::Duration;
-
-type Failure = Box<dyn std::error::Error + Send + Sync>;
-
-const SECRET: &str = "zoë@example.com";
-
-#[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
-#[outbox(name = "shop.step", version = 1)]
-struct Step {
-    label: String,
-    price: String,
-    #[outbox(sensitive)]
-    email: Sealed<String>,
-}
-
-#[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
-#[outbox(name = "shop.note", version = 1, ordering = none)]
-struct Note {
-    label: String,
-}
-
-/// What the handler `shop.mail` does.
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum Mail {
-    Send,
-    SendAndFail,
-    Fail,
-    Reject,
-    Crash,
-}
 
 #[derive(Clone, Debug)]
 struct Service {
@@ -66,7 +37,7 @@ struct Service {
 
 impl MigratorTraitSelf for Service {
     fn migrations(&self) -> Vec<Box<dyn MigrationTrait>> {
-        migrations_for(self.tables)
+        self.tables.migrations()
     }
 }
 
@@ -77,31 +48,24 @@ async fn book(step: Step, tx: &Tx, State(service): State<Service>) -> Result<(),
 
 #[handler(id = "shop.mail")]
 async fn mail(step: Step, cx: &MessageContext, State(service): State<Service>) -> Result<(), HandlerError> {
-    assert_eq!(step.email.open().map_err(HandlerError::terminal)?, SECRET);
-    if matches!(service.mail, Mail::Send | Mail::SendAndFail) {
+    step.check_secret()?;
+    if service.mail.sends() {
         service.send(step.label, cx.message_id()).await.map_err(HandlerError::transient)?;
     }
-    match service.mail {
-        Mail::Send => Ok(()),
-        Mail::Fail | Mail::SendAndFail => {
-            Err(HandlerError::transient("no answer").retry_after(Duration::from_mins(10)))
-        }
-        Mail::Reject => Err(HandlerError::terminal("no such address")),
-        Mail::Crash => std::process::exit(9),
-    }
+    service.mail.outcome()
 }
 
 #[handler(id = "shop.note")]
 async fn note(event: Note, State(service): State<Service>) -> Result<(), HandlerError> {
     if service.mail == Mail::Crash {
-        std::process::exit(9);
+        return service.mail.outcome();
     }
     Ok(service.record(&service.db, "note", &event.label).await?)
 }
 
 impl Service {
     fn store(&self) -> SeaOrmStore {
-        SeaOrmStore::with_tables(self.db.clone(), self.tables)
+        self.tables.store(self.db.clone())
     }
 
     fn relay(&self, mode: Mail) -> Result<Relay<SeaOrmStore>, Failure> {
@@ -115,27 +79,27 @@ impl Service {
     ) -> Result<Relay<SeaOrmStore>, Failure> {
         let router = Router::builder()
             .state(Self { mail: mode, ..self.clone() })
-            .state(api::HandlerPool::with_tables(self.db.clone(), self.tables))
+            .state(self.tables.handler_pool(self.db.clone()))
             .discover();
-        let poll_max = Duration::from_millis(100);
-        let mut config = RelayConfig {
-            name: self.name.clone(),
-            concurrency: 4,
-            batch_size: 8,
-            poll_max,
-            ..RelayConfig::default()
-        };
-        // The committed data grows old.
-        (config.retention.dispatched, config.retention.resolved, config.retention.history) =
-            (Some(Duration::from_hours(24 * 36_500)), None, None);
-        if mode == Mail::Crash {
-            config.lease = Duration::from_secs(2);
-        }
-        Ok(Relay::new(self.store(), extend(router).build()?).with_config(config))
+        Ok(Relay::new(self.store(), extend(router).build()?).with_config(shop::config(&self.name, mode)))
     }
 
-    async fn execute(&self, sql: &str) -> Result<(), Failure> {
-        Ok(self.db.execute_unprepared(sql).await.map(drop)?)
+    fn options(&self) -> StartOptions {
+        StartOptions::new()
+            .tables(self.tables)
+            .config(shop::config(&self.name, self.mail))
+            .state(self.clone())
+    }
+
+    /// Returns the first value of a query.
+    async fn number(&self, sql: &str) -> Result<i64, Failure> {
+        let row = self.db.query_one_raw(Statement::from_string(self.db.get_database_backend(), sql)).await?;
+        Ok(row.ok_or_else(|| format!("no row: {sql}"))?.try_get_by_index(0)?)
+    }
+
+    async fn delete(&self, id: RowId) -> Result<(), Failure> {
+        self.db.execute_unprepared(&format!("DELETE FROM {} WHERE id = {id}", self.table)).await?;
+        Ok(())
     }
 
     async fn record(&self, db: &impl ConnectionTrait, handler: &str, label: &str) -> Result<(), DbErr> {
@@ -150,33 +114,45 @@ impl Service {
     async fn send(&self, label: String, id: MessageId) -> Result<(), Failure> {
         let tx = self.db.begin().await?;
         let is_repeat = label.starts_with("inbox")
-            && self.inbox().once(&tx, "mail", id, async |_| Ok::<_, Failure>(())).await?.is_duplicate();
+            && self
+                .tables
+                .inbox()
+                .once(&tx, "mail", id, async |_| Ok::<_, Failure>(()))
+                .await?
+                .is_duplicate();
         if !is_repeat {
             self.record(&tx, "mail", &label).await?;
         }
         if label == "replayed/1" {
-            self.outbox().append(&tx, Note { label: "caused/1".to_owned() }).await?;
+            self.tables.outbox().append(&tx, Note::new("caused/1")).await?;
         }
         Ok(tx.commit().await?)
     }
 
+    /// Returns the newest row, which is that of the event unless another process saves too.
     async fn save(&self, label: &str) -> Result<RowId, Failure> {
-        let (key, _) = label.split_once('/').ok_or("a label is KEY/NUMBER")?;
-        let step =
-            Step {
-                label: label.to_owned(), price: "5 €".to_owned(), email: Sealed::new(SECRET.to_owned())
-            };
         let tx = self.db.begin().await?;
-        let id = self.outbox().append_ordered(&tx, key, step).await?;
+        self.tables.outbox().append_ordered(&tx, shop::key_of(label)?, Step::new(label)).await?;
         tx.commit().await?;
-        Ok(self.store().find(id).await?.ok_or("the event is gone")?.id)
+        Ok(RowId(self.number(&format!("SELECT MAX(id) FROM {}", self.table)).await?))
     }
 
-    async fn save_note(&self, label: &str) -> Result<RowId, Failure> {
+    async fn save_note(&self, label: &str) -> Result<(), Failure> {
         let tx = self.db.begin().await?;
-        let id = self.outbox().append(&tx, Note { label: label.to_owned() }).await?;
-        tx.commit().await?;
-        Ok(self.store().find(id).await?.ok_or("the event is gone")?.id)
+        self.tables.outbox().append(&tx, Note::new(label)).await?;
+        Ok(tx.commit().await?)
+    }
+
+    async fn schedule(&self, label: &str, time: &str) -> Result<(), Failure> {
+        let tx = self.db.begin().await?;
+        self.tables.outbox().append(&tx, Scheduled::at(time.parse()?, Note::new(label))).await?;
+        Ok(tx.commit().await?)
+    }
+
+    async fn serve_with(&self, options: StartOptions) -> Result<(), Failure> {
+        let relay = options.start(&self.db).await?;
+        self.save_input().await?;
+        Ok(relay.shutdown().await?)
     }
 
     async fn serve(&self, relay: Relay<SeaOrmStore>) -> Result<(), Failure> {
@@ -202,7 +178,7 @@ async fn main() -> Result<(), Failure> {
     let [_, command, url, schema, prefix, name] = arguments[..] else {
         return Err("usage: service COMMAND URL SCHEMA PREFIX NAME".into());
     };
-    install(KeyRing::new(SealingKey::new("2026", &[7; 32])))?;
+    shop::install_keys()?;
     let mut options = ConnectOptions::new(url);
     options.max_connections(16).map_sqlx_sqlite_opts(|sqlite| sqlite.busy_timeout(Duration::from_mins(1)));
     let db = Database::connect(options).await?;
@@ -214,20 +190,18 @@ async fn main() -> Result<(), Failure> {
     }
     let service = Service { db, tables, table, name: name.to_owned(), mail: Mail::Send };
     match command {
-        "migrate" => api::migrate_for(&service.db, tables).await?,
+        "migrate" => tables.migrate(&service.db).await?,
         "migrator" => service.up(&service.db, None).await?,
-        "history" => history::write(&service).await?,
+        "history" => history::write_events(&service).await?,
+        "history-of-deliveries" => history::write_deliveries(&service).await?,
+        "history-of-backfills" => backfills::write(&service).await?,
+        "finish-backfills" => backfills::finish(&service).await?,
         "crash" => service.relay(Mail::Crash)?.run(std::future::pending()).await?,
-        #[cfg(feature = "workers")]
-        _ if command.starts_with(workers::COMMAND) => workers::serve(&service, command).await?,
         "serve" => service.serve(service.relay(Mail::Send)?).await?,
-        #[cfg(feature = "deliveries")]
-        "history-of-deliveries" => deliveries::write(&service).await?,
-        #[cfg(feature = "deliveries")]
-        "serve-deliveries" => service.serve(deliveries::relay(&service, Mail::Send)?).await?,
-        #[cfg(feature = "deliveries")]
-        "serve-batches" => service.serve(deliveries::relay_with_batches(&service)?).await?,
-        #[cfg(feature = "cron")]
+        "serve-deliveries" => service.serve(service.relay_with_deliveries(Mail::Send)?).await?,
+        "serve-batches" => service.serve(service.relay_with_batches()?).await?,
+        "serve-replica" => service.serve_replica().await?,
+        _ if command.starts_with(workers::COMMAND) => workers::serve(&service, command).await?,
         _ if command.starts_with(schedules::COMMAND) => schedules::pass(&service, command).await?,
         _ => return Err(format!("unknown command {command}").into()),
     }

@@ -1,6 +1,9 @@
 //! Raises a `Note` each night at 02:00 in Berlin. `tests/released_data/schedules.rs` checks the stored occurrences.
 
-use crate::{Failure, Mail, Note, Service};
+use crate::{
+    Service,
+    shop::{Failure, Mail, Note},
+};
 
 /// The start of the command. The rest is a time, optionally followed by ` in ` and another zone.
 pub(crate) const COMMAND: &str = "schedules-at-";

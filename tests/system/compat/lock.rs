@@ -1,13 +1,21 @@
-use super::{probe::events::check, releases};
-use outbox_contracts::ContractError;
+//! The lock files that releases wrote for the events of `locked_events.rs` still pass, and still guard them.
+
+use outbox_contracts::{ContractCheck, ContractError};
+use outbox_core::registered_events;
 use std::{
     fs,
     path::{Path, PathBuf},
 };
 
-/// A release has a lock file only if it differs from the previous one.
+fn check(lock: &Path) -> ContractCheck {
+    let events = registered_events().into_iter().filter(|event| event.module.ends_with("::locked_events"));
+    ContractCheck::new(lock).with_events(events)
+}
+
+/// A release has a lock file only if it differs from the earlier ones.
 fn lock_files() -> Vec<PathBuf> {
-    let files = releases().map(|release| release.join("events.lock.json"));
+    let files = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../releases")).unwrap();
+    let files = files.map(|release| release.unwrap().path().join("events.lock.json"));
     let files: Vec<_> = files.filter(|file| file.exists()).collect();
     assert!(!files.is_empty(), "no release has a lock file");
     files

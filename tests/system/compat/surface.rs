@@ -1,39 +1,27 @@
-use super::{
-    probe::{self, Surface},
-    releases,
-};
+//! `surface.txt` lists the flags, JSON keys, metrics and routes of the current build, so that a review sees each change of them.
+
+use super::probe::{self, Surface};
 use std::fs;
 
-async fn is_kept(line: &str, surface: &Surface) -> bool {
-    match line.split_once(' ') {
-        _ if surface.contains(line) => true,
-        // A deprecated flag isn't in the help, but the parser accepts it.
-        Some(("outbox", arguments)) => probe::cli::run(arguments.split(' ').chain(["--help"])).await.0 == 0,
-        // The value was `null`, so any type fits.
-        Some(("json", _)) => surface.iter().any(|kept| kept.starts_with(&format!("{line} "))),
-        _ => false,
-    }
-}
+const LIST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../releases/surface.txt");
 
 #[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_flags_json_keys_metrics_and_routes_of_each_release_still_exist() {
+async fn the_list_has_exactly_the_flags_json_keys_metrics_and_routes_of_this_build() {
     let surface = probe::surface().await;
-    let mut gone = Vec::new();
-    for release in releases() {
-        let released = fs::read_to_string(release.join("surface.txt")).unwrap();
-        // What a later release has given another meaning.
-        let conflicts = fs::read_to_string(release.join("conflicts.txt")).unwrap_or_default();
-        for line in released.lines().filter(|line| !conflicts.lines().any(|conflict| conflict == *line)) {
-            if !is_kept(line, &surface).await {
-                gone.push(format!("{}: {line}", release.file_name().unwrap().display()));
-            }
-        }
-    }
-    assert!(gone.is_empty(), "released, and missing in this build:\n  {}", gone.join("\n  "));
     assert_covers_everything(&surface);
+    if std::env::var("OUTBOX_SURFACE").is_ok_and(|action| action == "overwrite") {
+        fs::write(LIST, surface.iter().flat_map(|line| [line, "\n"]).collect::<String>()).unwrap();
+    }
+    let listed: Surface = fs::read_to_string(LIST).unwrap().lines().map(str::to_owned).collect();
+    let gone: Vec<_> = listed.difference(&surface).collect();
+    let new: Vec<_> = surface.difference(&listed).collect();
+    assert!(
+        gone.is_empty() && new.is_empty(),
+        "gone: {gone:#?}\nnew: {new:#?}\nIf that is intended, run this test with OUTBOX_SURFACE=overwrite, and give each line that is gone an upgrade step in the changelog."
+    );
 }
 
-/// Otherwise the list of the next release would have gaps.
+/// Otherwise the list would have gaps.
 fn assert_covers_everything(surface: &Surface) {
     let commands = surface.iter().filter_map(|line| line.strip_prefix("outbox "));
     let commands = commands.filter(|name| !name.contains(' ') && !name.starts_with('-') && *name != "web");

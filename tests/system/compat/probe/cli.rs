@@ -41,7 +41,7 @@ pub(super) const WITHOUT_A_RELAY: &[&str] = &[
 ];
 
 /// Runs a command in this process. Returns its exit code and standard output.
-pub(crate) async fn run(arguments: impl IntoIterator<Item = &str>) -> (u8, String) {
+async fn run(arguments: impl IntoIterator<Item = &str>) -> (u8, String) {
     let (reader, writer) = io::pipe().unwrap();
     let output = std::thread::spawn(|| io::read_to_string(reader).unwrap());
     let mut console = Console::new(Box::new(io::empty()), Box::new(writer), Box::new(io::sink()), false);

@@ -1,10 +1,7 @@
 //! Lists the surface of a build by using it: a line for each command, flag, JSON key, metric, label and route.
-//!
-//! It is also built with the crates of a release, so it uses only their public API.
 
-pub(crate) mod cli;
+mod cli;
 mod console;
-pub(crate) mod events;
 mod metrics;
 
 use opentelemetry::metrics::MeterProvider;
@@ -61,7 +58,7 @@ async fn fill(database: &TestDatabase, metrics: &Metrics) -> Running {
 }
 
 pub(crate) async fn surface() -> Surface {
-    let database = TestDatabase::ready(Backend::Sqlite, "compat::probe").await;
+    let database = TestDatabase::ready(Backend::Sqlite, "surface").await;
     let store = SeaOrmStore::new(database.db.clone());
     let exporter = InMemoryMetricExporter::default();
     let provider = SdkMeterProvider::builder().with_periodic_exporter(exporter.clone()).build();

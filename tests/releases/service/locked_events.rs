@@ -3,9 +3,8 @@
 #![allow(clippy::zero_sized_map_values, reason = "a map of nulls is a schema too")]
 
 use chrono::{DateTime, NaiveDate, Utc};
-use outbox_contracts::ContractCheck;
-use outbox_core::{
-    OutboxEvent, registered_events,
+use outbox_seaorm::{
+    OutboxEvent,
     sensitive::{Redacted, Sealed},
 };
 use schemars::JsonSchema;
@@ -15,14 +14,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
     num::NonZeroU16,
-    path::Path,
 };
-
-/// The check of these events.
-pub(crate) fn check(lock: &Path) -> ContractCheck {
-    let events = registered_events().into_iter().filter(|event| event.module == module_path!());
-    ContractCheck::new(lock).with_events(events)
-}
 
 macro_rules! payloads {
     ($($item:item)+) => { $(#[derive(Serialize, Deserialize, JsonSchema)] $item)+ };
