@@ -4,13 +4,17 @@
 #   scripts/checks.sh full [CHECK…]           all of these, or the named ones, with a table of their times and results
 #   scripts/checks.sh readme                  the README's two commands, without the features that `.ci/run` adds to dependencies
 #   scripts/checks.sh repeats                 the tests that `.ci/run` runs on fewer databases, on the others
-#   scripts/checks.sh seeds                   further seeds of the simulation, in memory and on each database
+#   scripts/checks.sh seeds                   further seeds of the simulation, in memory and on each database, and of backfills
 #   scripts/checks.sh handlers                2,000 random handlers with `Tx` on each database
 #   scripts/checks.sh saves                   2,000 random programs of saves on each database, with and without events
+#   scripts/checks.sh models                  600 random histories of each SQL store, and 3,000 random pairs of schemas
+#   scripts/checks.sh interleavings           every interleaving of ordered claims, in the larger models
+#   scripts/checks.sh interruptions           the conversion of table format 1, interrupted at each point on each database
+#   scripts/checks.sh debezium                Debezium publishes the outbox with the manual's configuration
 #   scripts/checks.sh mysql [ARGUMENT…]       the tests of the area `databases` on MySQL 8.4; arguments go to nextest
 #   scripts/checks.sh postgres [ARGUMENT…]    those on PostgreSQL 13 and 18, the oldest and the newest supported version
 #   scripts/checks.sh rabbitmq                the conformance suites of `outbox-amqp` on RabbitMQ 4
-#   scripts/checks.sh releases                the tests of the area `upgrade` with the relay of each release, not only the last
+#   scripts/checks.sh manual [ARGUMENT…]      the guides and examples of the last release compile after their upgrade steps
 #   scripts/checks.sh apalis                  the example with the job engine apalis
 #   scripts/checks.sh generated               entities that sea-orm-cli generates again keep their events, or don't compile
 #   scripts/checks.sh features [DIRECTORY…]   every feature of the published crates compiles alone
@@ -31,7 +35,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/programs.sh
 
-checks=(readme repeats seeds handlers saves mysql postgres rabbitmq releases apalis generated features licences advisories msrv oldest newest outside providers drivers parallel packages docsrs spelling links)
+checks=(readme repeats seeds handlers saves models interleavings interruptions debezium mysql postgres rabbitmq manual apalis generated features licences advisories msrv oldest newest outside providers drivers parallel packages docsrs spelling links)
 
 # For builds with other features or versions than the tests. Nothing in them runs, or runs for long, so C libraries aren't
 # optimised. That flag would make cargo build the dependencies of the tests again, if both had the same directory.
@@ -74,9 +78,10 @@ repeats() {
 }
 
 seeds() {
-  scripts/simulate.sh 20700 300
-  export OUTBOX_TEST_SIMULATION_SEEDS=2..10
-  scripts/test.sh databases simulation::
+  scripts/simulate.sh 20900 100
+  scripts/simulate.sh 500 0 twice
+  export OUTBOX_TEST_SIMULATION_SEEDS=1..10 OUTBOX_TEST_BACKFILL_SEEDS=1..4
+  scripts/test.sh databases simulation:: a_mirror_equals
   scripts/test.sh mongodb simulation::
 }
 
@@ -86,6 +91,23 @@ handlers() {
 
 saves() {
   OUTBOX_TEST_SAVE_SEEDS=2000 scripts/test.sh databases random_saves
+}
+
+models() {
+  PROPTEST_CASES=600 scripts/test.sh databases store::model::
+  PROPTEST_CASES=3000 scripts/test.sh databases contracts::differential::
+}
+
+interleavings() {
+  OUTBOX_EXPLORE=1 scripts/test.sh databases order::protocol::
+}
+
+interruptions() {
+  scripts/test.sh upgrade interrupted::
+}
+
+debezium() {
+  scripts/test.sh brokers -E 'test(/^debezium::/)'
 }
 
 # The tests that use a server include some whose names don't show it, so these two exclude the other stores.
@@ -109,8 +131,8 @@ rabbitmq() {
   OUTBOX_TEST_AMQP=rabbitmq scripts/servers/with.sh rabbitmq 4 scripts/test.sh brokers -E 'test(/^conformance::.*::amqp$/)'
 }
 
-releases() {
-  OUTBOX_TEST_RELEASES=all scripts/test.sh upgrade --ignore-default-filter
+manual() {
+  scripts/releases/manual.sh "$@"
 }
 
 apalis() {

@@ -3,9 +3,9 @@
 # `cargo test` runs the main tests that need none.
 #
 #   scripts/test.sh             all tests
-#   scripts/test.sh rest        for CI: all tests that `cargo test` doesn't run, except the repeats
+#   scripts/test.sh rest        for CI: all tests that `cargo test` doesn't run, except the repeats, Debezium and two sweeps
 #   scripts/test.sh repeats     tests that don't depend on a dialect, on the servers on which `rest` doesn't run them
-#   scripts/test.sh quick       for daily work: unit tests, 300 seeds, and the fast tests on SQLite and PostgreSQL
+#   scripts/test.sh quick       for daily work: unit tests, 100 seeds, and the fast tests on SQLite and PostgreSQL
 #   scripts/test.sh databases   saves, relays, stores and commands on all databases, with kills and failovers
 #   scripts/test.sh mysql       saves, backfills, costs, connection limits and the conformance suite on MySQL 8.4; other areas use MariaDB
 #   scripts/test.sh brokers     Kafka, NATS, RabbitMQ, AMQP 1.0, AWS, Debezium and webhooks
@@ -14,7 +14,7 @@
 #   scripts/test.sh browser     the console
 #   scripts/test.sh recipes     the results of the manual's recipes, on two replicas
 #   scripts/test.sh macros      what the compiler says about mistakes; builds all libraries
-#   scripts/test.sh upgrade     the data of each release, and the relay of the last one beside the current one
+#   scripts/test.sh upgrade     the data of each release, and the relay of the last one alongside the current one
 #
 # Further arguments go to `cargo nextest run`: `scripts/test.sh quick claim` runs the tests with "claim" in their names.
 #
@@ -37,13 +37,16 @@ export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-1}
 
 # These modules test logic above the store, whose statements the conformance suite checks on each database. So `rest` runs them
 # only on SQLite. None of their tests may be declared for servers alone.
-on_sqlite='compat::old_names|consume::(consumer|local|shared_tables)|event|handler::(at_most_once|sets)|testing|workers'
+on_sqlite='consume::(consumer|local|shared_tables)|event|handler::(at_most_once|sets)|testing|workers'
 on_sqlite+='|operate::(archive|observe|one_customer|repairs|doctor::(delivery|handlers))'
 on_sqlite+='|operate::cli::(actions|catch_up_repeats|deliveries|handlers|history|inspect|replay|skip_hints|uncertain)'
 on_sqlite+='|relay::(deploy|idle|independent|rates|tenants)'
 # These also have tests of concurrent writers or of wake-ups, so they keep one server.
 on_postgres='handler::tower|relay::(crash|leases|processes|recurring|run|side_by_side|wakeups)'
 repeats="test(/^($on_sqlite)::.*::(postgres|mysql)\$/) | test(/^($on_postgres)::.*::mysql\$/)"
+
+# `rest` also leaves these to `scripts/checks.sh debezium` and `interruptions`. The conversion is still interrupted on SQLite.
+long='test(/^debezium::/) | binary(upgrade) & test(/^interrupted::(mysql_continues|a_conversion_.*::(postgres|mysql)$)/)'
 
 # All areas give the dependencies the features of the whole workspace, so that each is built once.
 packages=(--workspace --exclude outbox-benches) targets=() only=() with=() profile=default
@@ -138,7 +141,7 @@ test_docs() {
 
 # No filter of nextest selects ignored tests, so it takes two runs.
 run_rest() {
-  local code=0 default_members unwanted="$unwanted | $repeats"
+  local code=0 default_members unwanted="$unwanted | $repeats | $long"
   default_members="$(cargo tree --locked --depth 0 --prefix none | awk 'NF { printf "package(=%s) | ", $1 }')none()"
   if [ "$ignored" = all ]; then
     timed 'Ignored by cargo test' nextest ignored only -E "($default_members) - ($unwanted)" || code=$?
@@ -161,7 +164,7 @@ run() {
   started=$(mktemp)
   export OUTBOX_TEST_PACKAGES=${packages[*]}
   leave_out_what_lacks_a_server
-  if [[ $area =~ all|upgrade ]] && ! timed 'Build of the releases' scripts/release.sh build; then
+  if [[ $area =~ all|upgrade ]] && ! timed 'Build of the last release' scripts/release.sh build; then
     leave_out upgrade "the previous release wasn't built, which needs a full clone" 'binary(upgrade)'
   fi
   # nextest doesn't run them.

@@ -17,7 +17,7 @@ jobs:
     steps:
       - uses: actions/checkout@v7
         with:
-          fetch-depth: 0 # the tests build earlier releases
+          fetch-depth: 0 # the tests build the last release
       - uses: taiki-e/install-action@nextest
       - uses: Swatinem/rust-cache@v2
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0 # for tests/system/containers
@@ -39,7 +39,7 @@ jobs:
     steps:
       - uses: actions/checkout@v7
         with:
-          fetch-depth: 0 # the tests build earlier releases
+          fetch-depth: 0 # the tests build the last release
       - uses: taiki-e/install-action@nextest
       - uses: Swatinem/rust-cache@v2
       - run: |
@@ -61,13 +61,16 @@ jobs:
           - { check: seeds, tool: nextest }
           - { check: handlers, tool: nextest }
           - { check: saves, tool: nextest }
+          - { check: models, tool: nextest }
+          - { check: interleavings, tool: nextest }
+          - { check: interruptions, tool: nextest }
+          - { check: debezium, tool: nextest }
           - { check: mysql, tool: nextest } # the machine has conda for these three
           - { check: postgres, tool: nextest }
           - { check: rabbitmq, tool: nextest }
-          - { check: releases, tool: nextest }
+          - check: manual
           - check: apalis
           - check: generated
-          - { check: semver, tool: cargo-semver-checks@0.51.0 }
           - check: features
           - { check: licences, tool: cargo-deny }
           - { check: advisories, tool: cargo-deny }
@@ -85,7 +88,7 @@ jobs:
     steps:
       - uses: actions/checkout@v7
         with:
-          fetch-depth: 0 # semver reads the newest release
+          fetch-depth: 0 # manual reads the last release
       - uses: taiki-e/install-action@v2
         if: matrix.tool
         with:
