@@ -6,12 +6,9 @@
 
 #[doc(hidden)]
 pub use crate::compat::wake::*;
+use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
-use std::{
-    borrow::Cow,
-    collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
-};
+use std::{borrow::Cow, collections::BTreeSet, sync::Arc};
 use tokio::sync::Notify;
 
 /// The subscribers are woken in a fixed order, which keeps simulations deterministic.
@@ -21,14 +18,6 @@ static SUBSCRIBERS: RwLock<Subscribers> =
 struct Subscribers {
     relays: Vec<Arc<RelaySignals>>,
     forwarders: Vec<Arc<ForwarderSignal>>,
-}
-
-fn subscribers() -> RwLockReadGuard<'static, Subscribers> {
-    SUBSCRIBERS.read().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn subscribers_mut() -> RwLockWriteGuard<'static, Subscribers> {
-    SUBSCRIBERS.write().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The name of an outbox, by which a commit finds its relays.
@@ -57,7 +46,7 @@ pub fn wake_relays() {
 /// Like [`wake_relays`], but only for the relays of one outbox. `None` wakes all relays.
 pub fn wake_relays_of(outbox: Option<&OutboxName>) {
     wake_local_relays_of(outbox);
-    subscribers().forwarders.iter().for_each(|forwarder| forwarder.add(outbox));
+    SUBSCRIBERS.read().forwarders.iter().for_each(|forwarder| forwarder.add(outbox));
 }
 
 /// Wakes the relays of this process after a commit in another process. It is not forwarded, so wake-ups cannot
@@ -68,7 +57,7 @@ pub fn wake_local_relays() {
 
 /// Like [`wake_local_relays`], but only for the relays of one outbox. `None` wakes all relays.
 pub fn wake_local_relays_of(outbox: Option<&OutboxName>) {
-    let subscribers = subscribers();
+    let subscribers = SUBSCRIBERS.read();
     let is_named = |relay: &RelaySignals| Some(relay.outbox.as_ref()?.may_be(outbox?));
     let is_unambiguous = subscribers.relays.iter().filter(|relay| is_named(relay) == Some(true)).count() == 1;
     for relay in &subscribers.relays {
@@ -92,12 +81,8 @@ struct ForwarderSignal {
 }
 
 impl ForwarderSignal {
-    fn outboxes(&self) -> MutexGuard<'_, BTreeSet<Option<OutboxName>>> {
-        self.outboxes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn add(&self, outbox: Option<&OutboxName>) {
-        self.outboxes().insert(outbox.cloned());
+        self.outboxes.lock().insert(outbox.cloned());
         self.changed.notify_one();
     }
 }
@@ -106,7 +91,7 @@ impl LocalCommits {
     /// Subscribes to commits from now on.
     pub fn subscribe() -> Self {
         let signal = Arc::<ForwarderSignal>::default();
-        subscribers_mut().forwarders.push(signal.clone());
+        SUBSCRIBERS.write().forwarders.push(signal.clone());
         Self(signal)
     }
 
@@ -118,7 +103,7 @@ impl LocalCommits {
     /// Like [`next`](Self::next), and returns the outboxes of the commits. Returns `None` if a commit didn't name its outbox.
     pub async fn next_outboxes(&mut self) -> Option<Vec<OutboxName>> {
         loop {
-            let outboxes = std::mem::take(&mut *self.0.outboxes());
+            let outboxes = std::mem::take(&mut *self.0.outboxes.lock());
             if !outboxes.is_empty() {
                 return outboxes.into_iter().collect();
             }
@@ -129,7 +114,7 @@ impl LocalCommits {
 
 impl Drop for LocalCommits {
     fn drop(&mut self) {
-        subscribers_mut().forwarders.retain(|forwarder| !Arc::ptr_eq(forwarder, &self.0));
+        SUBSCRIBERS.write().forwarders.retain(|forwarder| !Arc::ptr_eq(forwarder, &self.0));
     }
 }
 
@@ -148,7 +133,7 @@ impl Commits {
     /// Subscribes to the commits of one outbox, or to all commits if its name is unknown.
     pub(crate) fn subscribe(outbox: Option<OutboxName>) -> Self {
         let signals = Arc::new(RelaySignals { outbox, addressed: Notify::new(), shared: Notify::new() });
-        subscribers_mut().relays.push(signals.clone());
+        SUBSCRIBERS.write().relays.push(signals.clone());
         Self(signals)
     }
 
@@ -165,7 +150,7 @@ impl Commits {
 
 impl Drop for Commits {
     fn drop(&mut self) {
-        subscribers_mut().relays.retain(|relay| !Arc::ptr_eq(relay, &self.0));
+        SUBSCRIBERS.write().relays.retain(|relay| !Arc::ptr_eq(relay, &self.0));
     }
 }
 
@@ -190,7 +175,7 @@ mod tests {
         wake_local_relays_of(Some(&outbox));
         assert!(is_addressed(&relay).await);
         // Other tests of this process commit as well.
-        assert!(!forwarder.0.outboxes().contains(&Some(outbox)));
+        assert!(!forwarder.0.outboxes.lock().contains(&Some(outbox)));
     }
 
     #[tokio::test]

@@ -10,11 +10,9 @@ use crate::{
 };
 pub use outbox_core::testing::*;
 use outbox_core::{OutboxRow, StoreError, spi::delivery::Table};
+use parking_lot::Mutex;
 use sea_orm::ModelTrait;
-use std::{
-    future::Future,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{future::Future, sync::Arc};
 
 /// Returns the unsaved events of an aggregate. Closures passed to `raise_with` build their events from `saved`.
 ///
@@ -50,7 +48,7 @@ impl Capture {
     /// Supplies the stored row as it is before an update or a delete. Without it, each column that the update sets, or
     /// that the deleted model lacks, is taken to have the default of its type, such as 0 or an empty text.
     pub fn with_stored(self, model: impl ModelTrait + 'static) -> Self {
-        self.captured().stored.push(Box::new(model));
+        self.0.lock().stored.push(Box::new(model));
         self
     }
 
@@ -61,11 +59,7 @@ impl Capture {
 
     /// Returns the events captured so far. A mock rolls nothing back, so those of a failed transaction are among them.
     pub fn raised(&self) -> Raised {
-        Raised::from_envelopes(self.captured().events.clone())
-    }
-
-    fn captured(&self) -> MutexGuard<'_, Captured> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        Raised::from_envelopes(self.0.lock().events.clone())
     }
 }
 

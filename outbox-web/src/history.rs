@@ -2,9 +2,9 @@
 
 use chrono::{DateTime, TimeDelta, Utc};
 use outbox_core::operate::{EventSignals, HandlerSignals, Signals};
+use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -68,7 +68,7 @@ impl History {
             .handlers
             .iter()
             .map(|handler| (Some(handler.id.clone()), Sample::of_handler(signals, handler)));
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         for (id, sample) in handlers.chain([(None, Sample::of_all(signals))]) {
             let samples = all.entry(id).or_default();
             let index = samples.partition_point(|known| known.at <= sample.at);
@@ -88,7 +88,7 @@ impl History {
     /// Returns the last hour's samples of a handler, or of the whole outbox for `None`, including `now` and sorted by
     /// time.
     pub(crate) fn until(&self, handler: Option<&str>, now: Sample) -> Vec<Sample> {
-        let all = self.lock();
+        let all = self.0.lock();
         let samples = all.get(&handler.map(str::to_owned)).into_iter().flatten().copied();
         let mut samples: Vec<_> = samples
             .filter(|sample| now.at - sample.at <= RETENTION && sample.at != now.at)
@@ -96,9 +96,5 @@ impl History {
             .collect();
         samples.sort_by_key(|sample| sample.at);
         samples
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Option<String>, VecDeque<Sample>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -14,9 +14,10 @@ use outbox_core::{
         Signals, search,
     },
 };
+use parking_lot::Mutex;
 use std::{
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::{sync::Semaphore, time::timeout};
@@ -203,10 +204,10 @@ impl Shared {
 
     /// Returns the cached snapshot, after refreshing it if it has expired. All viewers share it.
     pub(crate) async fn cached(self: &Arc<Self>) -> CachedSnapshot {
-        let is_down = self.cache().cached.failure.is_some();
+        let is_down = self.cache.lock().cached.failure.is_some();
         let update = async {
             let slot = self.reader.clone().acquire_owned().await;
-            if self.cache().expires_at.is_none_or(|expires_at| expires_at <= Instant::now()) {
+            if self.cache.lock().expires_at.is_none_or(|expires_at| expires_at <= Instant::now()) {
                 let shared = self.clone();
                 let reading = async move {
                     let _slot = slot;
@@ -219,7 +220,7 @@ impl Shared {
         };
         let timed_out =
             timeout(if is_down { OUTAGE_PAGE_TIMEOUT } else { PAGE_TIMEOUT }, update).await.is_err();
-        let mut cached = self.cache().cached.clone();
+        let mut cached = self.cache.lock().cached.clone();
         if timed_out {
             cached.failure.get_or_insert_with(Failure::database_down);
         }
@@ -227,15 +228,15 @@ impl Shared {
     }
 
     async fn refresh(&self) {
-        self.cache().expires_at = Some(Instant::now());
+        self.cache.lock().expires_at = Some(Instant::now());
         let mut reading = Box::pin(timeout(QUERY_TIMEOUT, self.snapshot()));
         let read = if let Ok(read) = timeout(PAGE_TIMEOUT, reading.as_mut()).await {
             read
         } else {
-            self.cache().cached.failure = Some(Failure::database_down());
+            self.cache.lock().cached.failure = Some(Failure::database_down());
             reading.await
         };
-        let mut cache = self.cache();
+        let mut cache = self.cache.lock();
         let mut pause = MIN_REFRESH_INTERVAL;
         match read.unwrap_or_else(|_| Err(Failure::database_down())) {
             Ok((snapshot, took)) => {
@@ -262,7 +263,7 @@ impl Shared {
         };
         keys.sort_by_key(|key| (std::cmp::Reverse(key.followers), key.head));
         let read = Instant::now();
-        let earlier = self.cache().cached.snapshot.as_ref().map(|snapshot| snapshot.causes.clone());
+        let earlier = self.cache.lock().cached.snapshot.as_ref().map(|snapshot| snapshot.causes.clone());
         let causes = main_causes::read(&self.store, &signals, earlier.unwrap_or_default()).await;
         Ok((Snapshot { signals, keys, causes, read }, started.elapsed()))
     }
@@ -270,7 +271,7 @@ impl Shared {
     /// Starts a background count of the whole backlog for the charts, if the snapshot's counts are incomplete and a
     /// count is due.
     fn start_full_count(self: &Arc<Self>) {
-        let mut cache = self.cache();
+        let mut cache = self.cache.lock();
         let is_needed = cache.cached.failure.is_none()
             && cache.cached.snapshot.as_ref().is_some_and(|snapshot| !snapshot.is_complete());
         if !is_needed || cache.next_count.is_some_and(|next| Instant::now() < next) {
@@ -293,11 +294,7 @@ impl Shared {
 
     /// Invalidates the cached snapshot, so that the next request reads a new one.
     pub(crate) fn invalidate_snapshot(&self) {
-        self.cache().expires_at = None;
-    }
-
-    fn cache(&self) -> MutexGuard<'_, SnapshotCache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.lock().expires_at = None;
     }
 }
 

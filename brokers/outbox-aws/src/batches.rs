@@ -8,9 +8,10 @@ use crate::{
     fault::{Fault, Kind},
 };
 use outbox_core::publish::{Outgoing, PUBLISH_TIMEOUT, PublishError};
+use parking_lot::Mutex;
 use std::{
     collections::{HashMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 use tokio::{
@@ -85,21 +86,17 @@ impl<T> Default for DestinationCache<T> {
 
 impl<T: Clone> DestinationCache<T> {
     pub(crate) fn get(&self, destination: &str) -> Option<T> {
-        lock(&self.0).get(destination).cloned()
+        self.0.lock().get(destination).cloned()
     }
 
     /// Stores the value for a destination. Returns `true` if the destination wasn't cached yet.
     pub(crate) fn set(&self, destination: &str, value: T) -> bool {
-        let mut all = lock(&self.0);
+        let mut all = self.0.lock();
         if all.len() >= MAX_CACHED_DESTINATIONS {
             all.clear();
         }
         all.insert(destination.to_owned(), value).is_none()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 type Waiting = (Entry, oneshot::Sender<Outcome>);
@@ -154,7 +151,7 @@ impl<S: Service> Batches<S> {
             tokio::spawn(self.clone().collect(destination.clone()));
             VecDeque::new()
         };
-        lock(&self.waiting).entry(destination.clone()).or_insert_with(collect).push_back((entry, done));
+        self.waiting.lock().entry(destination.clone()).or_insert_with(collect).push_back((entry, done));
         let timed_out = || Err(Fault::temporary("it didn't confirm the message in time"));
         let outcome =
             timeout(MESSAGE_TIMEOUT, outcome).await.ok().and_then(Result::ok).unwrap_or_else(timed_out);
@@ -173,7 +170,7 @@ impl<S: Service> Batches<S> {
     async fn collect(self: Arc<Self>, destination: String) {
         let requests = Arc::new(Semaphore::new(MAX_CONCURRENT_REQUESTS));
         loop {
-            if lock(&self.waiting).get(&destination).is_some_and(|waiting| waiting.len() < MAX_ENTRIES) {
+            if self.waiting.lock().get(&destination).is_some_and(|waiting| waiting.len() < MAX_ENTRIES) {
                 sleep(BATCH_DELAY).await;
             }
             let request = requests.clone().acquire_owned().await;
@@ -199,7 +196,7 @@ impl<S: Service> Batches<S> {
     fn take(&self, destination: &str, is_idle: bool) -> Option<Vec<Waiting>> {
         let mut capacity = self.limit(destination);
         let mut batch = Vec::new();
-        let mut all = lock(&self.waiting);
+        let mut all = self.waiting.lock();
         let waiting = all.get_mut(destination)?;
         while batch.len() < MAX_ENTRIES
             && let Some(next) =

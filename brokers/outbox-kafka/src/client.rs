@@ -6,6 +6,7 @@ use crate::{
     settings::Settings,
 };
 use outbox_core::publish::{Outgoing, PublishError};
+use parking_lot::Mutex;
 use rdkafka::{
     ClientConfig,
     admin::AdminClient,
@@ -16,11 +17,7 @@ use rdkafka::{
     metadata::Metadata,
     producer::{FutureProducer, FutureRecord, Producer as _},
 };
-use std::{
-    fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{fmt, sync::Arc, time::Duration};
 
 /// The timeout for metadata, offset and admin requests. It is shorter than the timeout of a relay's destination check,
 /// so that the reported error includes the cause.
@@ -46,7 +43,7 @@ struct LazyProducer {
 
 impl LazyProducer {
     fn get(&self) -> Result<Producer, KafkaError> {
-        let mut slot = lock(&self.producer);
+        let mut slot = self.producer.lock();
         if let Some(producer) = slot.as_ref().filter(|producer| producer.client().fatal_error().is_none()) {
             return Ok(producer.clone());
         }
@@ -158,7 +155,7 @@ impl Client {
                 "a client with `with_tokens` can't create topics; create them yourself",
             ));
         }
-        let mut admin = lock(&self.admin);
+        let mut admin = self.admin.lock();
         match &*admin {
             Some(admin) => Ok(admin.clone()),
             None => Ok(admin.insert(Arc::new(self.batches.config.create().map_err(publish_error)?)).clone()),
@@ -237,11 +234,6 @@ pub(crate) fn publish_error(error: KafkaError) -> PublishError {
         }
         _ => PublishError::unavailable(error),
     }
-}
-
-/// Locks a mutex, ignoring poisoning. The guarded values are replaced as a whole, so they stay valid after a panic.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Omits the settings, because they contain passwords.

@@ -1,5 +1,6 @@
 //! The librdkafka callbacks for errors, group rebalances and token requests.
 
+use parking_lot::Mutex;
 use rdkafka::{
     ClientContext,
     client::OAuthToken,
@@ -10,7 +11,7 @@ use std::{
     error::Error,
     fmt,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 /// A token for a login with `OAUTHBEARER`; see [`Kafka::with_tokens`](crate::Kafka::with_tokens).
@@ -49,7 +50,7 @@ impl Callbacks {
     }
 
     pub(crate) fn take_error(&self) -> Option<String> {
-        self.last_error.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.last_error.lock().take()
     }
 }
 
@@ -59,7 +60,7 @@ impl ClientContext for Callbacks {
     fn error(&self, error: KafkaError, reason: &str) {
         // `AllBrokersDown` follows the errors of the individual brokers, and would overwrite their reason.
         if error != KafkaError::Global(Code::AllBrokersDown) {
-            *self.last_error.lock().unwrap_or_else(PoisonError::into_inner) = Some(reason.to_owned());
+            *self.last_error.lock() = Some(reason.to_owned());
         }
     }
 

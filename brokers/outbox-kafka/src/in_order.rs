@@ -12,20 +12,18 @@
 //! Runs of eight or more events use this producer. After a failure, events are sent one by one for a minute.
 
 use crate::{
-    client::{Client, MESSAGE_TIMEOUT, Producer, fetch_metadata, is_unknown_partition, lock, record},
+    client::{Client, MESSAGE_TIMEOUT, Producer, fetch_metadata, is_unknown_partition, record},
     context::Callbacks,
 };
 use outbox_core::publish::Outgoing;
+use parking_lot::Mutex;
 use rdkafka::{
     ClientConfig,
     config::FromClientConfigAndContext,
     error::KafkaError,
     producer::{DeliveryFuture, Producer as _, PurgeConfig},
 };
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout_at};
 
 const SETTINGS: [(&str, &str); 3] = [
@@ -65,7 +63,7 @@ impl InOrder {
     }
 
     pub(crate) fn is_available(&self) -> bool {
-        !lock(&self.state).is_paused()
+        !self.state.lock().is_paused()
     }
 
     /// Sends the messages of one ordering key in order. Returns how many messages, counted from the first, Kafka
@@ -91,7 +89,7 @@ impl InOrder {
     }
 
     fn producer(&self) -> Option<Arc<Producer>> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.producer.is_none() && !state.is_paused() {
             let created = Producer::from_config_and_context(&self.config, self.callbacks.clone());
             state.failed_at = created.is_err().then(Instant::now);
@@ -132,7 +130,7 @@ impl PipelinedSend<'_> {
         partition: Option<i32>,
         deliveries: &mut Vec<DeliveryFuture>,
     ) -> Result<(), KafkaError> {
-        let state = lock(&self.sender.state);
+        let state = self.sender.state.lock();
         if !self.is_current(&state) {
             return Err(KafkaError::Canceled);
         }
@@ -146,7 +144,7 @@ impl PipelinedSend<'_> {
 
 impl Drop for PipelinedSend<'_> {
     fn drop(&mut self) {
-        let mut state = lock(&self.sender.state);
+        let mut state = self.sender.state.lock();
         if self.unconfirmed > 0 && self.is_current(&state) {
             *state = State { producer: None, failed_at: Some(Instant::now()) };
             self.producer.purge(PurgeConfig::default().queue().inflight().non_blocking());

@@ -5,11 +5,8 @@
 //! reimplemented here.
 
 use outbox_core::publish::{Outgoing, PublishError};
-use std::{
-    collections::HashMap,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use parking_lot::Mutex;
+use std::{collections::HashMap, time::Duration};
 use tokio::time::Instant;
 
 /// How long a cached partition count is valid. A relay refreshes the count with each destination check, so expiry
@@ -51,15 +48,14 @@ impl Partitions {
     /// count.
     pub(crate) fn of(&self, message: &Outgoing) -> Option<i32> {
         let hash = self.partitioner.0(message.key.as_ref()?.as_bytes());
-        let (count, read_at) =
-            *self.counts.lock().unwrap_or_else(PoisonError::into_inner).get(&message.destination)?;
+        let (count, read_at) = *self.counts.lock().get(&message.destination)?;
         (read_at.elapsed() < PARTITION_COUNT_TTL).then(|| (hash % count).cast_signed())
     }
 
     /// Caches a topic's partition count, and logs a warning if it has changed. A count of 0, as for a missing topic,
     /// clears the entry.
     pub(crate) fn set(&self, topic: &str, count: usize) {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         let before = counts.remove(topic);
         let Ok(count @ 1..) = u32::try_from(count) else { return };
         if let Some((before, _)) = before.filter(|(before, _)| *before != count) {

@@ -3,10 +3,8 @@
 //! A publication can choose a new subject for each message. Without the cache, checking each subject would cost two
 //! requests.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::{Duration, Instant},
-};
+use parking_lot::Mutex;
+use std::time::{Duration, Instant};
 
 const CACHE_TTL: Duration = Duration::from_secs(1);
 
@@ -15,14 +13,14 @@ pub(crate) struct SafeWildcards(Mutex<Vec<(String, Instant)>>);
 
 impl SafeWildcards {
     pub(crate) fn add(&self, subjects: Vec<String>) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|(pattern, at)| at.elapsed() < CACHE_TTL && !subjects.contains(pattern));
         let patterns = subjects.into_iter().filter(|subject| subject.contains(['*', '>']));
         all.extend(patterns.map(|pattern| (pattern, Instant::now())));
     }
 
     pub(crate) fn contains(&self, subject: &str) -> bool {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.lock();
         all.iter().any(|(pattern, at)| at.elapsed() < CACHE_TTL && matches(pattern, subject))
     }
 }

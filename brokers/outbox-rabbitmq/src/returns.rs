@@ -6,10 +6,8 @@
 
 use lapin::Confirmation;
 use outbox_core::MessageId;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::oneshot;
 
 /// Tracks the in-flight messages of one channel, and which of them the server has returned as unroutable.
@@ -45,19 +43,15 @@ pub(crate) struct Ticket<'a> {
 }
 
 impl Returns {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns whether the channel must be replaced before the next message is published.
     pub(crate) fn is_spent(&self) -> bool {
-        let state = self.lock();
+        let state = self.0.lock();
         state.is_broken || state.has_nacked
     }
 
     /// Registers a message as in flight, and returns its ticket. Call this before sending the message.
     pub(crate) fn ticket(&self, id: MessageId) -> Ticket<'_> {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         state.last += 1;
         let number = state.last;
         state.unconfirmed.insert(number);
@@ -69,13 +63,13 @@ impl Returns {
 impl Ticket<'_> {
     /// Records that the message has been sent. Until this call, messages that were registered later may be sent first.
     pub(crate) fn mark_sent(&mut self) {
-        self.horizon = self.returns.lock().last;
+        self.horizon = self.returns.0.lock().last;
     }
 
     /// Records the confirmation, waits for all earlier ones, and reports whether the server returned the message as
     /// unroutable. Returns `None` if that can't be determined.
     pub(crate) async fn was_returned(self, confirmation: &Confirmation) -> Option<bool> {
-        self.returns.lock().has_nacked |= confirmation.is_nack();
+        self.returns.0.lock().has_nacked |= confirmation.is_nack();
         let returned = match confirmation {
             Confirmation::Ack(Some(message)) | Confirmation::Nack(Some(message)) => {
                 Some(message.properties.message_id().as_ref()?.as_str().parse().ok()?)
@@ -87,11 +81,11 @@ impl Ticket<'_> {
 
     async fn settle(self, returned: Option<MessageId>) -> Option<bool> {
         self.record_confirmation(returned)?.await.ok()?;
-        self.returns.lock().returned.get(&(self.id, self.number)).copied()
+        self.returns.0.lock().returned.get(&(self.id, self.number)).copied()
     }
 
     fn record_confirmation(&self, returned: Option<MessageId>) -> Option<oneshot::Receiver<()>> {
-        let mut state = Some(self.returns.lock()).filter(|state| !state.is_broken)?;
+        let mut state = Some(self.returns.0.lock()).filter(|state| !state.is_broken)?;
         if let Some(id) = returned {
             state
                 .returned
@@ -112,7 +106,7 @@ impl Ticket<'_> {
 
 impl Drop for Ticket<'_> {
     fn drop(&mut self) {
-        let mut state = self.returns.lock();
+        let mut state = self.returns.0.lock();
         state.returned.remove(&(self.id, self.number));
         if state.unconfirmed.remove(&self.number) {
             state.is_broken = true;

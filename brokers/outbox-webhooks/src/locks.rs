@@ -1,8 +1,9 @@
 //! Per-endpoint FIFO locks.
 
+use parking_lot::Mutex;
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
 };
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
@@ -17,7 +18,7 @@ impl EndpointLocks {
     }
 
     fn of(&self, endpoint: &str) -> Arc<AsyncMutex<()>> {
-        let mut locks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locks = self.0.lock();
         if let Some(lock) = locks.get(endpoint).and_then(Weak::upgrade) {
             return lock;
         }

@@ -7,9 +7,10 @@
 //! apply to the whole application.
 
 use crate::{connection::Connection, locks::EndpointLocks};
+use parking_lot::Mutex;
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 use tokio::{
@@ -62,10 +63,6 @@ impl Pool {
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Waits for a permit to use a connection to `endpoint`. Waiting requests are served in FIFO order.
     pub(crate) async fn acquire(self: &Arc<Self>, endpoint: &str) -> PoolPermit {
         let (first, extra_requests) = tokio::select! {
@@ -79,7 +76,7 @@ impl Pool {
 
     /// Closes all idle connections to free their file descriptors.
     pub(crate) fn close_idle(&self) {
-        self.lock().idle.clear();
+        self.state.lock().idle.clear();
     }
 }
 
@@ -87,7 +84,7 @@ impl PoolPermit {
     /// Takes the newest idle connection to `server`. If there is none, closes the oldest idle connections until the
     /// pool has capacity for a new connection.
     pub(crate) fn reuse(&self, server: &Origin) -> Option<Connection> {
-        let idle = &mut self.pool.lock().idle;
+        let idle = &mut self.pool.state.lock().idle;
         if let Some(found) = idle.iter().rposition(|(origin, ..)| origin == server) {
             return idle.remove(found).map(|(_, connection, _)| connection);
         }
@@ -97,7 +94,7 @@ impl PoolPermit {
 
     /// Returns a connection to the pool for reuse, and releases the permit.
     pub(crate) fn keep(self, server: Origin, connection: Connection) {
-        let mut state = self.pool.lock();
+        let mut state = self.pool.state.lock();
         state.idle.push_back((server, connection, Instant::now() + IDLE_TIMEOUT));
         // The task may have ended because its runtime was shut down.
         if state.closer.as_ref().is_none_or(JoinHandle::is_finished) {
@@ -108,7 +105,7 @@ impl PoolPermit {
 
 async fn close_expired(pool: Weak<Pool>) {
     let next = |pool: Arc<Pool>| {
-        let mut state = pool.lock();
+        let mut state = pool.state.lock();
         state.idle.retain(|(.., until)| *until > Instant::now());
         let until = state.idle.front().map(|(.., until)| *until);
         if until.is_none() {

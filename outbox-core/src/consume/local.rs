@@ -6,10 +6,8 @@ use crate::{
     raise::Envelope,
     wake::wake_relays_of,
 };
-use std::{
-    fmt,
-    sync::{Arc, Mutex, PoisonError},
-};
+use parking_lot::Mutex;
+use std::{fmt, sync::Arc};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 /// Copies events into the tables of a consumer, without a broker. A relay on those tables calls the handlers.
@@ -68,7 +66,7 @@ impl<S: InboundStore> LocalPublisher<S> {
     }
 
     fn take_waiting(&self) -> Vec<Waiting> {
-        std::mem::take(&mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.waiting.lock())
     }
 }
 
@@ -89,7 +87,7 @@ impl<S: InboundStore> Publisher for LocalPublisher<S> {
             event.check().map_err(PublishError::rejected)?;
         }
         let (done, mut result) = oneshot::channel();
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner).push(Waiting { event, done });
+        self.waiting.lock().push(Waiting { event, done });
         // The first of several calls stores the messages of all. It holds the lock until it has sent their results.
         let _storing = self.storing.lock().await;
         match result.try_recv() {

@@ -3,19 +3,16 @@
 //! The check serialises each event a second time, so only debug builds and the test kit have it. It never fails a save.
 
 use crate::panics::catch_panic;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
-use std::{
-    collections::BTreeMap,
-    fmt::Display,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, fmt::Display};
 
 pub(super) const IS_ENABLED: bool = cfg!(any(debug_assertions, feature = "testing"));
 
 /// Locks this process's warnings about values that change when read back from JSON, keyed by event or type name.
 fn warnings() -> MutexGuard<'static, BTreeMap<String, String>> {
     static WARNINGS: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::new());
-    WARNINGS.lock().unwrap_or_else(PoisonError::into_inner)
+    WARNINGS.lock()
 }
 
 /// Returns the warning for an event, if this process has written a payload of it that was read back as a different value.

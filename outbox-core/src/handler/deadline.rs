@@ -1,8 +1,9 @@
 //! The deadline of a call. It is paused while the call waits for a resource of the library, such as a connection for its `Tx`.
 
 use crate::clock::now;
+use parking_lot::Mutex;
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::time::sleep_until;
@@ -44,10 +45,6 @@ impl Deadline {
         Self { latest: Some(now() + total), ..self }
     }
 
-    fn state(&self) -> MutexGuard<'_, Countdown> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the timeout of the call, which excludes pauses.
     pub fn timeout(&self) -> Duration {
         self.timeout
@@ -55,14 +52,14 @@ impl Deadline {
 
     /// Returns when the call times out. The instant moves later while the deadline is paused.
     pub(crate) fn at(&self) -> Instant {
-        let state = self.state();
+        let state = self.state.lock();
         let at = if state.pauses == 0 { state.at } else { state.at + (now() - state.paused_since) };
         self.latest.map_or(at, |latest| latest.min(at))
     }
 
     /// Pauses the deadline. The caller has to limit the wait itself.
     pub fn pause(&self) -> DeadlinePause {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.pauses == 0 {
             state.paused_since = now();
         }
@@ -83,7 +80,7 @@ impl Deadline {
 
 impl Drop for DeadlinePause {
     fn drop(&mut self) {
-        let mut state = self.0.state();
+        let mut state = self.0.state.lock();
         state.pauses -= 1;
         if state.pauses == 0 {
             let paused = now() - state.paused_since;

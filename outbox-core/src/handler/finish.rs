@@ -2,13 +2,14 @@
 
 use super::{HandlerError, HandlerFuture};
 use crate::row::{LeaseToken, RowId};
+use parking_lot::Mutex;
 use std::{
     any::Any,
     fmt,
     future::Future,
     pin::Pin,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
 };
@@ -79,7 +80,7 @@ pub(super) struct StepSlot(Arc<Mutex<Option<Arc<dyn Finish>>>>);
 impl StepSlot {
     pub(super) fn get_or_make<F: Finish>(&self, make: impl FnOnce() -> F) -> Result<Arc<F>, HandlerError> {
         // If `make` panics, the slot is unchanged.
-        let mut slot = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = self.0.lock();
         let step: Arc<dyn Any + Send + Sync> = slot.get_or_insert_with(|| Arc::new(make())).clone();
         step.downcast::<F>().map_err(|_| {
             HandlerError::terminal(
@@ -90,7 +91,7 @@ impl StepSlot {
     }
 
     pub(super) fn take(&self) -> Option<Arc<dyn Finish>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.lock().take()
     }
 }
 

@@ -2,7 +2,8 @@
 
 use super::HandlerError;
 use crate::row::{ErrorClass, Failure};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 
 /// Declares that the effect of a handler mustn't repeat, such as a payment at a provider without idempotency keys.
 ///
@@ -53,12 +54,12 @@ impl AtMostOnce {
     /// characters, and operators see it with the event. An error after this makes the event `uncertain`.
     pub fn receipt(&self, text: &str) {
         let receipt = Some(Failure::new(ErrorClass::Uncertain, text).error);
-        *self.lock() = ObservedEffect { happened: Happened::Yes, receipt };
+        *self.0.lock() = ObservedEffect { happened: Happened::Yes, receipt };
     }
 
     /// Records the start of a call. Fails if an earlier call may have had its effect, for example when a layer retries.
     pub(super) fn begin(&self) -> Result<(), HandlerError> {
-        let mut observed = self.lock();
+        let mut observed = self.0.lock();
         if observed.happened != Happened::No {
             return Err(HandlerError::uncertain(
                 "a layer has tried to repeat a call that may have had its effect",
@@ -70,7 +71,7 @@ impl AtMostOnce {
 
     /// Records from the handler's result whether the effect has happened.
     pub(super) fn end(&self, error: Option<&HandlerError>) {
-        let happened = &mut self.lock().happened;
+        let happened = &mut self.0.lock().happened;
         match error.map(HandlerError::class) {
             None => *happened = Happened::Yes,
             Some(class) if class != ErrorClass::Uncertain && *happened == Happened::Perhaps => {
@@ -81,10 +82,6 @@ impl AtMostOnce {
     }
 
     pub(crate) fn observed(&self) -> ObservedEffect {
-        self.lock().clone()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ObservedEffect> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().clone()
     }
 }

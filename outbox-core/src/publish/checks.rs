@@ -4,11 +4,8 @@
 //! for each message, and an operator can change their settings at any time.
 
 use super::{PublishError, Publisher};
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use parking_lot::Mutex;
+use std::{collections::HashMap, sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout};
 
 /// The timeout for checking destinations on the broker.
@@ -68,7 +65,7 @@ impl Checks {
     }
 
     fn last(&self, destination: &str) -> Arc<LastCheck> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         if let Some(last) = all.get(destination) {
             return last.clone();
         }

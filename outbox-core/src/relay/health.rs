@@ -1,12 +1,9 @@
 //! Health of a relay.
 
 use crate::{clock::now, origin::Origin, tuning::STALLED_AFTER};
+use parking_lot::Mutex;
 use serde::{Serialize, Serializer};
-use std::{
-    fmt::Display,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Instant,
-};
+use std::{fmt::Display, sync::Arc, time::Instant};
 
 /// Reports the health of a relay; see [`Relay::health`](super::Relay::health). Clones share the state.
 ///
@@ -147,7 +144,7 @@ impl RelayHealth {
 
     /// The current health. For a relay that was started with consumers, it is the worst status among them.
     pub fn status(&self) -> HealthStatus {
-        let state = self.lock();
+        let state = self.0.lock();
         if let Some(worst) = state.parts.iter().map(Self::status).max_by_key(HealthStatus::severity) {
             return worst;
         }
@@ -175,23 +172,19 @@ impl RelayHealth {
 
     /// The name that `StartOptions::shard` has set.
     pub fn shard(&self) -> Option<String> {
-        self.lock().shard.clone()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HealthState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().shard.clone()
     }
 
     /// Reports the relay as running until the returned guard is dropped.
     pub(crate) fn started(&self) -> RunningGuard {
-        self.lock().running += 1;
+        self.0.lock().running += 1;
         RunningGuard(self.clone())
     }
 
     /// Records the result of an operation. A failure is cleared only by a success of the same operation, because a
     /// relay on a read-only standby can read but not claim.
     pub(crate) fn record<T, E: Display>(&self, operation: &'static str, result: &Result<T, E>) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let index = state.failing.iter().position(|failing| failing.operation == operation);
         let since = index.map(|index| state.failing.remove(index).since);
         if let Err(error) = result {
@@ -205,19 +198,19 @@ impl RelayHealth {
 
     /// Clears the failure of an operation that has no work left, and so has no chance to succeed.
     pub(crate) fn clear_failure(&self, operation: &'static str) {
-        self.lock().failing.retain(|failing| failing.operation != operation);
+        self.0.lock().failing.retain(|failing| failing.operation != operation);
     }
 
     /// Sets the reason why no event can be delivered. `None` clears it.
     pub(crate) fn set_blocked(&self, reason: Option<String>) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let since = state.blocked.as_ref().map_or_else(now, |(since, _)| *since);
         state.blocked = reason.map(|reason| (since, reason));
     }
 
     /// Records the start or the end of a step of the relay's loop, so that stalls can be detected.
     pub(crate) fn set_busy(&self, busy: bool) {
-        self.lock().busy_since = busy.then(now);
+        self.0.lock().busy_since = busy.then(now);
     }
 }
 
@@ -226,7 +219,7 @@ pub(crate) struct RunningGuard(RelayHealth);
 
 impl Drop for RunningGuard {
     fn drop(&mut self) {
-        let mut state = self.0.lock();
+        let mut state = self.0.0.lock();
         state.running = state.running.saturating_sub(1);
         state.busy_since = None;
         state.blocked = None;

@@ -1,9 +1,10 @@
 //! The leases of running rows, and when to renew them.
 
 use crate::row::{LeaseToken, RowId};
+use parking_lot::Mutex;
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::sync::watch;
@@ -31,18 +32,14 @@ impl Leases {
         Self { held: Arc::default(), lease }
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<LeaseKey, TrackedLease>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Keeps a lease renewed until the returned guard is dropped. `ends` receives the expiry time after each renewal.
     pub(crate) fn hold(&self, key: LeaseKey, ends: watch::Sender<Instant>) -> HeldLease {
-        self.lock().entry(key).or_insert(TrackedLease { ends, holders: 0 }).holders += 1;
+        self.held.lock().entry(key).or_insert(TrackedLease { ends, holders: 0 }).holders += 1;
         HeldLease { leases: self.clone(), key }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.lock().is_empty()
+        self.held.lock().is_empty()
     }
 
     /// How often to check for leases to renew: at least three times in a third of a lease.
@@ -53,7 +50,7 @@ impl Leases {
     /// Returns the leases that need renewal because a third of their time has passed, grouped by claim.
     pub(crate) fn due(&self) -> Vec<LeaseKey> {
         let soon = crate::clock::now() + self.lease * 2 / 3;
-        let held = self.lock();
+        let held = self.held.lock();
         let mut due: Vec<_> =
             held.iter().filter(|(_, lease)| *lease.ends.borrow() <= soon).map(|(key, _)| *key).collect();
         due.sort_unstable_by_key(|(id, token)| (*token, *id));
@@ -63,7 +60,7 @@ impl Leases {
     /// Updates the expiry times after a renewal. They count from before the request, so they are never later than the
     /// database's. A lost lease expires immediately, which cancels its handler.
     pub(crate) fn apply_renewal(&self, keys: &[LeaseKey], lost: &[LeaseKey], requested_at: Instant) {
-        let held = self.lock();
+        let held = self.held.lock();
         for key in keys {
             let ends = if lost.contains(key) { crate::clock::now() } else { requested_at + self.lease };
             if let Some(lease) = held.get(key) {
@@ -82,7 +79,7 @@ pub(crate) struct HeldLease {
 
 impl Drop for HeldLease {
     fn drop(&mut self) {
-        let mut held = self.leases.lock();
+        let mut held = self.leases.held.lock();
         match held.get_mut(&self.key) {
             Some(lease) if lease.holders > 1 => lease.holders -= 1,
             _ => drop(held.remove(&self.key)),

@@ -4,10 +4,8 @@ use crate::{
     store::{StoreError, StoreErrorKind},
     tuning::{MAX_STORE_BACKOFF, MIN_OUTAGE_BACKOFF},
 };
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use parking_lot::Mutex;
+use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 /// The backoff for attempts to reach a database that is down. Clones share the state.
@@ -21,18 +19,14 @@ struct BackoffState {
 }
 
 impl OutageBackoff {
-    fn lock(&self) -> MutexGuard<'_, BackoffState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns `due`, or the end of the current backoff if that is later.
     pub(crate) fn not_before(&self, due: Instant) -> Instant {
-        self.lock().next.map_or(due, |next| next.max(due))
+        self.0.lock().next.map_or(due, |next| next.max(due))
     }
 
     /// Whether the caller can use the database now. During an outage, one caller per backoff period can.
     pub(crate) fn may_try(&self) -> bool {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         match state.next {
             Some(next) if Instant::now() < next => false,
             Some(_) => {
@@ -45,7 +39,7 @@ impl OutageBackoff {
 
     /// Extends the backoff if `result` shows that the database is unreachable, and resets it otherwise.
     pub(crate) fn record<T>(&self, result: &Result<T, StoreError>) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         if result.as_ref().is_err_and(|error| error.kind() == StoreErrorKind::Unavailable) {
             state.failures = state.failures.saturating_add(1);
             state.next = Some(Instant::now() + backoff(state.failures));

@@ -16,11 +16,8 @@ use crate::{
     },
     tuning::MAX_FIRST_TRY_TIME,
 };
-use std::{
-    collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Instant,
-};
+use parking_lot::{Mutex, MutexGuard};
+use std::{collections::VecDeque, sync::Arc, time::Instant};
 use tokio::sync::{mpsc::UnboundedSender, watch};
 
 /// The claimed rows of one ordering key, in their order, or one row without a key.
@@ -83,7 +80,7 @@ pub(super) struct Results {
 impl Row {
     pub(super) fn results(&self) -> MutexGuard<'_, Results> {
         // The results are valid even if another thread has panicked, because each is added in one step.
-        self.results.lock().unwrap_or_else(PoisonError::into_inner)
+        self.results.lock()
     }
 
     /// Keeps the row's lease renewed until the returned guard is dropped.

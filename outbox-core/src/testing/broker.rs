@@ -4,7 +4,8 @@ use crate::{
     consume::{Position, Positions, Received, Source, SourceError},
     publish::{DestinationProblem, Outgoing, PublishError, Publisher},
 };
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use tokio::sync::Notify;
 
 /// A message broker in memory, which shows what is published. Clones share the messages.
@@ -47,18 +48,14 @@ struct BrokerState {
 }
 
 impl MemoryBroker {
-    fn lock(&self) -> MutexGuard<'_, BrokerState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// All published messages, oldest first.
     pub fn messages(&self) -> Vec<Outgoing> {
-        self.lock().messages.clone()
+        self.state.lock().messages.clone()
     }
 
     /// Starts or ends a simulated outage, during which publishing and receiving fail.
     pub fn set_down(&self, is_down: bool) {
-        self.lock().is_down = is_down;
+        self.state.lock().is_down = is_down;
         self.changed.notify_waiters();
     }
 
@@ -75,7 +72,7 @@ impl MemoryBroker {
 
 impl Publisher for MemoryBroker {
     async fn publish(&self, message: Outgoing) -> Result<(), PublishError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.is_down {
             return Err(PublishError::unavailable("the broker in memory is down"));
         }
@@ -102,7 +99,7 @@ pub struct MemorySubscription {
 impl MemorySubscription {
     /// The messages that weren't received yet.
     fn arrived(&self, limit: usize) -> Result<Vec<Received>, SourceError> {
-        let state = self.broker.lock();
+        let state = self.broker.state.lock();
         if state.is_down {
             return Err(SourceError::unavailable("the broker in memory is down"));
         }

@@ -14,12 +14,8 @@ use crate::{
     wake::OutboxName,
 };
 use chrono::{DateTime, Utc};
-use std::{
-    collections::BTreeSet,
-    future::pending,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use parking_lot::Mutex;
+use std::{collections::BTreeSet, future::pending, sync::Arc, time::Duration};
 use tokio::sync::Notify;
 
 /// A point in a relay's pass at which a test can crash it.
@@ -46,13 +42,12 @@ pub(super) struct Faults {
 
 impl Faults {
     pub(super) fn arm(&self, point: Option<FaultPoint>) {
-        *self.armed.lock().unwrap_or_else(PoisonError::into_inner) = point;
+        *self.armed.lock() = point;
     }
 
     /// Simulates a crash of the relay if the test has requested one at `point`. The future then never completes.
     async fn reached(&self, point: FaultPoint) {
-        let crashes =
-            self.armed.lock().unwrap_or_else(PoisonError::into_inner).take_if(|armed| *armed == point);
+        let crashes = self.armed.lock().take_if(|armed| *armed == point);
         if crashes.is_some() {
             self.crash.notify_one();
             pending::<()>().await;

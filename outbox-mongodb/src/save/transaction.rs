@@ -5,11 +5,8 @@ use crate::db::{Db, NO_SUCH_TRANSACTION, Name, Session, code_of, is_transient, r
 use futures_util::future::BoxFuture;
 use mongodb::{ClientSession, Database, bson::doc, error::ErrorKind};
 use outbox_core::{Envelope, MessageId, Raisable, spi::with_time_limit};
-use std::{
-    fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use parking_lot::{Mutex, MutexGuard};
+use std::{fmt, sync::Arc, time::Duration};
 
 /// The timeout of an application's request. By default, the server aborts a transaction after a minute.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
@@ -203,7 +200,7 @@ impl Transaction {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -6,7 +6,7 @@ use super::{collections, setup_error};
 use crate::db::{Db, Name, Result, Time};
 use mongodb::bson::doc;
 use outbox_core::spi::delivery::Table;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
 
 /// The shard on which the last check found all collections; `None` if it found a problem.
 #[derive(Default)]
@@ -19,21 +19,17 @@ impl Placement {
             return Ok(());
         }
         let found = common_shard(db).await;
-        *self.shard() = found.as_ref().ok().cloned().flatten();
+        *self.0.lock() = found.as_ref().ok().cloned().flatten();
         found.map(drop)
     }
 
     /// Returns the time for a claim. The same response shows where its rows are, so a change is checked immediately.
     pub(crate) async fn clock(&self, db: &Db, table: Table, pinned: Option<Time>) -> Result<Time> {
         let (now, shards) = db.clock_and_shards(Name::Rows(table), pinned).await?;
-        if !shards.is_empty() && shards != self.shard().as_slice() {
+        if !shards.is_empty() && shards != self.0.lock().as_slice() {
             Box::pin(self.check(db)).await?;
         }
         Ok(now)
-    }
-
-    fn shard(&self) -> MutexGuard<'_, Option<String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

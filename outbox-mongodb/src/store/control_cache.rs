@@ -10,7 +10,8 @@ use crate::{
 };
 use mongodb::bson::{Document, doc};
 use outbox_core::spi::Control;
-use std::sync::{Arc, Mutex, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 
 const LARGE_FIELDS: [&str; 5] = ["handlers", "publications", "proceed", "queues", "fence"];
 const COUNTERS: [&str; 2] = ["version", "writes"];
@@ -23,7 +24,7 @@ impl ControlCache {
     /// Reads the metadata that relays share, like [`control::read`], but takes large fields such as handler lists from
     /// the cache if they are unchanged.
     pub(super) async fn read(&self, db: &Db, now: Time) -> Result<Control> {
-        let cache = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let cache = || self.0.lock();
         let cached = cache().clone();
         if let Some(cached) = cached
             && let Some(entries) = complete(read_small_fields(db).await?, &cached)

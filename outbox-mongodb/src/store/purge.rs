@@ -16,11 +16,8 @@ use outbox_core::{
         whole_rows::{after, before, listed},
     },
 };
-use std::{
-    borrow::Cow,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use parking_lot::Mutex;
+use std::{borrow::Cow, time::Duration};
 
 /// The name of the lock that keeps a purge from racing with the start of a catch-up (resending past events to a
 /// handler). The leading NUL keeps the name distinct from ordering keys, which are lock names too.
@@ -266,7 +263,7 @@ impl Deletions {
     /// Records that events dispatched within the next [`RECORD_INTERVAL`] may be deleted, unless an earlier
     /// record covers `now`. Returns whether the outbox requires an archive.
     async fn record(&self, db: &Db, now: Time) -> Result<bool> {
-        let recorded = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let recorded = || self.0.lock();
         let known = recorded().filter(|(at, _)| (*at..after(*at, RECORD_INTERVAL)).contains(&now));
         if let Some((_, is_archived)) = known {
             return Ok(is_archived);

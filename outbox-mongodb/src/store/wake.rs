@@ -8,11 +8,8 @@
 use crate::db::{CLIENT_TIMEOUT, Db, Name, Result, store_error};
 use mongodb::bson::{Document, doc};
 use outbox_core::spi::{Announcement, Claimed, delivery::Table, log, wake_local_relays_of, with_time_limit};
-use std::{
-    collections::HashMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use parking_lot::Mutex;
+use std::{collections::HashMap, time::Duration};
 use tokio::{
     sync::{Semaphore, SemaphorePermit, watch},
     time::{Instant, sleep, sleep_until},
@@ -67,7 +64,7 @@ impl Watcher {
     /// expires.
     pub(super) fn renew(&self, db: &Db, announcement: &Announcement<'_>) {
         let until = Instant::now() + announcement.lasts;
-        let mut streams = self.streams();
+        let mut streams = self.streams.lock();
         streams.retain(|_, period| !period.is_closed());
         if let Some(period) = streams.get(announcement.relay) {
             period.send_modify(|period| period.until = until);
@@ -79,19 +76,15 @@ impl Watcher {
     }
 
     pub(super) fn stop(&self, relay: &str) {
-        self.streams().remove(relay);
+        self.streams.lock().remove(relay);
     }
 
     pub(super) fn pause_if_backlog(&self, claimed: &Claimed) {
         if claimed.rows.len() >= BACKLOG_ROWS {
-            for period in self.streams().values() {
+            for period in self.streams.lock().values() {
                 period.send_modify(|period| period.from = Instant::now() + BACKLOG_PAUSE);
             }
         }
-    }
-
-    fn streams(&self) -> MutexGuard<'_, HashMap<String, watch::Sender<Period>>> {
-        self.streams.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,13 +5,9 @@ use super::{
     other_clients::{OtherClients, SessionSample},
 };
 use outbox_core::spi::log;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::{
-    collections::BTreeMap,
-    fmt::Display,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, fmt::Display, time::Duration};
 use tokio::time::Instant;
 
 /// The shortest time between two periodic counts of the sessions. Each relay of a process asks for one every ten seconds.
@@ -76,20 +72,16 @@ impl ConnectionBudget {
 
     /// Counts the connection outside the pools on which the process receives wake-ups.
     pub(crate) fn add_connection_for_wakeups(&self) {
-        self.state().own.add_connection_for_wakeups();
-    }
-
-    fn state(&self) -> MutexGuard<'_, BudgetState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().own.add_connection_for_wakeups();
     }
 
     pub(crate) fn sharing(&self) -> Sharing {
-        self.state().sharing
+        self.0.lock().sharing
     }
 
     /// Records that a state keeps one of the pools for the life of the process.
     pub(super) fn record_state(&self, has_own_pool: bool) {
-        let own = &mut self.state().own;
+        let own = &mut self.0.lock().own;
         own.state_has_own_pool |= has_own_pool;
         own.state_shares |= !has_own_pool;
         if !has_own_pool {
@@ -99,14 +91,14 @@ impl ConnectionBudget {
 
     /// The demand that the relays of this process announce.
     pub(crate) fn demand(&self) -> ConnectionDemand {
-        let state = self.state();
+        let state = self.0.lock();
         let login_limit = state.limits.iter().find(|limit| limit.scope == LimitScope::Login);
         ConnectionDemand { login_limit: login_limit.map(|limit| limit.allowed), ..state.own.clone() }
     }
 
     /// The report of this process, whose pools have `pooled` open connections.
     pub(crate) fn usage(&self, pooled: u32) -> ConnectionUsage {
-        let state = self.state();
+        let state = self.0.lock();
         let listens =
             state.own.receives_wakeups() && state.sharing == Sharing::Nothing && state.counted_at.is_some();
         let mut usage = ConnectionUsage { open: pooled + u32::from(listens), ..ConnectionUsage::default() };
@@ -118,7 +110,7 @@ impl ConnectionBudget {
 
     /// Returns the known limits if it is time to count their sessions again.
     pub(crate) fn limits_to_review(&self) -> Option<Vec<ConnectionLimit>> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let counted_at = state.counted_at.as_mut().filter(|at| at.elapsed() >= MIN_REVIEW_INTERVAL)?;
         *counted_at = Instant::now();
         Some(state.limits.clone())
@@ -130,14 +122,14 @@ impl ConnectionBudget {
         outbox: &str,
         mut relays: impl Iterator<Item = &'a String> + Clone,
     ) -> bool {
-        self.state().outboxes.get(outbox).is_some_and(|known| {
+        self.0.lock().outboxes.get(outbox).is_some_and(|known| {
             known.len() == relays.clone().count() && relays.all(|relay| known.contains_key(relay))
         })
     }
 
     /// Records the live relays of an outbox, and begins to share the application's pool if they exceed the known limits.
     pub(crate) fn record_relays(&self, outbox: String, relays: LiveDemands) {
-        let state = &mut *self.state();
+        let state = &mut *self.0.lock();
         state.outboxes.insert(outbox, relays);
         state.usage.retain(|relay, _| state.outboxes.values().any(|live| live.contains_key(relay)));
         // The sessions of other clients may have been those of a process that has announced itself only now.
@@ -148,17 +140,17 @@ impl ConnectionBudget {
     }
 
     pub(crate) fn record_usage(&self, reports: BTreeMap<String, ConnectionUsage>) {
-        self.state().usage.extend(reports);
+        self.0.lock().usage.extend(reports);
     }
 
     pub(crate) fn forget_relays(&self, outbox: &str) {
-        self.state().outboxes.remove(outbox);
+        self.0.lock().outboxes.remove(outbox);
     }
 
     /// Records limits, each with the sessions outside this process, and returns what has to be shared. More sharing begins
     /// immediately, and less with [`share_only`](Self::share_only).
     pub(crate) fn record_sessions(&self, counted: &[(ConnectionLimit, u32)]) -> Sharing {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let limits: Vec<_> =
             counted.iter().map(|(limit, open)| state.with_other_clients(*limit, *open)).collect();
         let sharing = state.compare(&limits);
@@ -169,12 +161,12 @@ impl ConnectionBudget {
 
     /// Begins to run everything on the application's pool.
     pub(crate) fn share_all(&self, reason: impl Display) {
-        self.state().share(Sharing::All, reason);
+        self.0.lock().share(Sharing::All, reason);
     }
 
     /// Takes back the pools for which the server has capacity again.
     pub(crate) fn share_only(&self, sharing: Sharing) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if sharing >= state.sharing {
             return;
         }

@@ -20,6 +20,7 @@ use super::{
     shrink::IdleSurplus,
 };
 use crate::sql::temporary_files;
+use parking_lot::Mutex;
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
 use sea_orm::sqlx::ConnectOptions;
 use sea_orm::{DatabaseConnection, DatabaseConnectionType, DbErr};
@@ -27,7 +28,7 @@ use std::{
     any::Any,
     collections::BTreeSet,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -134,7 +135,7 @@ impl OwnPools {
         let Some(connections) = driver::max_connections(application) else {
             return Self::sized(application, 1);
         };
-        let mut existing = DEFAULT_POOLS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut existing = DEFAULT_POOLS.lock();
         existing.retain(|pools| pools.strong_count() > 0);
         let is_for_application = |pools: &Arc<Self>| is_same_pool(&pools.application, application);
         if let Some(pools) = existing.iter().filter_map(Weak::upgrade).find(is_for_application) {
@@ -190,24 +191,20 @@ impl OwnPools {
         Some(pools)
     }
 
-    fn relays(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.relays.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn add_relay(&self, relay: &str) {
-        self.relays().insert(relay.to_owned());
+        self.relays.lock().insert(relay.to_owned());
     }
 
     pub(crate) fn has_several_relays(&self) -> bool {
-        self.relays().len() > 1
+        self.relays.lock().len() > 1
     }
 
     /// Records that a relay has stopped, and closes all connections if it was the last. The pools stay usable, because the relay
     /// can run again, and the application may have kept the handlers' pool.
     pub(crate) async fn remove_relay(&self, relay: &str) {
-        self.relays().remove(relay);
+        self.relays.lock().remove(relay);
         let close_all = async {
-            while self.relays().is_empty() && self.added_connections() > 0 {
+            while self.relays.lock().is_empty() && self.added_connections() > 0 {
                 self.close_idle();
                 sleep(Duration::from_millis(2)).await;
             }
@@ -297,7 +294,7 @@ impl OwnPools {
 
     /// Copies the connect options if the application has replaced them, as it does to rotate a password.
     fn copy_connect_options(&self) {
-        let mut copied = self.copied_options.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut copied = self.copied_options.lock();
         let _: Option<()> = with_pools!(self.application, self.relay, |application, relay| {
             let options = application.connect_options();
             if std::ptr::addr_eq(Arc::as_ptr(&options), Arc::as_ptr(&copied)) {

@@ -2,11 +2,12 @@
 
 use super::driver::max_connections;
 use crate::sql::names::TableNames;
+use parking_lot::Mutex;
 use sea_orm::{DatabaseConnection, DbBackend};
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
@@ -84,7 +85,7 @@ impl TransactionPermits {
     async fn take_share(&self, tables: TableNames, handler: &Arc<str>) -> Option<[OwnedSemaphorePermit; 2]> {
         let (of_handler, of_outbox) = self.shares_of(tables, handler);
         let mut permit = of_outbox.permits.clone().acquire_owned().await.ok()?;
-        let has_neighbours = self.shares()[handler].outboxes.len() > 1;
+        let has_neighbours = self.of_handler.lock()[handler].outboxes.len() > 1;
         if has_neighbours && self.per_handler() > 1 && !of_outbox.is_reduced.swap(true, Relaxed) {
             permit.forget();
             permit = of_outbox.permits.clone().acquire_owned().await.ok()?;
@@ -96,13 +97,9 @@ impl TransactionPermits {
         (self.count - 1).max(1)
     }
 
-    fn shares(&self) -> MutexGuard<'_, HashMap<Arc<str>, HandlerShare>> {
-        self.of_handler.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn shares_of(&self, tables: TableNames, handler: &Arc<str>) -> (Arc<Semaphore>, Arc<OutboxShare>) {
         let new_permits = || Arc::new(Semaphore::new(self.per_handler()));
-        let mut shares = self.shares();
+        let mut shares = self.of_handler.lock();
         let HandlerShare { permits, outboxes } = shares
             .entry(handler.clone())
             .or_insert_with(|| HandlerShare { permits: new_permits(), outboxes: Vec::new() });

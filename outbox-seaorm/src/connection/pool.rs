@@ -20,13 +20,9 @@ use super::{
 };
 use crate::sql::{is_read_only, is_unknown_session, probe::ServerState};
 use outbox_core::spi::log;
+use parking_lot::Mutex;
 use sea_orm::{ConnAcquireErr, DatabaseConnection, DbErr, RuntimeErr};
-use std::{
-    future::Future,
-    pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 use tokio::{
     runtime::Handle,
     time::{Instant, sleep, timeout},
@@ -135,17 +131,13 @@ impl WatchedPool {
         self.0.is_server || driver::sqlite_file(self.unwatched()).is_some_and(|file| file.is_file())
     }
 
-    fn spare(&self) -> MutexGuard<'_, SparePool> {
-        self.0.spare.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the pool for the next statement: the spare pool while the main pool is stuck, and otherwise the main
     /// pool.
     pub(super) fn current(&self) -> DatabaseConnection {
         if let Some(pools) = self.own_pools() {
             pools.maintain();
         }
-        let mut spare = self.spare();
+        let mut spare = self.0.spare.lock();
         spare.is_used &= driver::is_exhausted(self.unwatched());
         match &spare.pool {
             Some(pool) if spare.is_used => pool.clone(),
@@ -193,7 +185,7 @@ impl WatchedPool {
     async fn recover(&self, is_stuck: bool) {
         let Some(server) = self.server_state(SERVER_STATE_TTL).await else { return };
         self.replace_connections("the database answers on a new connection, but not on one of the pool");
-        let mut spare = self.spare();
+        let mut spare = self.0.spare.lock();
         // If the sessions of the spare pool only wait for locks, each new pool would add to them. A statement that has just
         // begun to wait isn't slow yet, so one probe proves nothing.
         if server.has_slow_statement() || !spare.pool.as_ref().is_some_and(driver::is_exhausted) {
@@ -244,7 +236,7 @@ impl WatchedPool {
         if last.as_ref().is_none_or(|(read, _)| *read + max_age < requested_at) {
             let state = with_probe_timeout(driver::server_state(self.unwatched())).await;
             if state.as_ref().is_some_and(ServerState::has_slow_statement) {
-                self.spare().suspected_since = None;
+                self.0.spare.lock().suspected_since = None;
             }
             *last = Some((Instant::now(), state));
         }
@@ -276,7 +268,7 @@ impl WatchedPool {
     }
 
     fn replace_connections(&self, why: &str) {
-        let spare = self.spare().pool.clone();
+        let spare = self.0.spare.lock().pool.clone();
         let closed: usize = spare.iter().chain([self.unwatched()]).map(driver::close_idle).sum();
         log!(warn, closed, "{why}, so the idle connections of the pool are closed");
     }

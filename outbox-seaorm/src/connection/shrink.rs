@@ -3,11 +3,9 @@
 //! sqlx uses idle connections in turn, so even light traffic keeps all of them from reaching their idle timeout.
 
 use super::driver;
+use parking_lot::Mutex;
 use sea_orm::DatabaseConnection;
-use std::{
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// Tracks how many connections of a pool have stayed idle.
@@ -33,7 +31,7 @@ impl IdleSurplus {
 
     /// Counts the idle connections of `pool`. After each `period`, closes as many as were idle at every count, except `kept`.
     pub(super) fn shrink(&self, pool: &DatabaseConnection, period: Duration, kept: usize) {
-        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.0.lock();
         current.fewest_idle = current.fewest_idle.min(driver::idle_connections(pool));
         if current.began_at.elapsed() >= period {
             driver::close_some_idle(pool, current.fewest_idle.saturating_sub(kept));

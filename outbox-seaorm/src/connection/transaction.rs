@@ -14,6 +14,7 @@ use crate::sql::{
     probe::sql_prefix,
     tag::Tag,
 };
+use parking_lot::Mutex;
 use sea_orm::{
     ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr, ExecResult, IsolationLevel,
     QueryResult, Statement, TransactionOptions, TransactionTrait,
@@ -22,7 +23,7 @@ use sea_orm_migration::async_trait;
 use std::{
     future::Future,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
     time::Duration,
@@ -153,7 +154,7 @@ impl WatchedPool {
         if !statements.is_empty() {
             match tx.execute_unprepared(&statements).await {
                 // Without a pool of the driver, no other connection could end the session.
-                Ok(_) if self.is_server() => *tx.session.tag() = tag,
+                Ok(_) if self.is_server() => *tx.session.tag.lock() = tag,
                 Ok(_) => {}
                 Err(error) if lacks_named_locks(&error) => {}
                 Err(error) => return Err(error),
@@ -268,7 +269,7 @@ impl GuardedTransaction {
     /// Returns the advisory lock by which another connection can find this transaction, unless its session was
     /// terminated.
     pub(crate) fn tag(&self) -> Option<Tag> {
-        *self.session.tag()
+        *self.session.tag.lock()
     }
 
     /// Terminates the transaction's session from another connection, even if a task still uses it. Returns whether the
@@ -316,7 +317,7 @@ impl GuardedTransaction {
     /// immediately. The connection either has to be closed, or needs MySQL's settings restored after the COMMIT, so
     /// that the timeouts apply until then. SeaORM's ROLLBACK on drop has nothing left to undo.
     async fn end_as_text(mut self, sql: &str) -> Result<(), DbErr> {
-        let release = self.session.tag().and_then(Tag::release);
+        let release = self.session.tag.lock().and_then(Tag::release);
         let statements = [Some(sql), self.restore, release.as_deref()];
         self.execute_unprepared(&statements.into_iter().flatten().collect::<Vec<_>>().join("; ")).await?;
         self.restore = None;
@@ -325,10 +326,6 @@ impl GuardedTransaction {
 }
 
 impl Session {
-    fn tag(&self) -> MutexGuard<'_, Option<Tag>> {
-        self.tag.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     async fn run<T>(&self, work: impl Future<Output = Result<T, DbErr>>) -> Result<T, DbErr> {
         let mut guard = InterruptionGuard(Some(self));
         let result = work.await;
@@ -346,7 +343,7 @@ impl Session {
     }
 
     async fn end(&self) -> Option<bool> {
-        let (Some(pool), Some(tag)) = (&self.pool, self.tag().take()) else { return None };
+        let (Some(pool), Some(tag)) = (&self.pool, self.tag.lock().take()) else { return None };
         self.is_unusable.store(true, SeqCst);
         pool.clean_up(tag.end_session()).await
     }
@@ -355,7 +352,7 @@ impl Session {
 impl Drop for GuardedTransaction {
     fn drop(&mut self) {
         let Some(inner) = self.inner.take() else { return };
-        let is_waiting = self.was_interrupted() && !self.is_savepoint && self.session.tag().is_some();
+        let is_waiting = self.was_interrupted() && !self.is_savepoint && self.session.tag.lock().is_some();
         if is_waiting && let Ok(runtime) = Handle::try_current() {
             // The server doesn't detect a closed connection while a statement waits. So the connection counts against
             // the pool's limit until its session is terminated.

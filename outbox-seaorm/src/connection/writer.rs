@@ -11,7 +11,7 @@ use sea_orm::DatabaseConnection;
 use std::{
     collections::BTreeMap,
     path::PathBuf,
-    sync::{Arc, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 use tokio::{
@@ -37,8 +37,8 @@ const MAX_BUSY_TIME: Duration = Duration::from_millis(1500);
 /// retries will succeed.
 const IDLE_WEIGHT: u32 = 3;
 
-static FILES: std::sync::Mutex<BTreeMap<PathBuf, Weak<Mutex<WriteLoad>>>> =
-    std::sync::Mutex::new(BTreeMap::new());
+static FILES: parking_lot::Mutex<BTreeMap<PathBuf, Weak<Mutex<WriteLoad>>>> =
+    parking_lot::Mutex::new(BTreeMap::new());
 
 /// The in-process queue of the library's writers for one SQLite file. Holds `None` for other databases.
 #[derive(Debug)]
@@ -86,7 +86,7 @@ fn new_queue() -> Arc<Mutex<WriteLoad>> {
 impl WriterQueue {
     pub(super) fn of(db: &DatabaseConnection) -> Self {
         Self(driver::sqlite_file(db).map(|file| {
-            let mut files = FILES.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut files = FILES.lock();
             files.retain(|_, queue| queue.strong_count() > 0);
             let queue = files.get(&file).and_then(Weak::upgrade).unwrap_or_else(new_queue);
             files.insert(file, Arc::downgrade(&queue));

@@ -16,8 +16,9 @@ use crate::{
     },
 };
 use outbox_core::spi::log;
+use parking_lot::Mutex;
 use sea_orm::{ConnectionTrait, DbBackend, DbErr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 const NAMES: [&str; 3] = ["outbox_begin_call", "outbox_end_call", "outbox_end_call_deliveries"];
 
@@ -45,13 +46,9 @@ impl Schema {
 }
 
 impl Functions {
-    fn state(&self) -> MutexGuard<'_, FunctionLookup> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the schema of the stored functions, or `None` unless they are known to be usable.
     pub(crate) fn schema(&self) -> Option<Schema> {
-        match &*self.state() {
+        match &*self.0.lock() {
             FunctionLookup::InSchema(schema) => Some(schema.clone()),
             FunctionLookup::Unknown | FunctionLookup::Unusable => None,
         }
@@ -73,7 +70,7 @@ impl Functions {
         }
         let tx = db.begin_for_handler(timeouts, None).await?;
         let supports_functions = db.is_server() && db.get_database_backend() == DbBackend::Postgres;
-        if !supports_functions || !matches!(*self.state(), FunctionLookup::Unknown) {
+        if !supports_functions || !matches!(*self.0.lock(), FunctionLookup::Unknown) {
             return Ok(tx);
         }
         match find(&tx, names).await {
@@ -94,7 +91,7 @@ impl Functions {
     fn set(&self, schema: Option<Schema>) {
         let is_unusable = schema.is_none();
         let before = std::mem::replace(
-            &mut *self.state(),
+            &mut *self.0.lock(),
             schema.map_or(FunctionLookup::Unusable, FunctionLookup::InSchema),
         );
         if is_unusable && !matches!(before, FunctionLookup::Unusable) {
@@ -111,7 +108,7 @@ impl Functions {
     pub(crate) fn invalidate_if_missing(&self, error: &DbErr) -> bool {
         let may_be_gone = matches!(fault(error), Fault::Other | Fault::Denied | Fault::Schema);
         if may_be_gone {
-            *self.state() = FunctionLookup::Unknown;
+            *self.0.lock() = FunctionLookup::Unknown;
         }
         may_be_gone
     }

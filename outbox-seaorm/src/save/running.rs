@@ -1,11 +1,8 @@
 //! Serializes the saves in one transaction.
 
 use super::{is_executor, is_transaction};
-use std::{
-    collections::BTreeMap,
-    future::Future,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use parking_lot::Mutex;
+use std::{collections::BTreeMap, future::Future, sync::Arc};
 
 tokio::task_local! {
     /// The addresses of the transactions for which this future holds the mutex that serializes saves. They make that
@@ -16,10 +13,6 @@ tokio::task_local! {
 /// The locks that serialize saves, by the address of their transaction. An entry exists while a save holds or
 /// awaits its lock.
 static SAVE_LOCKS: Mutex<BTreeMap<usize, Arc<tokio::sync::Mutex<()>>>> = Mutex::new(BTreeMap::new());
-
-fn save_locks() -> MutexGuard<'static, BTreeMap<usize, Arc<tokio::sync::Mutex<()>>>> {
-    SAVE_LOCKS.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Returns a transaction's address, which identifies it while it is borrowed. SeaORM's transactions have no
 /// id.
@@ -41,7 +34,7 @@ struct LockRef {
 
 impl Drop for LockRef {
     fn drop(&mut self) {
-        let mut save_locks = save_locks();
+        let mut save_locks = SAVE_LOCKS.lock();
         self.mutex = None;
         if save_locks.get(&self.address).is_some_and(|mutex| Arc::strong_count(mutex) == 1) {
             save_locks.remove(&self.address);
@@ -59,7 +52,7 @@ pub(super) fn one_at_a_time<C, F: Future>(db: &C, work: F) -> impl Future<Output
         if !(is_transaction::<C>() || is_executor::<C>()) || locked.contains(&address) {
             return work.await;
         }
-        let mutex = save_locks().entry(address).or_default().clone();
+        let mutex = SAVE_LOCKS.lock().entry(address).or_default().clone();
         let _lock_ref = LockRef { address, mutex: Some(mutex.clone()) };
         let _lock = mutex.lock_owned().await;
         locked.push(address);

@@ -7,12 +7,9 @@ use super::{
 };
 use crate::sql::names::TableNames;
 use outbox_core::Envelope;
+use parking_lot::Mutex;
 use sea_orm::ConnectionTrait;
-use std::{
-    any::Any,
-    future::Future,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{any::Any, future::Future, sync::Arc};
 
 tokio::task_local! {
     static WITHOUT_EVENTS: ();
@@ -81,7 +78,7 @@ pub(super) fn is_capturing() -> bool {
 
 /// Runs `work` on the current task's captured test data. Returns `None` if no capture is active.
 pub(super) fn with_capture<R>(work: impl FnOnce(&mut Captured) -> R) -> Option<R> {
-    Some(work(&mut current_capture()?.lock().unwrap_or_else(PoisonError::into_inner)))
+    Some(work(&mut current_capture()?.lock()))
 }
 
 fn current_capture() -> Option<Arc<Mutex<Captured>>> {

@@ -11,10 +11,10 @@ use outbox_core::{
     Envelope,
     spi::{OutboxName, wake_relays_of},
 };
+use parking_lot::Mutex;
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 use tokio::runtime::Handle;
@@ -99,19 +99,15 @@ pub(super) async fn collecting<F: Future>(work: F) -> (F::Output, DueOutboxes) {
     DUE_IN_SAVE.scope(RefCell::default(), collected).await
 }
 
-fn timers() -> MutexGuard<'static, BTreeMap<OutboxName, u64>> {
-    TIMERS.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Wakes the relays of an outbox a few times, with growing delays.
 fn start_timer(outbox: OutboxName) {
     let Ok(runtime) = Handle::try_current() else { return };
-    let number = *timers().entry(outbox.clone()).and_modify(|newest| *newest += 1).or_default();
+    let number = *TIMERS.lock().entry(outbox.clone()).and_modify(|newest| *newest += 1).or_default();
     runtime.spawn(async move {
         for delay in WAKE_DELAYS_MS {
             tokio::time::sleep(Duration::from_millis(delay)).await;
             wake_relays_of(Some(&outbox));
-            if timers().get(&outbox) != Some(&number) {
+            if TIMERS.lock().get(&outbox) != Some(&number) {
                 return;
             }
         }

@@ -1,11 +1,9 @@
 //! Table names.
 
 use outbox_core::spi::{OutboxName, delivery::Table};
+use parking_lot::Mutex;
 use sea_orm::DbBackend;
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::BTreeMap;
 
 const MAX_PREFIX_BYTES: usize = 30;
 
@@ -73,7 +71,7 @@ impl TableNames {
     pub(crate) fn for_received_events(self) -> Option<Self> {
         // Names are constants, so that aggregates can refer to them. Each derived one is allocated once.
         static DERIVED: Mutex<BTreeMap<&str, &str>> = Mutex::new(BTreeMap::new());
-        let mut derived = DERIVED.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut derived = DERIVED.lock();
         let prefix = *derived.entry(self.prefix).or_insert_with(|| format!("in_{}", self.prefix).leak());
         (prefix.len() <= MAX_PREFIX_BYTES).then_some(Self { prefix, ..self })
     }

@@ -32,13 +32,14 @@ use outbox_core::{
     EventName, OutboxRow, StoreError,
     spi::{ClaimRequest, delivery::Table},
 };
+use parking_lot::Mutex;
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, QueryResult, Statement, Value};
 use serde_json::json;
 use std::{
     borrow::Cow,
     fmt,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, AtomicU8, Ordering},
     },
     time::Duration,

@@ -11,10 +11,8 @@ use crate::{
     fault::{BUSY_BACKOFF, Fault, Kind, Result},
 };
 use outbox_core::spi::Cached;
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use parking_lot::Mutex;
+use std::{collections::HashMap, sync::Arc};
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// The maximum number of cached links. Each link needs a session; RabbitMQ allows 64 per connection by default, and
@@ -75,7 +73,7 @@ impl Senders {
     }
 
     fn cached_link(&self, destination: &str) -> Arc<Cached<Link, Fault>> {
-        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.links.lock();
         let now = Instant::now();
         if let Some(entry) = links.get_mut(destination) {
             entry.last_used = now;

@@ -2,11 +2,8 @@
 
 use super::sections::{code, split};
 use fe2o3_amqp::types::performatives::Open;
-use std::{
-    io,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use parking_lot::Mutex;
+use std::{io, sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, DuplexStream},
     time::Instant,
@@ -36,7 +33,7 @@ pub(crate) struct Traffic(Mutex<Option<Instant>>);
 
 impl Traffic {
     fn set_busy_until(&self, end: Instant) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(end);
+        *self.0.lock() = Some(end);
     }
 
     /// Awaits `future` with a timeout that restarts after each frame of a large message. Returns `None` on timeout.
@@ -47,7 +44,7 @@ impl Traffic {
             if let Ok(output) = tokio::time::timeout(limit, &mut future).await {
                 return Some(output);
             }
-            let end = self.0.lock().unwrap_or_else(PoisonError::into_inner).unwrap_or(started);
+            let end = self.0.lock().unwrap_or(started);
             if end.elapsed() >= limit {
                 return None;
             }

@@ -15,9 +15,10 @@ use opentelemetry::{
     KeyValue,
     metrics::{Meter, ObservableCounter},
 };
+use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -161,7 +162,7 @@ impl Instruments {
 
     fn signals(&self, signals: &Signals) {
         // No user code runs while the lock is held.
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         let last = last.entry((Origin::current().shard.clone(), signals.tables.clone())).or_default();
         let earlier = std::mem::replace(last, gauges(signals));
         for gauge in &*last {

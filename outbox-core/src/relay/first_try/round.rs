@@ -17,10 +17,11 @@ use crate::{
     store::{OutboxStore, delivery::queue_key},
     tuning::{MAX_FIRST_TRY_TIME, ROLLBACK_TIMEOUT, SLOW_CALL_THRESHOLD},
 };
+use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
     pin::pin,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Instant,
 };
 use tokio::{

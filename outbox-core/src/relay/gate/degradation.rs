@@ -2,7 +2,7 @@
 //! tries.
 
 use crate::{origin::log, tuning::MIN_DEGRADED_TIME};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// The time of a handler's last slow or failed call, or `None` if the handler isn't degraded.
@@ -10,16 +10,12 @@ use tokio::time::Instant;
 pub(in crate::relay) struct Degradation(Mutex<Option<Instant>>);
 
 impl Degradation {
-    fn lock(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(in crate::relay) fn is_degraded(&self) -> bool {
-        self.lock().is_some()
+        self.0.lock().is_some()
     }
 
     pub(in crate::relay) fn record_bad_call(&self, handler: &str) {
-        let is_new = self.lock().replace(Instant::now()).is_none();
+        let is_new = self.0.lock().replace(Instant::now()).is_none();
         if is_new {
             log!(
                 info,
@@ -32,6 +28,6 @@ impl Degradation {
     /// Records a fast, successful call, which ends the degraded state once [`MIN_DEGRADED_TIME`] has passed. Time alone
     /// doesn't end it, or a slow handler with rare events would delay the other handlers with every event.
     pub(in crate::relay) fn record_good_call(&self) {
-        self.lock().take_if(|since| since.elapsed() >= MIN_DEGRADED_TIME);
+        self.0.lock().take_if(|since| since.elapsed() >= MIN_DEGRADED_TIME);
     }
 }

@@ -34,13 +34,11 @@ use crate::{
 use breaker::{Breaker, EndedCall, was_postponed};
 use circuit::ProbeCounter;
 use degradation::Degradation;
+use parking_lot::Mutex;
 use permits::PermitRequests;
 use retries::EarlyRetries;
 use search::ProbeSearch;
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeSet, sync::Arc};
 use tenants::{TenantSlot, Tenants};
 use tokio::{sync::Notify, time::timeout};
 use waits::Wait;
@@ -158,21 +156,16 @@ impl Gate {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, GateState> {
-        // No user code runs while the lock is held.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether a row that is claimed now could be passed to the handler, as a normal call or as a probe.
     fn wants_rows(&self) -> bool {
-        let GateState { is_paused, breaker, search, .. } = &*self.lock();
+        let GateState { is_paused, breaker, search, .. } = &*self.state.lock();
         let open = breaker.circuit.as_ref().zip(search.as_ref());
         !is_paused && open.is_none_or(|(circuit, search)| search.wants_rows(circuit))
     }
 
     /// Returns why the handler gets no events, if it is paused or failing.
     fn blocked_reason(&self) -> Option<String> {
-        let state = self.lock();
+        let state = self.state.lock();
         if state.is_paused {
             return Some(format!("an operator paused {}", self.id));
         }
@@ -187,7 +180,7 @@ impl Gate {
     /// Decides for each claimed row whether it tests the handler's open circuit (a probe) or waits for those tests (a
     /// follower). Returns an empty list if the circuit is closed.
     pub(super) fn choose_probes(&self, rows: &[&ClaimedRow]) -> Vec<Role> {
-        match &mut *self.lock() {
+        match &mut *self.state.lock() {
             GateState { breaker: Breaker { circuit: Some(circuit), .. }, search: Some(search), .. } => {
                 // Each probe needs a permit, and `rows_for` requests `ROWS_PER_PROBE` rows for each permit.
                 let max_probes = if self.has_rate { rows.len().div_ceil(ROWS_PER_PROBE) } else { rows.len() };
@@ -211,12 +204,12 @@ impl Gate {
             return Ok(());
         }
         let Some(tenant) = ticket.tenant.as_deref() else { return Ok(()) };
-        let slots = self.lock().tenants.slots(tenant);
+        let slots = self.state.lock().tenants.slots(tenant);
         ticket.tenant_slot = Box::pin(slots.take()).await;
         if ticket.tenant_slot.is_some() {
             return Ok(());
         }
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.rejected_rows += 1;
         Err(state.tenants.reject_as_busy(tenant))
     }
@@ -224,7 +217,7 @@ impl Gate {
     async fn wait_for_probes(&self) {
         loop {
             let probed = self.probed.notified();
-            if self.lock().breaker.circuit.as_ref().is_none_or(|circuit| circuit.probes() == 0) {
+            if self.state.lock().breaker.circuit.as_ref().is_none_or(|circuit| circuit.probes() == 0) {
                 return;
             }
             probed.await;
@@ -243,7 +236,7 @@ impl Gate {
         mut all: impl Iterator<Item = &'a ClaimedRow>,
     ) -> Result<(), Failure> {
         let GateState { is_paused, paused_headers, breaker, search, tenants, rejected_rows, .. } =
-            &mut *self.lock();
+            &mut *self.state.lock();
 
         // An operator can pause the handler, or the events with a header.
         if *is_paused {
@@ -289,7 +282,7 @@ impl Gate {
     /// Records the result of a call in the circuit breakers. If the row has to wait without using an attempt, sets the
     /// failure's `retry_after`.
     pub(super) fn record(&self, ticket: &mut Ticket, row: &ClaimedRow, result: &mut Result<(), Failure>) {
-        let GateState { breaker, search, tenants, retries, destination_error, .. } = &mut *self.lock();
+        let GateState { breaker, search, tenants, retries, destination_error, .. } = &mut *self.state.lock();
         let probe = if let Some(Role::Probe(probe)) = ticket.role.take() { Some(probe) } else { None };
         let tenant = ticket.tenant.as_deref();
         let call = EndedCall { handler: &self.id, tenant, row, is_batch: ticket.is_batch, probe };
@@ -342,12 +335,12 @@ impl Gate {
     /// Disables the extra test calls during the open circuit's backoff, until the circuit closes. Used after an
     /// `AtMostOnce` call left a dead letter, because each further test call could leave another.
     pub(super) fn stop_early_probes(&self) {
-        self.lock().search.iter_mut().for_each(ProbeSearch::stop_early_probes);
+        self.state.lock().search.iter_mut().for_each(ProbeSearch::stop_early_probes);
     }
 
     /// Records the rows of a failed batch, so that they aren't batched again.
     pub(super) fn record_failed_batch(&self, rows: impl Iterator<Item = RowId>) {
-        let failed_batch_rows = &mut self.lock().failed_batch_rows;
+        let failed_batch_rows = &mut self.state.lock().failed_batch_rows;
         failed_batch_rows.extend(rows);
         // The ids of deliveries are negative, so the last is the oldest.
         while failed_batch_rows.len() > MAX_TRACKED_ENTRIES {
@@ -356,13 +349,13 @@ impl Gate {
     }
 
     pub(super) fn was_in_failed_batch(&self, row: RowId) -> bool {
-        self.lock().failed_batch_rows.contains(&row)
+        self.state.lock().failed_batch_rows.contains(&row)
     }
 
     /// Returns how many rows to claim when the rate limit allows `permits` calls. Rows that are postponed without a
     /// call use no permit, so claims grow while they find such rows, in order to get past them.
     pub(super) fn rows_for(&self, permits: usize) -> usize {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let rejected_rows = std::mem::take(&mut state.rejected_rows);
         if state.search.is_some() {
             permits.saturating_mul(ROWS_PER_PROBE)
@@ -373,14 +366,14 @@ impl Gate {
 
     /// Whether the handler is neither paused nor down.
     pub(super) fn is_callable(&self) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         !state.is_paused && state.breaker.circuit.is_none()
     }
 
     /// Whether the handler's postponed rows should be made due now.
     pub(super) fn has_early_retry(&self) -> bool {
         let is_callable = self.is_callable();
-        let GateState { retries, tenants, paused_headers, .. } = &mut *self.lock();
+        let GateState { retries, tenants, paused_headers, .. } = &mut *self.state.lock();
         retries.apply_hint(|| tenants.is_any_down());
         let is_costly = || {
             retries.wasted_retries >= self.policy.failures
@@ -394,7 +387,7 @@ impl Gate {
         if !self.has_early_retry() {
             return None;
         }
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.breaker.reset_retry_schedules();
         state.tenants.reset_retry_schedules();
         state.retries.take()
@@ -402,6 +395,6 @@ impl Gate {
 
     /// Puts back a request to make the handler's postponed rows due now, after the request couldn't be completed.
     pub(super) fn restore_early_retry(&self, retry: EarlyRetry) {
-        self.lock().retries.request(retry.failing_since);
+        self.state.lock().retries.request(retry.failing_since);
     }
 }

@@ -1,6 +1,6 @@
 //! Combines the concurrent requests for a handler's rate permits into one request to the store.
 
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 #[derive(Default)]
@@ -18,7 +18,7 @@ impl PermitRequests {
         &self,
         request: impl FnOnce(u32) -> F,
     ) -> bool {
-        let waiters = || self.waiters.lock().unwrap_or_else(PoisonError::into_inner);
+        let waiters = || self.waiters.lock();
         let (permit, mut response) = oneshot::channel();
         waiters().push(permit);
         let _request = tokio::select! {

@@ -10,9 +10,10 @@ use crate::{
         delivery::{Table, event_type_of},
     },
 };
+use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 use tokio::time::Instant;
 
@@ -42,20 +43,16 @@ impl Gates {
         &self.gates[handler]
     }
 
-    fn pauses(&self) -> MutexGuard<'_, BTreeSet<Pause>> {
-        self.pauses.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Replaces the pauses that operators have set. Returns whether they have changed.
     pub(in crate::relay) fn set_pauses(&self, pauses: BTreeSet<Pause>) -> bool {
-        let mut current = self.pauses();
+        let mut current = self.pauses.lock();
         if *current == pauses {
             return false;
         }
         let headers: Arc<[_]> = pauses.iter().filter_map(Pause::header).cloned().collect();
         let is_resumed = current.difference(&pauses).any(|ended| ended.header().is_some());
         for gate in &self.gates {
-            let mut state = gate.lock();
+            let mut state = gate.state.lock();
             state.is_paused =
                 pauses.contains(&Pause::All) || pauses.contains(&Pause::Handler(gate.id.to_string()));
             state.paused_headers = headers.clone();
@@ -72,7 +69,7 @@ impl Gates {
             Pause::Event(name) => name == event_type_of(&event.name),
             other => *other == Pause::All,
         };
-        self.pauses().iter().any(is_for_event)
+        self.pauses.lock().iter().any(is_for_event)
     }
 
     /// Returns the indexes of the event types in `open` that are worth claiming, given the pauses and circuit breakers.
@@ -120,7 +117,7 @@ impl Gates {
         &self,
         WaitTarget { handler, tenant, paused_header }: &WaitTarget,
     ) {
-        let mut state = self.get(*handler).lock();
+        let mut state = self.get(*handler).state.lock();
         // The end of a header's pause makes its rows due anyway, and so does the success of a tenant that is down.
         match paused_header {
             Some(header) if state.paused_headers.contains(header) => {}

@@ -25,9 +25,10 @@ use crate::{
         SHORT_RETRY_DELAY,
     },
 };
+use parking_lot::Mutex;
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 use tokio::{
@@ -48,17 +49,13 @@ pub(super) struct TenantSlots {
 pub(super) type TenantSlot = (Arc<TenantSlots>, OwnedSemaphorePermit);
 
 impl TenantSlots {
-    fn last_taken_at(&self) -> MutexGuard<'_, Instant> {
-        self.last_taken_at.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Waits up to [`GATE_TIMEOUT`] for a free slot. Doesn't wait if no slot was acquired for that long, because the
     /// tenant's calls hang.
     pub(super) async fn take(self: Arc<Self>) -> Option<TenantSlot> {
-        let hangs = self.last_taken_at().elapsed() >= GATE_TIMEOUT;
+        let hangs = self.last_taken_at.lock().elapsed() >= GATE_TIMEOUT;
         let max_wait = if hangs { Duration::ZERO } else { GATE_TIMEOUT };
         let slot = timeout(max_wait, self.free.clone().acquire_owned()).await.ok()?.ok()?;
-        *self.last_taken_at() = Instant::now();
+        *self.last_taken_at.lock() = Instant::now();
         Some((self, slot))
     }
 }

@@ -30,9 +30,10 @@ use crate::{
     tuning::{CLEANUP_TIMEOUT, MAX_SLOTLESS_BATCHES, SLOW_ROW_AGE},
 };
 use capacity::{GroupLimits, Groups, RowEnd};
+use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::{

@@ -21,13 +21,10 @@ use crate::{
     },
     tuning::{HEARTBEAT_EXPIRY, HEARTBEAT_INTERVAL, MAX_CONTROL_AGE, REGISTRATION_INTERVAL},
 };
+use parking_lot::Mutex;
 use plan::Planner;
 use registration::register;
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 pub(super) const READ_CONTROL: &str = "read pauses and other relays";
@@ -60,13 +57,8 @@ impl Peers {
         &self.shared
     }
 
-    fn cache(&self) -> MutexGuard<'_, PeersState> {
-        // No user code runs while the lock is held.
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn plan(&self) -> Arc<Plan> {
-        self.cache().plan.clone()
+        self.cache.lock().plan.clone()
     }
 
     /// Stores the handler subscriptions and the first heartbeat of a starting relay. `before` is the state that the
@@ -95,7 +87,7 @@ impl Peers {
         let publications: Vec<_> = self.shared.router.publication_entries().map(|(id, _)| id).collect();
         let schedules: Vec<_> =
             self.shared.router.recurring().iter().map(|schedule| &*schedule.name).collect();
-        let announced = self.cache().announced;
+        let announced = self.cache.lock().announced;
         let announcement = Announcement {
             relay: &self.shared.name,
             program: &self.shared.config.program,
@@ -110,7 +102,7 @@ impl Peers {
         };
         let sent_at = Instant::now();
         with_time_limit(STORE_TIMEOUT, self.shared.store.announce(&announcement)).await?;
-        self.cache().announced = Some(sent_at);
+        self.cache.lock().announced = Some(sent_at);
         Ok(())
     }
 
@@ -143,7 +135,7 @@ impl Peers {
 
     /// Whether a running relay has to [register](Self::register), according to its last read.
     pub(super) fn needs_registration(&self) -> bool {
-        let control = self.cache().control.clone();
+        let control = self.cache.lock().control.clone();
         let has_cleanup = !control.ended().is_empty() || !control.idle_queues().is_empty();
         has_cleanup || !self.is_registered(&control, false, REGISTRATION_INTERVAL)
     }
@@ -181,22 +173,22 @@ impl Peers {
 
     /// Reads and applies the operators' pauses and the stored handler subscriptions.
     pub(super) async fn read_control(&self) -> Result<Arc<Plan>, StoreError> {
-        self.cache().read_attempted_at = Some(Instant::now());
+        self.cache.lock().read_attempted_at = Some(Instant::now());
         let control = self.control().await;
-        self.cache().read_attempted_at = Some(Instant::now());
+        self.cache.lock().read_attempted_at = Some(Instant::now());
         self.apply(control?).await
     }
 
     /// The time since the operators' pauses and the stored handler subscriptions were last read.
     pub(super) fn control_age(&self) -> Duration {
-        self.cache().read_at.map_or(Duration::MAX, |at| at.elapsed())
+        self.cache.lock().read_at.map_or(Duration::MAX, |at| at.elapsed())
     }
 
     /// Reads the operators' pauses and the handler subscriptions before a claim, if the cached copy is stale. Returns
     /// false if the read fails.
     pub(super) async fn refresh_control(&self) -> bool {
         let is_current = {
-            let cache = self.cache();
+            let cache = self.cache.lock();
             cache.read_attempted_at.or(cache.read_at).is_some_and(|at| at.elapsed() <= MAX_CONTROL_AGE)
         };
         is_current || self.shared.record(READ_CONTROL, Box::pin(self.read_control()).await).is_some()
@@ -226,7 +218,7 @@ impl Peers {
         self.shared.health.set_blocked(self.shared.gates.blocked_reason(&self.shared.router, &plan.awaited));
         let plan = Arc::new(plan);
         let before = {
-            let mut cache = self.cache();
+            let mut cache = self.cache.lock();
             cache.control = Arc::new(control);
             cache.read_at = Some(Instant::now());
             std::mem::replace(&mut cache.plan, plan.clone())

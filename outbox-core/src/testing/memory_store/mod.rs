@@ -31,9 +31,10 @@ use crate::{
     },
 };
 use chrono::{DateTime, Utc};
+use parking_lot::{Mutex, MutexGuard};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 use tokio::time::Instant;
@@ -108,7 +109,7 @@ impl MemoryStore {
     }
 
     fn table(&self, table: Table) -> MutexGuard<'_, Tables> {
-        self.tables[table as usize].lock().unwrap_or_else(PoisonError::into_inner)
+        self.tables[table as usize].lock()
     }
 
     /// Completes a claim's result: sets `relays_version` if rows were claimed, and converts rows of per-handler queues

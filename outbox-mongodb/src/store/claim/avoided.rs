@@ -3,11 +3,8 @@
 
 use crate::rows::Stored;
 use mongodb::bson::{Document, doc};
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use parking_lot::{Mutex, MutexGuard};
+use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 
 /// How long claims first skip a locked row. The time starts short, because most locks are brief, and doubles
@@ -58,7 +55,7 @@ impl LockBackoff {
     }
 
     fn current(&self) -> MutexGuard<'_, BTreeMap<LockedItem, (Instant, Duration)>> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|_, (since, time)| since.elapsed() < *time + BACKOFF_RETENTION);
         all
     }

@@ -29,9 +29,10 @@ use outbox_core::{
         whole_rows::{after, claimed, is_expired, lose_attempt, reset},
     },
 };
+use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, PoisonError, Weak},
+    sync::Weak,
     time::Duration,
 };
 
@@ -88,7 +89,7 @@ impl<'a> Claim<'a> {
     pub(super) async fn run(&self, claim: impl Future<Output = Result<Claimed>>) -> Result<Claimed> {
         let claimed = claim.await;
         if claimed.is_err() {
-            let tried = std::mem::take(&mut *self.tried.lock().unwrap_or_else(PoisonError::into_inner));
+            let tried = std::mem::take(&mut *self.tried.lock());
             drop(self.release(tried).await);
         }
         claimed
@@ -127,10 +128,7 @@ impl<'a> Claim<'a> {
     /// Leases those of `rows` that are still due and unclaimed, and for which no relay crash was recorded since they
     /// were read. Returns the number of leased rows.
     async fn take(&self, rows: &[&Stored]) -> Result<usize> {
-        self.tried
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .extend(rows.iter().map(|stored| stored.id()));
+        self.tried.lock().extend(rows.iter().map(|stored| stored.id()));
         let mut by_crashes: BTreeMap<u32, Vec<RowId>> = BTreeMap::new();
         for stored in rows {
             by_crashes.entry(stored.row.crashes).or_default().push(stored.id());

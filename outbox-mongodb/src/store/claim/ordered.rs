@@ -25,10 +25,7 @@ use outbox_core::{
         whole_rows::{behind, is_expired, locked},
     },
 };
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::PoisonError,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 type ByKey = BTreeMap<String, Vec<Stored>>;
 
@@ -159,7 +156,7 @@ async fn by_key(claim: &Claim<'_>, mut rows: Vec<Stored>) -> Result<ByKey> {
 /// Searches for claimable rows one ordering key at a time. This finds keys that the oldest-first scan misses when a few
 /// keys with many rows use up its row limit. Each search resumes where the previous search stopped.
 async fn scan_by_key(claim: &Claim<'_>, held: &BTreeSet<String>) -> Result<QueueScan> {
-    let searched = || claim.state.key_cursor.lock().unwrap_or_else(PoisonError::into_inner);
+    let searched = || claim.state.key_cursor.lock();
     let after = searched().clone();
     let mut firsts = first_of_keys(claim.db, claim.table, &after, MAX_WINDOW).await?;
     let last = if firsts.len() == MAX_WINDOW { firsts.last().and_then(Stored::key) } else { None };

@@ -3,11 +3,11 @@
 
 use super::change::OnSaveEntity;
 use crate::save::{key::text_of, running::address, scope};
+use parking_lot::Mutex;
 use sea_orm::{ConnectionTrait, DbBackend, sea_query::ValueTuple};
 use std::{
     any::Any,
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -16,10 +16,6 @@ static NOTES: Mutex<BTreeMap<NoteKey, Note>> = Mutex::new(BTreeMap::new());
 /// The age at which a row that a SeaORM `before_*` hook has recorded for its `after_*` hook is evicted. After a failed
 /// write, no `after_*` hook removes it.
 const NOTE_TTL: Duration = Duration::from_hours(1);
-
-fn notes() -> MutexGuard<'static, BTreeMap<NoteKey, Note>> {
-    NOTES.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 struct Note {
     stored: Option<Box<dyn Any + Send>>,
@@ -50,7 +46,7 @@ impl NoteKey {
 
     /// Records the stored row, or its absence, for one more `after_*` hook to read.
     pub(super) fn record<M: Any + Send>(self, stored: Option<M>) {
-        let mut notes = notes();
+        let mut notes = NOTES.lock();
         if notes.len().is_power_of_two() {
             notes.retain(|_, note| note.written.elapsed() < NOTE_TTL);
         }
@@ -62,7 +58,7 @@ impl NoteKey {
     /// Takes the row that a `before_*` hook has recorded. If more hooks will read the entry, they get `now`, the row's
     /// current state, instead.
     pub(super) fn replace<M: Any + Send>(self, now: Option<M>) -> Option<M> {
-        let mut notes = notes();
+        let mut notes = NOTES.lock();
         let Note { stored, readers, written } = notes.remove(&self)?;
         if readers > 1 {
             let stored = now.map(|model| Box::new(model) as _);

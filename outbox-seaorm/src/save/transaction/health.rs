@@ -2,11 +2,12 @@
 
 use super::Notice;
 use crate::{save::wake::DueOutboxes, sql::undoes_transaction};
+use parking_lot::Mutex;
 use sea_orm::DbErr;
 use std::{
     future::Future,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering::SeqCst},
     },
 };
@@ -271,18 +272,14 @@ impl Level {
         self.health.has_stream.load(SeqCst)
     }
 
-    fn appended(&self) -> MutexGuard<'_, Option<DueOutboxes>> {
-        self.health.appended.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records an append of the library, with the outboxes in which its events are due.
     pub(super) fn add_appended(&self, due: &DueOutboxes) {
-        self.appended().get_or_insert_default().add(due);
+        self.health.appended.lock().get_or_insert_default().add(due);
     }
 
     /// After the commit, wakes the relays of the appended events, or all relays if events may have been stored in another way.
     pub(super) fn wake_relays(&self) {
-        match &*self.appended() {
+        match &*self.health.appended.lock() {
             Some(due) => due.wake(),
             None if self.health.has_events.load(SeqCst) => outbox_core::wake_relays(),
             None => {}

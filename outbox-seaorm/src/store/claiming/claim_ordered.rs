@@ -50,7 +50,7 @@ use outbox_core::{
 use sea_orm::{ConnectionTrait, DbErr, QueryResult};
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
-    sync::{PoisonError, atomic::Ordering},
+    sync::atomic::Ordering,
     time::Duration,
 };
 use tokio::time::Instant;
@@ -162,7 +162,7 @@ pub(in crate::store) async fn claim(
 }
 
 fn is_paused(store: &SeaOrmStore) -> bool {
-    let locked_at = store.claims().lanes_locked_at.lock().unwrap_or_else(PoisonError::into_inner);
+    let locked_at = store.claims().lanes_locked_at.lock();
     locked_at.is_some_and(|at| at.elapsed() < LANES_LOCK_BACKOFF)
 }
 
@@ -174,9 +174,9 @@ async fn claim_by_key_scan(
     recovery: Recovery,
 ) -> Result<Claimed, StoreError> {
     for _ in 0..MAX_LOOKS {
-        let after = store.claims().key_scan_cursor.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let after = store.claims().key_scan_cursor.lock().clone();
         let keys = walk_keys(store, after.as_deref()).await.map_err(failed)?;
-        *store.claims().key_scan_cursor.lock().unwrap_or_else(PoisonError::into_inner) = keys.last().cloned();
+        *store.claims().key_scan_cursor.lock() = keys.last().cloned();
         if keys.is_empty() || is_paused(store) {
             break;
         }
@@ -301,8 +301,7 @@ async fn claim_keys(
                 "ordered events wait, because another session has locked the table `outbox_lanes`; if its relay hangs, end it \
                  with `pg_terminate_backend`"
             );
-            *store.claims().lanes_locked_at.lock().unwrap_or_else(PoisonError::into_inner) =
-                Some(Instant::now());
+            *store.claims().lanes_locked_at.lock() = Some(Instant::now());
             return Ok((claimed, false));
         }
         lanes => lanes.map_err(failed)?,

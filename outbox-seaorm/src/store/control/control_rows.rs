@@ -8,8 +8,9 @@ use crate::{
     store::SeaOrmStore,
 };
 use chrono::{DateTime, Utc};
+use parking_lot::Mutex;
 use sea_orm::{ConnectionTrait, DbErr, QueryResult};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 const READ: &str =
     "SELECT kind, name, :value AS value, set_by, reason, updated_at, :clock AS at FROM {control}
@@ -51,7 +52,7 @@ pub(super) async fn read_cached<T>(
     store: &SeaOrmStore,
     parse: impl Fn(&[ControlRow]) -> Result<T, DbErr>,
 ) -> Result<T, DbErr> {
-    let cache = || store.control_cache.0.lock().unwrap_or_else(PoisonError::into_inner);
+    let cache = || store.control_cache.0.lock();
     let cached = cache().clone();
     // A pinned clock gives all changes the same timestamp, so the cache couldn't be validated.
     if let (Some(cached), None) = (cached, store.pinned)

@@ -10,7 +10,7 @@ use crate::{
 use chrono::{DateTime, Utc};
 use outbox_core::spi::{Mark, Transition};
 use sea_orm::{ConnectionTrait, DbErr};
-use std::{borrow::Cow, sync::PoisonError, time::Duration};
+use std::{borrow::Cow, time::Duration};
 use tokio::time::Instant;
 
 /// How often a store advances the deletion watermark (the time up to which rows may have been deleted) while it deletes
@@ -47,7 +47,7 @@ pub(in crate::store) async fn before_marks<'a>(
 /// [`WATERMARK_INTERVAL`], and returns whether the outbox has an archive. The watermark lies in the future, so the next
 /// deletions needn't update it.
 async fn advance_marks_watermark(store: &SeaOrmStore) -> Result<bool, DbErr> {
-    let recorded = || store.deletions_recorded.lock().unwrap_or_else(PoisonError::into_inner);
+    let recorded = || store.deletions_recorded.lock();
     let known = recorded().filter(|(at, _)| at.elapsed() < WATERMARK_INTERVAL);
     if let Some((_, is_archived)) = known {
         return Ok(is_archived || store.archive.is_some());
