@@ -164,7 +164,6 @@ pub(crate) fn status(signals: &Signals, keys: &[BlockedKey]) -> Value {
             "truncated": !outage.is_complete, "since": time(outage.since), "error": outage.error,
         })).collect::<Vec<_>>(),
         "handlers": handlers(signals),
-        "old_relays": signals.old_relays,
         "pauses": signals.pauses.iter().map(pause).collect::<Vec<_>>(),
         "stopped": signals.away.keys().collect::<Vec<_>>(),
         "relays": signals.relays.iter().map(|relay| json!({

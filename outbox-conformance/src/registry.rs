@@ -20,7 +20,7 @@ pub async fn a_queue_closes_only_when_it_is_empty_and_unused(subject: &impl Subj
     let (token, rows) = claim_queue(subject, MAIL, 1).await;
     let letter = reject_first(subject, SMS, 1).await;
     let before = tidy(subject, 2).await;
-    assert_eq!((before.queues.len(), before.fence.contains_key(&OrderPlaced::NAME)), (2, true));
+    assert_eq!(before.queues.len(), 2);
     mark(subject, token, &rows, &Transition::Deleted, at(3)).await;
     let after = tidy(subject, 4).await;
     assert_eq!(after.queues, [SMS.to_owned()].into(), "a dead letter is open");
@@ -28,7 +28,7 @@ pub async fn a_queue_closes_only_when_it_is_empty_and_unused(subject: &impl Subj
     assert_eq!(tidy(subject, 5).await.version, after.version);
     subject.store().skip(letter, "ann", None).await.unwrap();
     let last = tidy(subject, 6).await;
-    assert!(last.queues.is_empty() && last.fence.is_empty(), "{last:?}");
+    assert!(last.queues.is_empty(), "{last:?}");
 }
 
 pub async fn retiring_deletes_only_what_has_ended(subject: &impl Subject) {

@@ -34,9 +34,9 @@ pub use crate::{
     start::{Assembled, Startup, Stores},
     store::{
         Announcement, BLOCKED, Behind, CLOCK_TOLERANCE, ClaimRequest, Claimed, Control, Effect, EffectChange,
-        EffectState, Ended, FENCE, HandlerSets, JUST_CLAIMED, LiveRelay, LockedRow, Mark, MarkReport,
-        MarksHeldUp, OutboxStore, Pause, PauseEntry, PermitRequest, Permits, Purge, PurgeReport, PurgeTarget,
-        Queue, QueuedRow, Rate, Registry, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
+        EffectState, Ended, HandlerSets, JUST_CLAIMED, LiveRelay, LockedRow, Mark, MarkReport, MarksHeldUp,
+        OutboxStore, Pause, PauseEntry, PermitRequest, Permits, Purge, PurgeReport, PurgeTarget, Queue,
+        QueuedRow, Rate, Registry, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
         ScheduleAdvance, ScheduleCursors, Selection, StoreError, StoreErrorKind, WITHOUT_TURN, catch_up,
         delivery, shown_as_uncertain, with_time_limit,
     },

@@ -6,9 +6,8 @@ use crate::{
     failure::{Exit, Failure},
 };
 use outbox_core::{
-    OutboxOperator, OutboxStore, OutboxTools, StoreErrorKind,
+    OutboxOperator, OutboxStore, OutboxTools,
     operate::{EventSignals, OperateError, Signals},
-    spi::FENCE,
 };
 use serde_json::json;
 
@@ -47,24 +46,13 @@ pub(super) async fn forget(context: &mut Context<'_>, program: &str, yes: bool) 
         let url = &context.target.url;
         context.console.confirm(&format!("This retires {ids} in {url}, and deletes {open}."))?;
     }
-    match context.target.store.forget_program(program).await {
-        Ok(true) => {}
-        Ok(false) => {
-            let hint = control.nearest_program(program).map(|near| format!("; did you mean {near:?}?"));
-            let hint = hint.unwrap_or_default();
-            return Err(Failure::refused(format!("no relay of a program {program:?} has run{hint}")));
-        }
-        // There are open deliveries.
-        Err(error) if program == FENCE && error.kind() == StoreErrorKind::Other => {
-            return Err(Failure::refused(error.to_string()));
-        }
-        Err(error) => return Err(error.into()),
+    if !context.target.store.forget_program(program).await? {
+        let hint = control.nearest_program(program).map(|near| format!("; did you mean {near:?}?"));
+        let hint = hint.unwrap_or_default();
+        return Err(Failure::refused(format!("no relay of a program {program:?} has run{hint}")));
     }
-    let mut lines = vec![if program == FENCE {
-        "relays of older releases deliver again, until a newer one needs deliveries".to_owned()
-    } else {
-        format!("no event waits for the handlers of {program} any more, unless it runs again")
-    }];
+    let mut lines =
+        vec![format!("no event waits for the handlers of {program} any more, unless it runs again")];
     if !retired.is_empty() {
         lines.push(format!("retired {}; deleted {open}", retired.join(", ")));
     }

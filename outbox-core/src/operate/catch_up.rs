@@ -186,9 +186,5 @@ fn not_owed(control: &Control, job: &Job) -> OperateError {
 async fn open_queue<S: OutboxStore + ?Sized>(store: &S, step: &Step) -> Result<(), OperateError> {
     let change = |control: &mut Control| control.keep_queue_open(&step.job.handler);
     store.update_registry(&RegistryUpdate { change: &change, now: step.now }).await?;
-    let control = store.control(step.now).await?;
-    if control.queues.contains(&step.job.handler) {
-        return Ok(());
-    }
-    Err(OperateError::OldRelays { relays: control.old_relays.into_iter().collect() })
+    Ok(())
 }

@@ -85,13 +85,6 @@ pub enum OperateError {
         /// The handler.
         id: String,
     },
-    /// Events can't be queued for a single handler, because relays of an older release are running. Those relays ignore
-    /// such queues, and would deliver later events first.
-    #[error("relays of an older version of this library are running ({}); upgrade or stop them first", relays.join(", "))]
-    OldRelays {
-        /// The names of the older relays.
-        relays: Vec<String>,
-    },
     /// Some events weren't published again, because relays kept handling their ordering keys.
     #[error("{events} events are published again, but not all of {} ordering keys, which relays were handling for a minute; relays keep trying", keys.len())]
     BusyKeys {

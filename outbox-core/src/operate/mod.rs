@@ -152,7 +152,7 @@ pub trait OutboxOperator: OutboxStore {
     /// Sends delivered events to a broker again, with the same `message_id`, and returns their number. Their handlers
     /// don't run again. The events of an ordering key are published in their order.
     ///
-    /// It is a [`catch_up`](Self::catch_up) with a limit, which also works while relays of older releases run.
+    /// It is a [`catch_up`](Self::catch_up) with a limit.
     ///
     /// # Errors
     ///
@@ -163,7 +163,9 @@ pub trait OutboxOperator: OutboxStore {
         request: &PublishAgain<'_>,
         by: &str,
         reason: Option<&str>,
-    ) -> impl Future<Output = Result<u64, OperateError>> + Send;
+    ) -> impl Future<Output = Result<u64, OperateError>> + Send {
+        request.run(self, by, reason)
+    }
 
     /// Delivers retained past events to one handler, for example to fill a new search index. **This repeats the effects
     /// of events that the handler has already handled,** even with `Tx`. Other handlers don't run again.
@@ -176,8 +178,7 @@ pub trait OutboxOperator: OutboxStore {
     ///
     /// # Errors
     ///
-    /// [`OperateError::Handler`], [`OperateError::NotOwed`], [`OperateError::OldRelays`], [`OperateError::TakenOver`]; the store's
-    /// error.
+    /// [`OperateError::Handler`], [`OperateError::NotOwed`], [`OperateError::TakenOver`]; the store's error.
     fn catch_up(
         &self,
         request: &CatchUp<'_>,
@@ -362,7 +363,7 @@ pub trait OutboxOperator: OutboxStore {
     /// # Errors
     ///
     /// [`OperateError::Text`]; [`OperateError::Version`] for a single version of an event; [`OperateError::Pattern`];
-    /// [`OperateError::OldRelays`] if a live relay would ignore the pause of a header; the store's error.
+    /// the store's error.
     fn pause(
         &self,
         pause: &Pause,

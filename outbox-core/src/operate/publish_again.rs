@@ -1,9 +1,8 @@
 //! Publishes delivered events again.
 
 use super::{CatchUp, CatchUpReport, OperateError, OutboxOperator};
-use crate::{event::EventName, store::Control};
+use crate::store::Control;
 use chrono::{DateTime, Utc};
-use std::collections::BTreeSet;
 
 /// Selects past events to send to a broker again, for [`publish_again`](super::OutboxOperator::publish_again).
 #[derive(Clone, Copy, Debug)]
@@ -32,45 +31,19 @@ impl<'a> PublishAgain<'a> {
         Self { publication, event: None, since, until: None, limit: 10_000, dry_run: false, now: None }
     }
 
-    /// Returns the names and versions of the selected events that running relays send to the broker for
-    /// `self.publication`. For stores.
-    ///
-    /// # Errors
-    ///
-    /// [`OperateError::Publication`] if no running relay has the publication, or it doesn't send `self.event`.
-    #[doc(hidden)]
-    pub fn events(&self, control: &Control) -> Result<Vec<EventName>, OperateError> {
-        let id = control.registry.stored_id(self.publication);
-        let relays = control.relays.iter().filter(|relay| relay.publications.contains(id));
-        let events = relays.flat_map(|relay| &relay.handlers).filter(|(_, ids)| ids.contains(id));
-        let events = events.filter(|(event, _)| self.event.is_none_or(|name| event.name == name));
-        let events: BTreeSet<_> = events.map(|(event, _)| event.clone()).collect();
-        if events.is_empty() {
-            return Err(OperateError::Publication {
-                id: id.to_owned(),
-                event: self.event.map(str::to_owned),
-            });
-        }
-        Ok(events.into_iter().collect())
-    }
-
-    /// Queues the selected events for publishing again, with `OutboxOperator::catch_up`, and returns their number. For
-    /// stores.
-    ///
-    /// # Errors
-    ///
-    /// The errors of [`OutboxOperator::publish_again`], and [`OperateError::OldRelays`].
-    #[doc(hidden)]
-    pub async fn catch_up(
+    /// Queues the selected events with a catch-up, and returns their number.
+    pub(super) async fn run<S: OutboxOperator + ?Sized>(
         &self,
-        store: &impl OutboxOperator,
+        store: &S,
         by: &str,
         reason: Option<&str>,
     ) -> Result<u64, OperateError> {
         OperateError::check_texts(by, reason)?;
-        self.events(&store.control(self.now).await?)?;
-        let counted = self.count(store, by).await?.events;
-        self.check(usize::try_from(counted).unwrap_or(usize::MAX))?;
+        self.check_publication(&store.control(self.now).await?)?;
+        let counted = store.catch_up(&self.request(true), by, None).await?.events;
+        if counted > u64::from(self.limit) {
+            return Err(OperateError::TooMany { limit: self.limit });
+        }
         if self.dry_run {
             return Ok(counted);
         }
@@ -83,31 +56,19 @@ impl<'a> PublishAgain<'a> {
         }
     }
 
-    /// Counts the events that would be published again, without changing anything. For stores.
-    ///
-    /// # Errors
-    ///
-    /// The errors of [`OutboxOperator::catch_up`].
-    #[doc(hidden)]
-    pub async fn count(&self, store: &impl OutboxOperator, by: &str) -> Result<CatchUpReport, OperateError> {
-        store.catch_up(&self.request(true), by, None).await
+    /// Checks that a running relay has the publication, and sends the selected event with it.
+    fn check_publication(&self, control: &Control) -> Result<(), OperateError> {
+        let id = control.registry.stored_id(self.publication);
+        let relays = control.relays.iter().filter(|relay| relay.publications.contains(id));
+        let mut events = relays.flat_map(|relay| &relay.handlers).filter(|(_, ids)| ids.contains(id));
+        if events.any(|(event, _)| self.event.is_none_or(|name| event.name == name)) {
+            return Ok(());
+        }
+        Err(OperateError::Publication { id: id.to_owned(), event: self.event.map(str::to_owned) })
     }
 
     fn request(&self, dry_run: bool) -> CatchUp<'a> {
         let Self { publication: handler, event, since, until, now, .. } = *self;
         CatchUp { handler, event, header: None, since, until, dry_run, now }
-    }
-
-    /// Checks that `events` doesn't exceed `self.limit`, and returns that number. Stores call it before writing.
-    ///
-    /// # Errors
-    ///
-    /// [`OperateError::TooMany`].
-    #[doc(hidden)]
-    pub fn check(&self, events: usize) -> Result<u64, OperateError> {
-        if events > self.limit as usize {
-            return Err(OperateError::TooMany { limit: self.limit });
-        }
-        Ok(events as u64)
     }
 }

@@ -44,11 +44,6 @@ pub struct Signals {
     pub outages: Vec<Outage>,
     /// All handlers and publications, sorted by id.
     pub handlers: Vec<HandlerSignals>,
-    /// The names of running relays whose release predates per-handler queues. These relays deliver nothing while
-    /// [`has_queues`](Self::has_queues) is true, and otherwise keep all relays from using such queues.
-    pub old_relays: BTreeSet<String>,
-    /// Whether any handler has its own queue, in which copies of events wait for that handler alone.
-    pub has_queues: bool,
     /// The schedules that a missing handler has stopped.
     pub blocked_schedules: Vec<BlockedSchedule>,
     /// The unfinished runs of backfills, sorted by name.
@@ -174,9 +169,8 @@ impl Signals {
             events.entry(name).or_insert(none).add(&queued);
         }
         let events = events.into_values().collect();
-        let has_queues = !control.queues.is_empty();
         let away = control.away().map(|(program, handlers)| (program.clone(), handlers.clone())).collect();
-        let Control { pauses, relays, old_relays, mut backfills, .. } = control;
+        let Control { pauses, relays, mut backfills, .. } = control;
         backfills.retain(BackfillRun::is_running);
         let tables = "outbox".to_owned();
         let failures = Vec::new();
@@ -193,8 +187,6 @@ impl Signals {
             failures,
             outages: Vec::new(),
             handlers,
-            old_relays,
-            has_queues,
             blocked_schedules: Vec::new(),
             backfills,
         }

@@ -2,7 +2,7 @@
 
 mod serialization;
 
-use crate::{router::CircuitPolicy, row::RetryPolicy, store::FENCE, time_span};
+use crate::{router::CircuitPolicy, row::RetryPolicy, store::PLACEHOLDER_PROGRAM, time_span};
 use serde::Serialize;
 use std::{
     fmt,
@@ -224,7 +224,10 @@ impl RelayConfig {
                 self.program.len() <= 150 && !self.program.contains('\0'),
                 format!("program must have at most 150 bytes and no NUL, it has {}", self.program.len()),
             ),
-            (self.program != FENCE, format!("program can't be {FENCE:?}, which this library uses")),
+            (
+                self.program != PLACEHOLDER_PROGRAM,
+                format!("program can't be {PLACEHOLDER_PROGRAM:?}, which this library uses"),
+            ),
         ]
     }
 

@@ -18,12 +18,12 @@ use std::{
     time::Duration,
 };
 
-/// The name of a fictitious service that keeps relays of release 0.1.1 from claiming events. Those relays can't read
-/// deliveries, and would overtake them.
+/// The name of a stored program that doesn't exist. Some outboxes have it as a `program` row, with a placeholder handler
+/// for every event.
 ///
-/// The service is stored with a handler for every event and never runs, so those relays leave all events to it.
-pub const FENCE: &str = "newer-library";
-const FENCE_HANDLER: &str = "outbox.deliveries";
+/// The row is ignored, because each event would otherwise collect a delivery for that handler for ever. It isn't deleted,
+/// because the relays that write it would write it again.
+pub(crate) const PLACEHOLDER_PROGRAM: &str = "newer-library";
 
 /// The scope of a pause: what relays don't deliver until an operator resumes it. Producers aren't affected.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -174,17 +174,9 @@ pub struct Control {
     pub registry: Registry,
     /// The ids of the handlers that have their own queue of event copies. Relays claim copies only for these handlers.
     pub queues: BTreeSet<String>,
-    /// The names of live relays that are too old to support deliveries.
-    pub old_relays: BTreeSet<String>,
-    /// The names of live relays whose library version ignores [`Pause::Header`].
-    #[doc(hidden)]
-    pub ignore_headers: BTreeSet<String>,
-    /// The names of the recurring events of each live relay. Relays of 0.1.4 and earlier announce none, and have no entry.
+    /// The names of the recurring events of each live relay. A relay whose announcement lacks `schedules` has no entry.
     #[doc(hidden)]
     pub schedules: BTreeMap<String, BTreeSet<String>>,
-    /// The placeholder handlers stored under [`FENCE`]. They keep relays of release 0.1.1 from claiming events while
-    /// any handler has its own queue.
-    pub fence: HandlerSets,
     /// The unfinished catch-ups.
     #[doc(hidden)]
     pub catch_ups: Vec<Job>,
@@ -197,17 +189,14 @@ pub struct Control {
 }
 
 impl Control {
-    /// Completes the snapshot: moves the `FENCE` entry from `programs` to `fence`, and registers the handlers of live
-    /// relays and known services. A store calls this after it has filled the other fields.
+    /// Completes the snapshot: registers the handlers of live relays and known services. A store calls this after it has
+    /// filled the other fields.
     #[must_use]
     pub fn completed(mut self) -> Self {
-        self.fence = self.programs.remove(FENCE).unwrap_or_default();
-        for LiveRelay { name, program, handlers, .. } in &self.relays {
-            // Old relays don't register themselves.
-            let evidence =
-                if self.old_relays.contains(name) { Evidence::Running } else { Evidence::Announced };
+        self.programs.remove(PLACEHOLDER_PROGRAM);
+        for LiveRelay { program, handlers, .. } in &self.relays {
             let registry = if program.is_empty() { &mut self.strays } else { &mut self.registry };
-            registry.add(program, handlers, evidence, self.at);
+            registry.add(program, handlers, Evidence::Announced, self.at);
         }
         for (program, handlers) in &self.programs {
             self.registry.add(program, handlers, Evidence::Remembered, self.at);
@@ -233,12 +222,6 @@ impl Control {
     pub fn away(&self) -> impl Iterator<Item = (&String, &HandlerSets)> {
         let is_live = |program: &String| self.relays.iter().any(|relay| relay.program == *program);
         self.programs.iter().filter(move |(program, _)| !is_live(program))
-    }
-
-    /// Returns the live relays that can dispatch events. While any handler has its own queue, this excludes relays that
-    /// are too old to support such queues.
-    pub(crate) fn delivering(&self) -> impl Iterator<Item = &LiveRelay> {
-        self.relays.iter().filter(|relay| self.queues.is_empty() || !self.old_relays.contains(&relay.name))
     }
 
     /// Returns the ids of the handlers that must receive an event. `names` has the event's name first, then its names
@@ -268,12 +251,12 @@ impl Control {
         }
         if let Some((handler, name)) = split_queue_name(name) {
             let event = EventName::stored(name.to_owned(), *version);
-            let mut sets = self.delivering().filter_map(|relay| relay.handlers.get(&event));
+            let mut sets = self.relays.iter().filter_map(|relay| relay.handlers.get(&event));
             return Some(sets.any(|ids| ids.contains(handler)));
         }
         let names = [&**name];
         let owed = self.owed(&names, *version);
-        let mut sets = self.delivering().filter_map(|relay| relay.handlers.get(event_name));
+        let mut sets = self.relays.iter().filter_map(|relay| relay.handlers.get(event_name));
         Some(sets.any(|own| owed.iter().all(|id| own.contains(*id) || self.queues.contains(*id))))
     }
 
@@ -307,19 +290,10 @@ impl Control {
         self.catch_ups.iter().filter(|job| self.age(job.stored_at) >= ABANDONED_AFTER)
     }
 
-    /// Whether handlers may get their own queues of event copies. The first queue must wait while a relay without
-    /// support for queues is live, because that relay could deliver later events before the queued ones.
-    pub(crate) fn allows_queues(&self) -> bool {
-        self.old_relays.is_empty() || !self.queues.is_empty()
-    }
-
-    /// Opens a handler's own queue of event copies and resets the queue's idle timeout, unless `allows_queues` is
-    /// false.
+    /// Opens a handler's own queue of event copies and resets the queue's idle timeout.
     pub(crate) fn keep_queue_open(&mut self, handler: &str) {
-        if self.allows_queues() {
-            self.queues.insert(handler.to_owned());
-            self.registry.handlers.entry(handler.to_owned()).or_default().needed_at = Some(self.at);
-        }
+        self.queues.insert(handler.to_owned());
+        self.registry.handlers.entry(handler.to_owned()).or_default().needed_at = Some(self.at);
     }
 
     /// Returns the ids of the handlers whose queue of event copies hasn't been needed for `RESTART_GRACE_PERIOD`. A
@@ -336,18 +310,6 @@ impl Control {
         let queued = self.registry.handlers.iter().filter(|(id, _)| self.queues.contains(*id));
         let persistent = queued.filter(|(id, _)| !self.strays.handlers.contains_key(*id));
         persistent.flat_map(|(id, handler)| handler.ended(id)).collect()
-    }
-
-    /// Returns the placeholder handlers to store under [`FENCE`], which keep relays of release 0.1.1 from claiming
-    /// events. There is one for every known event, or none if no handler has its own queue.
-    pub fn next_fence(&self) -> HandlerSets {
-        if self.queues.is_empty() {
-            return HandlerSets::new();
-        }
-        let registered = self.registry.handlers.values().flat_map(RegisteredHandler::reads);
-        let announced = self.relays.iter().flat_map(|relay| relay.handlers.keys());
-        let events = announced.chain(self.fence.keys()).cloned().chain(registered);
-        events.map(|event| (event, [FENCE_HANDLER.to_owned()].into())).collect()
     }
 
     /// Whether a service with this name is listed in `programs`, or has registered a handler.
@@ -367,16 +329,13 @@ impl Control {
         suggestion(name, self.announced_backfills.iter().map(String::as_str))
     }
 
-    /// Ends the subscriptions of handlers that only the service `program` has registered and that no live relay has. If
-    /// `program` is [`FENCE`], marks the queues of all handlers as idle instead, so that the empty queues close.
+    /// Ends the subscriptions of handlers that only the service `program` has registered and that no live relay has.
     pub fn forget(&mut self, program: &str) {
         let ids: Vec<_> = self.registry.handlers.keys().cloned().collect();
         for id in ids {
             let runs = self.runs(&id, |_| true);
             let Some(handler) = self.registry.handlers.get_mut(&id) else { continue };
-            if program == FENCE {
-                handler.needed_at = None;
-            } else if handler.programs.remove(program) && handler.programs.is_empty() && !runs {
+            if handler.programs.remove(program) && handler.programs.is_empty() && !runs {
                 handler.retire(None, &format!("outbox forget {program}"));
             }
         }

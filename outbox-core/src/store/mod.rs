@@ -22,7 +22,8 @@ mod schedules;
 pub use crate::compat::store::*;
 pub(crate) use crate::tuning::{LOCK_TIMEOUT, STORE_TIMEOUT};
 pub use backfill::{BackfillRun, BackfillState, BackfillWait, LeftOutRow};
-pub use control::{Announcement, Control, FENCE, LiveRelay, Pause, PauseEntry, RegistryUpdate};
+pub(crate) use control::PLACEHOLDER_PROGRAM;
+pub use control::{Announcement, Control, LiveRelay, Pause, PauseEntry, RegistryUpdate};
 pub use effect::{Effect, EffectChange, EffectState, shown_as_uncertain};
 pub(crate) use erased::DynStore;
 pub use error::{MarksHeldUp, StoreError, StoreErrorKind, with_time_limit};
@@ -271,9 +272,8 @@ pub trait OutboxStore: Send + Sync + 'static {
     -> impl Future<Output = Result<Control, StoreError>> + Send;
 
     /// Changes the stored subscriptions of handlers, while no other change or new relay announcement can happen. The
-    /// same transaction deletes a batch of deliveries whose subscriptions have [ended](Control::ended), closes empty
-    /// [idle queues](Control::idle_queues), and writes the [entry](Control::next_fence) that holds back relays of
-    /// release 0.1.1. Returns the number of deleted deliveries.
+    /// same transaction deletes a batch of deliveries whose subscriptions have [ended](Control::ended), and closes
+    /// empty [idle queues](Control::idle_queues). Returns the number of deleted deliveries.
     ///
     /// Default: nothing is stored. Subscriptions then exist only while their handlers or programs are announced, and
     /// relays don't dispatch events for which they lack a handler.

@@ -14,7 +14,7 @@ use crate::{
     },
     row::{ErrorClass, RowId},
     store::{
-        FENCE, OutboxStore, Purge, StoreError, StoreErrorKind,
+        OutboxStore, Purge, StoreError,
         delivery::{event_type_of, split_queue_name},
     },
 };
@@ -181,23 +181,13 @@ pub trait OutboxTools: OutboxOperator + Clone + fmt::Debug {
 ///
 /// # Errors
 ///
-/// The database's error. For `newer-library`, the pseudo-program that keeps older relays from delivering, also if a
-/// handler still has its own queue.
+/// The database's error.
 pub async fn forget_handlers(store: &impl OutboxStore, program: &str) -> Result<bool, StoreError> {
-    let before = store.control(None).await?;
-    let is_known = if program == FENCE { !before.fence.is_empty() } else { before.has_program(program) };
-    if !is_known {
-        return Ok(false);
+    let is_known = store.control(None).await?.has_program(program);
+    if is_known {
+        update_fully(store, &|control| control.forget(program)).await?;
     }
-    update_fully(store, &|control| control.forget(program)).await?;
-    if program != FENCE {
-        return Ok(true);
-    }
-    let queues = Vec::from_iter(store.control(None).await?.queues).join(", ");
-    let text = format!(
-        "older relays would overtake the deliveries of {queues}; let them be delivered, or skip or retire them, then stop the new relays and try again"
-    );
-    if queues.is_empty() { Ok(true) } else { Err(StoreError::new(StoreErrorKind::Other, text)) }
+    Ok(is_known)
 }
 
 /// Returns the filter for the rows of the event `stored` in `state`. If the name includes a handler id, the filter

@@ -9,7 +9,7 @@ use mongodb::bson::{Bson, Document, doc};
 use outbox_core::{
     StoreError, StoreErrorKind,
     spi::{
-        Announcement, Control, FENCE, LiveRelay, Pause, PauseEntry, PermitRequest, Permits, catch_up::Job,
+        Announcement, Control, LiveRelay, Pause, PauseEntry, PermitRequest, Permits, catch_up::Job,
         whole_rows::after,
     },
 };
@@ -85,7 +85,6 @@ fn add(control: &mut Control, entry: &Reader<'_>) -> Result<()> {
             control.version = entry.number::<i64>("version").unwrap_or_default().to_string();
             control.registry = from_json(entry, "handlers")?;
             control.queues = from_json(entry, "queues")?;
-            control.programs.insert(FENCE.to_owned(), from_json(entry, "fence")?);
         }
         Some((RELAY, name)) if entry.time("until") > Some(control.at) => {
             let schedules: Option<_> = from_json(entry, "schedules")?;

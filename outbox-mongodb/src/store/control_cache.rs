@@ -13,6 +13,7 @@ use outbox_core::spi::Control;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
+/// The fields that a poll leaves out. Some registries have a field `fence`, which nothing reads.
 const LARGE_FIELDS: [&str; 5] = ["handlers", "publications", "proceed", "queues", "fence"];
 const COUNTERS: [&str; 2] = ["version", "writes"];
 

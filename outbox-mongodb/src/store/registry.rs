@@ -1,4 +1,4 @@
-//! Changes the registry, the queues of handlers and the fence. They are one document, which new announcements write too.
+//! Changes the registry and the queues of handlers. They are one document, which new announcements write too.
 
 use super::{
     control::{self, to_json},
@@ -31,11 +31,10 @@ pub(super) async fn update(tx: &Db, update: &RegistryUpdate<'_>, now: Time) -> R
     if control.queues.len() < open_before {
         exclude_hand_overs(tx).await?;
     }
-    let fence = control.next_fence();
     let is_same = control.queues == stored.queues;
-    if deleted > 0 || !is_same || control.registry != stored.registry || fence != control.fence {
+    if deleted > 0 || !is_same || control.registry != stored.registry {
         let is_new = !is_same || !control.registry.has_rules_of(&stored.registry);
-        let fields = doc! { "handlers": to_json(&control.registry), "queues": to_json(&control.queues), "fence": to_json(&fence) };
+        let fields = doc! { "handlers": to_json(&control.registry), "queues": to_json(&control.queues) };
         let change = doc! { "$set": fields, "$inc": { "version": i32::from(is_new), "writes": 1_i64 } };
         tx.update(Name::Control, vec![Update::one(doc! { "_id": REGISTRY_ID }, change)]).await?;
     }

@@ -198,12 +198,9 @@ impl SeaOrmStore {
     /// Unregisters a program whose relays never come back, so that no event waits for it. The handlers that only this
     /// program has registered are [retired](outbox_core::OutboxOperator::retire). Returns whether it was known.
     ///
-    /// The special entry `newer-library` holds back relays of releases that don't support deliveries. Forgetting it
-    /// lets them work again.
-    ///
     /// # Errors
     ///
-    /// The database's error. For `newer-library`, also if there are open deliveries.
+    /// The database's error.
     pub async fn forget_program(&self, program: &str) -> Result<bool, StoreError> {
         control::registry::forget_program(self, program).await
     }

@@ -91,7 +91,7 @@ fn button(cx: &Context, finding: &Finding) -> Option<(String, String)> {
         }
         "purge-behind" if cx.may(Permission::Purge) => ("Purge…", "purge".to_owned()),
         "handler-missing" => ("Show handlers", "relays".to_owned()),
-        "handlers-differ" | "on-dead-differs" | "old-relays" => ("Show relays", "relays".to_owned()),
+        "handlers-differ" | "on-dead-differs" => ("Show relays", "relays".to_owned()),
         _ => return filter.as_ref().map(|filter| show_events(filter, *count, !has_more)),
     };
     Some((label.to_owned(), href))

@@ -196,8 +196,7 @@ impl Peers {
 
     async fn apply(&self, mut control: Control) -> Result<Arc<Plan>, StoreError> {
         let mut plan = self.plan_for(&control);
-        let lacks_queue = control.allows_queues() && !plan.needed.is_subset(&control.queues);
-        if lacks_queue || control.fence != control.next_fence() {
+        if !plan.needed.is_subset(&control.queues) {
             self.register(false).await?;
             control = self.control().await?;
             plan = self.plan_for(&control);
@@ -236,17 +235,6 @@ impl Peers {
             if before.deferred.get(event) != Some(reason) {
                 log!(warn, relay, "{event} is left to other relays: {reason}");
             }
-        }
-        let waits = |plan: &Plan, id: &str| plan.needed.contains(id) && !plan.queues.contains(id);
-        for own in
-            self.shared.router.subscribers().filter(|own| waits(plan, own.id) && !waits(before, own.id))
-        {
-            log!(
-                warn,
-                relay,
-                handler = own.id,
-                "the handler isn't independent yet, because relays of an older version of this library are running"
-            );
         }
     }
 

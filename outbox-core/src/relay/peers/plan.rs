@@ -80,7 +80,10 @@ impl Planner<'_> {
             let mut reason = awaited.or_else(|| self.defer_to_other_relay(route, &ours, &missing));
             if reason.is_none() {
                 plan.needed.extend(missing.iter().map(|id| (*id).to_owned()));
-                reason = missing.iter().find(|id| !has_queue(id)).map(|id| self.missing_queue_reason(id));
+                reason = missing
+                    .iter()
+                    .find(|id| !has_queue(id))
+                    .map(|id| format!("this one lacks {id}, and has no queue for it yet"));
             }
 
             // Without a queue, an independent handler is called like any other.
@@ -158,7 +161,7 @@ impl Planner<'_> {
         ours: &HandlerIds<'_>,
         missing: &HandlerIds<'_>,
     ) -> Option<String> {
-        let live = self.control.delivering().find_map(|relay| {
+        let live = self.control.relays.iter().find_map(|relay| {
             let more = self.extra_handlers(relay.handlers.get(route), ours, missing).join(", ");
             let more = Some(more).filter(|more| !more.is_empty())?;
             Some(if relay.program == self.config.program {
@@ -177,14 +180,5 @@ impl Planner<'_> {
             let id = missing.iter().find(has_just_stopped)?;
             Some(format!("one with {id} has just stopped, and gets {HEARTBEAT_EXPIRY:?} to come back"))
         })
-    }
-
-    fn missing_queue_reason(&self, id: &str) -> String {
-        match self.control.old_relays.first() {
-            Some(old) => format!(
-                "this one lacks {id}, and can't hand the event over while relays of an older version of this library run, such as {old}"
-            ),
-            None => format!("this one lacks {id}, and has no queue for it yet"),
-        }
     }
 }

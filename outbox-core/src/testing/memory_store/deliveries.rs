@@ -35,7 +35,6 @@ impl MemoryStore {
         }
         let is_same = control.registry.has_rules_of(&outbox.registry) && control.queues == outbox.queues;
         outbox.relays_version += u64::from(!is_same);
-        outbox.fence = control.next_fence();
         outbox.registry = control.registry;
         outbox.queues = control.queues;
         deleted

@@ -18,10 +18,10 @@ use crate::{
     event::{EventName, MessageId},
     row::{ClaimedRow, ErrorClass, Lease, OutboxRow, Recovery, RowId, Status},
     store::{
-        Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, FENCE, HandlerSets, LiveRelay,
-        Mark, MarkReport, OutboxStore, Pause, PauseEntry, PermitRequest, Permits, Purge, PurgeReport,
-        PurgeTarget, Registry, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
-        ScheduleAdvance, ScheduleCursors, Selection, StoreError,
+        Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, HandlerSets, LiveRelay, Mark,
+        MarkReport, OutboxStore, Pause, PauseEntry, PermitRequest, Permits, Purge, PurgeReport, PurgeTarget,
+        Registry, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport, ScheduleAdvance,
+        ScheduleCursors, Selection, StoreError,
         catch_up::{Job, Step},
         delivery::Table,
     },
@@ -69,7 +69,6 @@ struct Tables {
     programs: BTreeMap<String, HandlerSets>,
     registry: Registry,
     queues: BTreeSet<String>,
-    fence: HandlerSets,
     /// The stored broker offsets, by subscription name.
     positions: BTreeMap<String, Positions>,
     schedules: ScheduleCursors,
@@ -381,7 +380,6 @@ impl Tables {
         control.queues.clone_from(&self.queues);
         control.catch_ups = self.catch_ups.values().cloned().collect();
         control.programs = self.programs.clone();
-        control.programs.insert(FENCE.to_owned(), self.fence.clone());
         control.completed()
     }
 

@@ -4,8 +4,8 @@ use super::{MemoryStore, Tables};
 use crate::{
     event::MessageId,
     operate::{
-        BlockedKey, BlockedSchedule, Erase, ListPage, ListRequest, OperateError, OutboxOperator,
-        PublishAgain, RowDetails, RowState, Signals, list_both, only_for_events,
+        BlockedKey, BlockedSchedule, Erase, ListPage, ListRequest, OperateError, OutboxOperator, RowDetails,
+        RowState, Signals, list_both, only_for_events,
     },
     row::{OutboxRow, RowId},
     store::{EffectState, OutboxStore, Pause, PauseEntry, StoreError, delivery::Table},
@@ -83,15 +83,6 @@ impl OutboxOperator for MemoryStore {
             tables.resolve_earlier(id, now);
         }
         Ok(tables.insert(new))
-    }
-
-    async fn publish_again(
-        &self,
-        request: &PublishAgain<'_>,
-        by: &str,
-        reason: Option<&str>,
-    ) -> Result<u64, OperateError> {
-        request.catch_up(self, by, reason).await
     }
 
     async fn erase_messages(&self, request: &Erase<'_>, messages: &[MessageId]) -> Result<u64, StoreError> {

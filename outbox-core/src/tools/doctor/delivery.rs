@@ -25,7 +25,6 @@ pub(super) async fn check(cx: &Context<'_, impl OutboxTools>, diagnosis: &mut Di
             diagnosis.add("rows that wait", waiting(cx, &signals, &problems).await);
             diagnosis.add("events that no relay reads", Ok(unroutable(cx, &signals, &problems.unroutable)));
             diagnosis.add("missing handlers", Ok(handlers::missing(cx, &problems.missing)));
-            diagnosis.add("releases of the relays", Ok(handlers::old_relays(cx, &signals)));
             diagnosis.add("dead letters", Ok(dead_letters(cx, &problems.dead)));
             diagnosis.add("failing events", Ok(failing(cx, &problems.failing)));
             diagnosis.add("failing handlers", Ok(failing_handlers(cx, &problems.outages)));
@@ -135,7 +134,7 @@ fn unroutable(
         } else if signals.relays.iter().any(|relay| relay.handlers.contains_key(&name)) {
             let list = cx.store.command("handlers");
             let fix = format!(
-                "upgrade or stop relays of older releases; `{list}` shows which handlers are stopped"
+                "start a relay with the missing handlers, or retire them; `{list}` shows which are stopped"
             );
             (format!("no running relay has all handlers of {name}, or can hand it over"), fix)
         } else {

@@ -19,7 +19,7 @@ use outbox_core::{
     MessageId, OutboxOperator, OutboxStore, RowId, StoreError, StoreErrorKind,
     operate::{
         BlockedKey, BlockedSchedule, Erase, EventSignals, LastFailure, ListPage, ListRequest, OperateError,
-        Pause, PublishAgain, RowDetails, Signals, list_both,
+        Pause, RowDetails, Signals, list_both,
     },
     spi::delivery::Table,
 };
@@ -58,15 +58,6 @@ impl OutboxOperator for MongoStore {
 
     async fn process_again(&self, id: RowId, by: &str, reason: Option<&str>) -> Operated<RowId> {
         actions::process_again(&self.db, id, by, reason).await
-    }
-
-    async fn publish_again(
-        &self,
-        request: &PublishAgain<'_>,
-        by: &str,
-        reason: Option<&str>,
-    ) -> Operated<u64> {
-        request.catch_up(self, by, reason).await
     }
 
     async fn erase_messages(&self, request: &Erase<'_>, messages: &[MessageId]) -> Result<u64> {

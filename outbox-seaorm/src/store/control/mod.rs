@@ -33,7 +33,7 @@ use serde::Deserialize;
 use serde_json::json;
 use std::collections::BTreeSet;
 
-/// The JSON value of a relay's heartbeat row, which lists its handlers and capabilities.
+/// The JSON value of a relay's heartbeat row, which lists its handlers.
 #[derive(Deserialize)]
 struct StoredAnnouncement {
     #[serde(default)]
@@ -43,13 +43,7 @@ struct StoredAnnouncement {
     publications: BTreeSet<String>,
     #[serde(default)]
     proceed: BTreeSet<String>,
-    /// Whether the relay's version supports deliveries.
-    #[serde(default)]
-    deliveries: bool,
-    /// Whether the relay's version supports pausing events by header.
-    #[serde(default)]
-    header_pauses: bool,
-    /// The names of the relay's recurring events, if its version announces them.
+    /// The names of the relay's recurring events. Some stored announcements lack the key.
     schedules: Option<BTreeSet<String>>,
     /// The names of the backfills that the relay's process can run.
     #[serde(default)]
@@ -157,6 +151,7 @@ pub(super) async fn announce(store: &SeaOrmStore, announcement: &Announcement<'_
         "publications": announcement.publications,
         "proceed": announcement.proceed,
         "schedules": announcement.schedules,
+        // A relay that reads these two keys opens no queue, or accepts no pause of a header, while a peer lacks them.
         "deliveries": true,
         "header_pauses": true,
     });
@@ -270,23 +265,13 @@ fn add(control: &mut Control, row: ControlRow) -> Result<(), DbErr> {
         }
         // Ignores announcements that this version can't read.
         let announced = value.and_then(|text| serde_json::from_str::<StoredAnnouncement>(&text).ok());
-        if let Some(StoredAnnouncement {
-            program,
-            handlers,
-            publications,
-            proceed,
-            deliveries,
-            header_pauses,
-            schedules,
-            backfills,
-        }) = announced
+        if let Some(StoredAnnouncement { program, handlers, publications, proceed, schedules, backfills }) =
+            announced
         {
             control.announced_backfills.extend(backfills);
             if kind == ControlKind::Program {
                 control.programs.insert(name, handlers);
             } else {
-                control.old_relays.extend((!deliveries).then(|| name.clone()));
-                control.ignore_headers.extend((!header_pauses).then(|| name.clone()));
                 control.schedules.extend(schedules.map(|schedules| (name.clone(), schedules)));
                 control.relays.push(LiveRelay { name, program, handlers, publications, proceed });
             }

@@ -1,4 +1,4 @@
-//! Changes the registry, the queues of handlers and the fence. They are rows of `outbox_control`.
+//! Changes the registry and the queues of handlers. They are rows of `outbox_control`.
 
 use super::{Entries, FORGET_PROGRAM, control_rows::read_all, parse_rows};
 use crate::{
@@ -8,7 +8,7 @@ use crate::{
 };
 use outbox_core::{
     StoreError,
-    spi::{Control, Ended, FENCE, RegistryUpdate, delivery::Table, forget_handlers, lane},
+    spi::{Control, Ended, RegistryUpdate, delivery::Table, forget_handlers, lane},
 };
 use sea_orm::{ConnectionTrait, DbErr};
 use serde_json::json;
@@ -74,14 +74,7 @@ async fn write(
     for handler in control.queues.difference(&stored.queues) {
         entries.add(ControlKind::Queue, handler, &json!({}));
     }
-    let fence = control.next_fence();
-    let has_moved = fence != control.fence;
-    if has_moved && fence.is_empty() {
-        store.execute(tx, FORGET_PROGRAM, &Params::default().with("program", FENCE)).await?;
-    } else if has_moved {
-        entries.add(ControlKind::Program, FENCE, &json!({ "program": FENCE, "handlers": fence }));
-    }
-    if has_moved || control.queues != stored.queues || !control.registry.has_rules_of(&stored.registry) {
+    if control.queues != stored.queues || !control.registry.has_rules_of(&stored.registry) {
         entries.add_version();
     }
     if let Some(statement) = entries.statement() {

@@ -6,5 +6,4 @@ pub(super) mod filter;
 pub(super) mod list;
 pub(super) mod operate;
 pub(super) mod outages;
-pub(super) mod publish_again;
 pub(crate) mod signals;

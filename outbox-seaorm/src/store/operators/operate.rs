@@ -17,8 +17,8 @@ use chrono::{DateTime, Utc};
 use outbox_core::{
     ErrorClass, MessageId, OutboxOperator, OutboxStore, RowId, Status, StoreError,
     operate::{
-        BlockedKey, Erase, LastFailure, ListPage, ListRequest, OperateError, PublishAgain, Refusal,
-        RowDetails, RowState, Signals, list_both, only_for_events,
+        BlockedKey, Erase, LastFailure, ListPage, ListRequest, OperateError, Refusal, RowDetails, RowState,
+        Signals, list_both, only_for_events,
     },
     spi::{
         FailedAttempt, HandlerState, OperatorAction, Pause, Progress, SKIPPED, StoreErrorKind,
@@ -190,20 +190,6 @@ impl OutboxOperator for SeaOrmStore {
         .await
     }
 
-    async fn publish_again(
-        &self,
-        request: &PublishAgain<'_>,
-        by: &str,
-        reason: Option<&str>,
-    ) -> Result<u64, OperateError> {
-        match request.catch_up(self, by, reason).await {
-            Err(OperateError::OldRelays { .. }) => {
-                super::publish_again::reopen_rows(&self.at(request.now), request, by, reason).await
-            }
-            result => result,
-        }
-    }
-
     async fn erase_messages(&self, request: &Erase<'_>, messages: &[MessageId]) -> Result<u64, StoreError> {
         let store = self.at(request.now);
         let failed = |error| store_error("erase events", error);
@@ -300,9 +286,6 @@ impl OutboxOperator for SeaOrmStore {
         OperateError::check_texts(by, reason)?;
         OperateError::check_pause(pause)?;
         let stored = self.control(None).await?;
-        if pause.header().is_some() && !stored.ignore_headers.is_empty() {
-            return Err(OperateError::OldRelays { relays: stored.ignore_headers.into_iter().collect() });
-        }
         let params = with_pause(self.dialect.at(None), &stored.stored_pause(pause))
             .with("by", by)
             .with("reason", reason);

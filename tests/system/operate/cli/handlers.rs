@@ -6,12 +6,14 @@ use outbox_tests::{
     for_each_database,
     handed_over::{handed_over, pass_until, relay, shop},
 };
+use sea_orm::ConnectionTrait;
 use serde_json::{Value, json};
 
 for_each_database! {
     handlers_are_listed_with_their_backlogs,
     retire_asks_before_it_deletes_the_deliveries_of_a_handler,
     forget_asks_before_it_deletes_deliveries_and_names_what_it_retires,
+    the_placeholder_program_is_ignored_and_kept,
     catch_up_gives_past_events_to_one_handler,
     a_misspelled_handler_is_answered_with_the_nearest_one,
     a_renamed_handler_is_paused_under_its_stored_id,
@@ -66,14 +68,24 @@ async fn retire_asks_before_it_deletes_the_deliveries_of_a_handler(database: &Te
 
 async fn forget_asks_before_it_deletes_deliveries_and_names_what_it_retires(database: &TestDatabase) {
     handed_over(database).await;
-    outbox(database, &["forget", "newer-library"])
-        .await
-        .failed(1, "would overtake the deliveries of fax.send");
     outbox(database, &["forget", "office"]).await.failed(1, "and deletes 3 deliveries");
     assert_eq!(database.count(FAX).await, 3);
     let text = outbox(database, &["forget", "office", "--yes"]).await.success().out;
     assert!(text.ends_with("retired fax.send; deleted 3 deliveries\n"), "{text}");
     assert_eq!(database.count(FAX).await, 0);
+}
+
+async fn the_placeholder_program_is_ignored_and_kept(database: &TestDatabase) {
+    let value = r#"{"program":"newer-library","handlers":{"orders.order-placed.v1":["outbox.deliveries"]}}"#;
+    let insert = format!(
+        "INSERT INTO outbox_control (kind, name, value, updated_at) VALUES ('program', 'newer-library', '{value}', '2026-01-01 00:00:00')"
+    );
+    database.db.execute_unprepared(&insert).await.unwrap();
+    handed_over(database).await;
+    assert_eq!(database.count("outbox_deliveries WHERE event_type LIKE '@outbox.%'").await, 0);
+    assert!(!outbox(database, &["handlers"]).await.success().out.contains("outbox.deliveries"));
+    outbox(database, &["forget", "newer-library"]).await.failed(1, "no relay of a program");
+    assert_eq!(database.count("outbox_control WHERE name = 'newer-library'").await, 1);
 }
 
 async fn catch_up_gives_past_events_to_one_handler(database: &TestDatabase) {

@@ -75,12 +75,4 @@ async fn a_header_is_paused_and_resumed(database: &TestDatabase) {
         (&json!("header"), &json!("tenant=acme"), &json!(null))
     );
     run("resume", "tenant=acme").await.success();
-
-    // A relay of an earlier release would ignore the pause.
-    announce(database, "web-1", &["mail.send"]).await;
-    let earlier =
-        r#"UPDATE outbox_control SET value = '{"handlers":{},"deliveries":true}' WHERE kind = 'relay'"#;
-    database.db.execute_unprepared(earlier).await.unwrap();
-    run("pause", "tenant=acme").await.failed(1, "older version of this library are running (web-1)");
-    assert_eq!(subject.store().control(None).await.unwrap().pauses, []);
 }

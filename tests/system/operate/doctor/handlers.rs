@@ -18,7 +18,6 @@ for_each_database! {
     a_handler_that_does_not_read_the_version_of_its_deliveries_is_reported,
     late_deliveries_are_reported_with_their_handler_unless_it_is_paused,
     an_expired_lease_of_a_delivery_is_reported_with_its_id,
-    old_relays_are_reported_if_handlers_need_deliveries,
     deliveries_of_an_event_that_was_deleted_by_hand_are_reported_with_a_fix,
 }
 
@@ -92,37 +91,6 @@ async fn an_expired_lease_of_a_delivery_is_reported_with_its_id(database: &TestD
     assert_eq!(quoted(&finding.fix), [format!("outbox release {id}")]);
     assert_eq!(finding.subject.rows, [RowId(id.parse().unwrap())]);
     outbox(database, &["release", &id, "--yes"]).await.success();
-}
-
-/// Announces a relay as a release without deliveries does.
-async fn announce_old(database: &TestDatabase) {
-    announce(database, "old-1", &["ledger.book"]).await;
-    let value = r#"{"program":"shop","handlers":{"orders.order-placed.v1":["ledger.book"]}}"#;
-    execute(&database.db, &format!("UPDATE outbox_control SET value = '{value}' WHERE name = 'old-1'")).await;
-}
-
-async fn old_relays_are_reported_if_handlers_need_deliveries(database: &TestDatabase) {
-    let old =
-        async || of_code(&after(database, 0).await, "old-relays").first().map(|finding| (*finding).clone());
-    announce_old(database).await;
-    announce(database, "shop-1", &["ledger.book"]).await;
-    assert_eq!(old().await, None, "an upgrade is no problem by itself");
-    relay(database, "shop", shop(true)).pass().await.unwrap();
-    announce(database, "shop-1", &["ledger.book", "mail.old"]).await;
-    let finding = old().await.unwrap();
-    assert!(
-        finding.what.ends_with(": old-1") && finding.why.starts_with("no event is handed over"),
-        "{finding:?}"
-    );
-
-    execute(&database.db, "DELETE FROM outbox_control WHERE kind = 'relay'").await;
-    relay(database, "shop", shop(true)).pass().await.unwrap();
-    announce_old(database).await;
-    let finding = old().await.unwrap();
-    assert_eq!(
-        (finding.severity, quoted(&finding.fix)),
-        (Severity::Error, vec!["outbox forget newer-library"])
-    );
 }
 
 async fn deliveries_of_an_event_that_was_deleted_by_hand_are_reported_with_a_fix(database: &TestDatabase) {
