@@ -73,23 +73,17 @@ pub async fn a_delivery_is_kept_after_a_late_success_until_it_is_purged(subject:
 pub async fn a_kept_delivery_gives_way_to_a_new_one(subject: &impl Subject) {
     let store = subject.store();
     open_queues(subject).await;
-    let event = subject.append(&[of_key(1).with_aggregate("order", "1")]).await[0];
-    let (token, rows) = claim_events(subject, 9, 0).await;
-    let dead = Transition::Dead(failure(ErrorClass::Terminal, "no", &[MAIL]));
-    mark(subject, token, &rows, &handing(&[MAIL], dead), at(0)).await;
-    let first = succeed_late(subject).await;
-
-    store.replay_all_handlers(event, "ann", None).await.unwrap();
+    subject.append(&[of_key(1).with_aggregate("order", "1")]).await;
     let (token, rows) = claim_events(subject, 9, 0).await;
     mark(subject, token, &rows, &handing(&[MAIL], Transition::Dispatched), at(0)).await;
-    let second = succeed_late(subject).await;
-    assert!(second != first && deliveries_of_mail(subject).await == [second]);
+    let first = succeed_late(subject).await;
 
     // A catch-up of one event leaves open deliveries alone.
     let mut again = CatchUp::new(MAIL, at(0).unwrap());
     again.event = Some("orders.order-placed");
     assert_eq!(store.catch_up(&again, "ann", None).await.unwrap().events, 1);
-    succeed_late(subject).await;
+    let second = succeed_late(subject).await;
+    assert!(second != first && deliveries_of_mail(subject).await == [second]);
     let mut skipped = ListFilter::default();
     skipped.state = StateFilter::Skipped;
     assert_eq!(ids(subject, &skipped).await, [], "an operator has caused it, but not skipped it");

@@ -68,7 +68,6 @@ pub mod spi;
 mod address;
 mod archive;
 mod clock;
-mod compat;
 mod origin;
 mod panics;
 mod printed;
@@ -85,20 +84,13 @@ mod whole_rows;
 pub mod __private;
 
 pub use archive::Archive;
-#[doc(hidden)]
-#[allow(deprecated)]
-pub use compat::{
-    backoff, buffer, decide, envelope,
-    event::{Ordering, catalog},
-    fate,
-};
 pub use event::{
     Appendable, DecodeError, EventDescriptor, EventError, EventName, InvalidEventName, MessageId,
     OrderingPolicy, OutboxEvent, Payload, PayloadSchemas, Unordered, Upcast, registered_events, sensitive,
 };
 pub use handler::{
-    AtMostOnce, Batch, BatchArgument, Call, EventHandler, EventSet, FromMessage, Handler, HandlerError,
-    HandlerFn, MessageContext, Requirement, ResultExt, State,
+    AtMostOnce, Batch, BatchArgument, Call, EventSet, FromMessage, Handler, HandlerError, HandlerFn,
+    MessageContext, Requirement, ResultExt, State,
 };
 #[cfg(feature = "opentelemetry")]
 pub use observe::otel;

@@ -4,8 +4,6 @@
 //! Relays still poll, so a lost wake-up only costs time. A transaction doesn't reveal its database, so a wake-up names only the
 //! tables. Outboxes with the same names in different databases share their wake-ups.
 
-#[doc(hidden)]
-pub use crate::compat::wake::*;
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 use std::{borrow::Cow, collections::BTreeSet, sync::Arc};

@@ -132,7 +132,6 @@ pub mod backfill;
 pub mod bulk {
     pub use crate::save::on_save::{DeleteWithEvents, InsertWithEvents, UpdateWithEvents};
 }
-mod compat;
 mod connection;
 pub mod doctor;
 pub mod entity;
@@ -159,9 +158,6 @@ mod store;
 pub mod testing;
 
 pub use backfill::Backfill;
-#[doc(hidden)]
-#[allow(deprecated)]
-pub use compat::{InboxPurge, Transactions};
 pub use handler_tx::Tx;
 #[doc(inline)]
 pub use migration::migrate;

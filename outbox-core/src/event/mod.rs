@@ -9,7 +9,6 @@ mod finite;
 mod id;
 mod info;
 mod key;
-mod logical_name;
 mod name;
 mod registry;
 mod round_trip;
@@ -17,8 +16,6 @@ mod schema;
 mod selection;
 mod upcast;
 
-#[doc(hidden)]
-pub use crate::compat::event::*;
 pub use decode::{DecodeError, decode_json};
 pub use id::MessageId;
 pub use key::{aggregate_key, field_key, lane, named_key};
@@ -83,10 +80,6 @@ pub trait OutboxEvent: Payload {
     const EVENT_VERSION: u16;
     /// Name and version, written `orders.order-placed.v2`.
     const NAME: EventName = EventName::new(Self::EVENT_TYPE, Self::EVENT_VERSION);
-    #[doc(hidden)]
-    #[deprecated(note = "use `NAME`")]
-    const LOGICAL_NAME: &'static str =
-        const { &logical_name::LogicalName::new(Self::EVENT_TYPE, Self::EVENT_VERSION) }.as_str();
     /// Which events are delivered in order with this one.
     const ORDERING: OrderingPolicy;
     /// Whether later events of the same key are delivered after this one became a dead letter (`on_dead = proceed`).

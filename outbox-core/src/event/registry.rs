@@ -22,9 +22,6 @@ pub struct EventDescriptor {
     pub file: &'static str,
     /// The line number of the declaration.
     pub line: u32,
-    #[doc(hidden)]
-    #[deprecated(note = "use `event_name()`")]
-    pub logical_name: &'static str,
     pub(crate) info: EventInfo,
     reader: fn(u16) -> Option<PayloadReader>,
     schemas: fn() -> PayloadSchemas,
@@ -44,8 +41,6 @@ impl EventDescriptor {
             module,
             file,
             line,
-            #[expect(deprecated)]
-            logical_name: E::LOGICAL_NAME,
             info: EventInfo::of::<E>(),
             reader: E::reader,
             schemas: PayloadSchemas::of::<E>,

@@ -11,8 +11,6 @@ mod once;
 mod set;
 mod verdict;
 
-#[doc(hidden)]
-pub use crate::compat::handler::*;
 pub use batch::{Batch, BatchArgument, BatchArguments};
 #[doc(hidden)]
 pub use batch::{FromBatch, batch_argument};
@@ -105,28 +103,6 @@ pub trait HandlerOutput {
 impl<E: Into<HandlerError>> HandlerOutput for Result<(), E> {
     fn outcome(self) -> Result<(), HandlerError> {
         self.map_err(Into::into)
-    }
-}
-
-/// A struct that handles an event. Hidden, because a function with [`State`] does the same and can take more arguments.
-#[doc(hidden)]
-pub trait EventHandler<E: OutboxEvent>: Send + Sync + 'static {
-    /// Handles a message. It can be called again for the same message; see [`MessageContext::message_id`].
-    fn handle(&self, event: E, cx: &MessageContext) -> impl Future<Output = Result<(), HandlerError>> + Send;
-}
-
-/// Marks the [`Handler`] implementation for structs.
-#[derive(Debug)]
-pub struct ByStruct<E>(std::marker::PhantomData<E>);
-
-#[diagnostic::do_not_recommend]
-impl<E: OutboxEvent, H: EventHandler<E>> Handler<ByStruct<E>> for std::sync::Arc<H> {
-    type Event = E;
-
-    fn call(&self, event: E, call: &Call) -> Result<HandlerFuture, HandlerError> {
-        let handler = self.clone();
-        let cx = call.context().clone();
-        Ok(Box::pin(async move { handler.handle(event, &cx).await }))
     }
 }
 

@@ -26,8 +26,6 @@ mod names;
 #[cfg(feature = "opentelemetry")]
 pub mod otel;
 
-#[doc(hidden)]
-pub use crate::compat::observe::*;
 pub use crate::row::ClaimedRow;
 pub use monitor::{Lag, Monitor};
 

@@ -20,9 +20,6 @@ pub struct EventSignals {
     pub event_version: u16,
     /// Whether a running relay can process this event; if not, its rows wait. `None` if no relay is running.
     pub is_routable: Option<bool>,
-    #[doc(hidden)]
-    #[deprecated(note = "use `is_routable`")]
-    pub is_read: Option<bool>,
     /// Rows that are due and wait for a relay.
     pub ready: u64,
     /// When the oldest ready row became due (database clock). Exact even if the counts are not.
@@ -72,8 +69,6 @@ impl EventSignals {
             event_type,
             event_version,
             is_routable,
-            #[expect(deprecated)]
-            is_read: is_routable,
             ready: 0,
             ready_since: None,
             blocked: 0,

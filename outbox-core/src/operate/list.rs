@@ -25,9 +25,6 @@ use std::time::Duration;
 pub struct ListFilter {
     /// State of the row.
     pub state: StateFilter,
-    #[doc(hidden)]
-    #[deprecated(note = "use `state`")]
-    pub standing: StateFilter,
     /// Stored name of the event.
     pub event_type: Option<String>,
     /// Version of the event.
@@ -133,9 +130,8 @@ impl ListFilter {
     }
 
     /// Whether the filter has any condition besides the state.
-    #[expect(deprecated)]
     pub fn has_conditions(&self) -> bool {
-        *self != Self { state: self.state, standing: self.standing, ..Self::default() }
+        *self != Self { state: self.state, ..Self::default() }
     }
 }
 
@@ -278,9 +274,6 @@ pub struct ListedRow {
     pub give_up_at: Option<DateTime<Utc>>,
     /// The states of the handlers that won't run again for this row, as a JSON object.
     pub handler_progress: Option<String>,
-    #[doc(hidden)]
-    #[deprecated(note = "use `handler_progress`")]
-    pub completed_handlers: Option<String>,
     /// Class of the last error: text of an [`ErrorClass`].
     pub error_class: Option<String>,
     /// Last error message.
@@ -301,9 +294,6 @@ pub struct ListedRow {
     pub operated_by: Option<String>,
     /// The reason that the operator gave for skipping or creating this row.
     pub operator_reason: Option<String>,
-    #[doc(hidden)]
-    #[deprecated(note = "use `operator_reason`")]
-    pub reason: Option<String>,
     /// Payload and headers, if requested.
     pub contents: Option<RowContents>,
 }
@@ -326,7 +316,6 @@ impl std::fmt::Debug for RowContents {
 impl ListedRow {
     /// Creates a pending row without optional values.
     #[doc(hidden)]
-    #[expect(deprecated)]
     pub fn pending(id: RowId, message_id: MessageId, event: (String, i32), at: DateTime<Utc>) -> Self {
         let (event_type, event_version) = event;
         Self {
@@ -364,8 +353,6 @@ impl ListedRow {
             operated_by: None,
             operator_reason: None,
             contents: None,
-            completed_handlers: None,
-            reason: None,
         }
     }
 
@@ -422,9 +409,6 @@ pub struct RowDetails {
     pub replay_chain: Vec<RowId>,
     /// The recorded calls that `AtMostOnce` handlers made for the row's message, with the receipts that they stored.
     pub effects: Vec<super::Effect>,
-    #[doc(hidden)]
-    #[deprecated(note = "use `replay_chain`")]
-    pub chain: Vec<RowId>,
 }
 
 impl RowDetails {
@@ -433,9 +417,8 @@ impl RowDetails {
 
     /// Creates the details of a row, with an empty `effects` list. For stores.
     #[doc(hidden)]
-    #[expect(deprecated)]
     pub fn new(row: ListedRow, attempts: Vec<ListedAttempt>, replay_chain: Vec<RowId>) -> Self {
-        Self { row, attempts, chain: replay_chain.clone(), replay_chain, effects: Vec::new() }
+        Self { row, attempts, replay_chain, effects: Vec::new() }
     }
 
     /// Sets the recorded `AtMostOnce` calls. For stores.

@@ -121,19 +121,6 @@ pub trait OutboxOperator: OutboxStore {
         reason: Option<&str>,
     ) -> impl Future<Output = Result<RowId, OperateError>> + Send;
 
-    /// Like [`replay`](Self::replay), but the handlers that have succeeded run again too. Kept for compatibility with
-    /// earlier releases.
-    #[doc(hidden)]
-    fn replay_all_handlers(
-        &self,
-        id: RowId,
-        _by: &str,
-        _reason: Option<&str>,
-    ) -> impl Future<Output = Result<RowId, OperateError>> + Send {
-        let text = format!("this store can't replay row {id} for all handlers; use `process_again`");
-        async { Err(StoreError::new(StoreErrorKind::Setup, text).into()) }
-    }
-
     /// Processes a dispatched event or a dead letter once more, **which repeats its effects.** Returns the row of a new
     /// event, with a new `message_id`, the same payload, and the old event as its cause. All handlers run. The new
     /// event goes to the end of its ordering key. A dead letter is resolved immediately.

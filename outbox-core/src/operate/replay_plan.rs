@@ -142,22 +142,15 @@ impl ReplayPlan {
         reason: Option<&str>,
     ) -> Result<Vec<ReplayReport>, OperateError> {
         OperateError::check_texts(by, reason)?;
-        Ok(self.each(|id| store.replay(id, by, reason)).await)
-    }
-
-    pub(crate) async fn each<F>(self, replay: impl Fn(RowId) -> F) -> Vec<ReplayReport>
-    where
-        F: Future<Output = Result<RowId, OperateError>>,
-    {
         let mut reports = Vec::new();
         for row in self.rows {
-            let result = replay(row.id).await;
+            let result = store.replay(row.id, by, reason).await;
             let store_failed = matches!(result, Err(OperateError::Store(_)));
             reports.push(ReplayReport { dead_letter: row.id, result });
             if store_failed {
                 break;
             }
         }
-        reports
+        Ok(reports)
     }
 }

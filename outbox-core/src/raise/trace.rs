@@ -4,8 +4,6 @@
 //! source with [`set_source`]. This crate doesn't depend on a tracing library: your source converts the library's
 //! context to a [`TraceContext`].
 
-#[doc(hidden)]
-pub use crate::compat::trace::*;
 use crate::event::MessageId;
 use std::{collections::BTreeMap, sync::OnceLock};
 use tracing::Span;

@@ -3,16 +3,13 @@
 use crate::row::Transition;
 
 /// Counts the rows of one `Relay::pass` by outcome. A copy of an event that is queued for one handler is a row too.
-#[derive(Clone, Copy, Debug, Default, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PassReport {
     /// Claimed rows.
     pub claimed: u64,
     /// Claimed rows that were running in a relay when it crashed.
     pub recovered: u64,
-    #[doc(hidden)]
-    #[deprecated(note = "use `recovered`")]
-    pub taken_over: u64,
     /// Rows for which each handler has either succeeded or received a copy in its own queue.
     pub dispatched: u64,
     /// Rows that are retried later.
@@ -29,42 +26,11 @@ pub struct PassReport {
     pub lost: u64,
 }
 
-// Ignores the deprecated field, which a test doesn't set in the report that it expects.
-impl PartialEq for PassReport {
-    fn eq(&self, other: &Self) -> bool {
-        self.counts() == other.counts()
-    }
-}
-
 impl PassReport {
-    #[expect(deprecated)]
-    fn counts(self) -> [u64; 9] {
-        let Self {
-            claimed,
-            recovered,
-            taken_over: _,
-            dispatched,
-            retried,
-            waiting,
-            dead,
-            too_late,
-            released,
-            lost,
-        } = self;
-        [claimed, recovered, dispatched, retried, waiting, dead, too_late, released, lost]
-    }
-
-    #[expect(deprecated)]
-    pub(crate) fn add_recovered(&mut self, rows: u64) {
-        self.recovered += rows;
-        self.taken_over = self.recovered;
-    }
-
     pub(crate) fn add(&mut self, other: &Self) {
-        let [claimed, recovered, dispatched, retried, waiting, dead, too_late, released, lost] =
-            other.counts();
+        let Self { claimed, recovered, dispatched, retried, waiting, dead, too_late, released, lost } = other;
         self.claimed += claimed;
-        self.add_recovered(recovered);
+        self.recovered += recovered;
         self.dispatched += dispatched;
         self.retried += retried;
         self.waiting += waiting;

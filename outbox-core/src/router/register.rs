@@ -7,8 +7,8 @@ use super::{
 use crate::{
     event::{EventSelection, OutboxEvent},
     handler::{
-        Batch, BatchArguments, ByStruct, ErasedHandler, EventHandler, EventSet, FromBatch, Handler,
-        HandlerError, HandlerFn, MessageContext, Requirement, SetVariant,
+        Batch, BatchArguments, ErasedHandler, EventSet, FromBatch, Handler, HandlerError, HandlerFn,
+        MessageContext, Requirement, SetVariant,
     },
     publish::{AnyPublication, CHECK_TIMEOUT, PUBLISH_TIMEOUT, Publication, Publisher},
 };
@@ -70,13 +70,6 @@ impl RouterBuilder {
     ) -> Self {
         self.install_batch(id, CodeLocation::caller(), size, handler);
         self
-    }
-
-    /// Registers a struct with a stable id.
-    #[doc(hidden)]
-    #[track_caller]
-    pub fn on_struct<E: OutboxEvent, H: EventHandler<E>>(self, id: &str, handler: H) -> Self {
-        self.on::<ByStruct<E>, _>(id, Arc::new(handler))
     }
 
     /// Like [`on_any`](Self::on_any), for a function whose only argument is the message.

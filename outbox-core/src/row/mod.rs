@@ -8,8 +8,6 @@ mod retry;
 mod tests;
 mod transition;
 
-#[doc(hidden)]
-pub use crate::compat::row::*;
 pub use crash::{Isolation, Recovered, Recovery, isolation};
 pub use last_error::NOT_CALLED;
 pub use retry::RetryPolicy;

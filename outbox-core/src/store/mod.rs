@@ -18,8 +18,6 @@ mod registry;
 mod requests;
 mod schedules;
 
-#[doc(hidden)]
-pub use crate::compat::store::*;
 pub(crate) use crate::tuning::{LOCK_TIMEOUT, STORE_TIMEOUT};
 pub use backfill::{BackfillRun, BackfillState, BackfillWait, LeftOutRow};
 pub(crate) use control::PLACEHOLDER_PROGRAM;

@@ -45,8 +45,6 @@ mod relay;
 pub(crate) mod side_work;
 mod stored;
 
-#[doc(hidden)]
-pub use crate::compat::testing::*;
 pub use crate::whole_rows::HistoryEntry;
 pub use broker::{MemoryBroker, MemorySubscription};
 pub use fault::FaultPoint;

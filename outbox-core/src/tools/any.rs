@@ -67,7 +67,6 @@ forward! {
 
     OutboxOperator {
         fn replay(id: RowId, by: (&str), reason: (Option<&str>)) -> OperateResult<RowId>;
-        fn replay_all_handlers(id: RowId, by: (&str), reason: (Option<&str>)) -> OperateResult<RowId>;
         fn process_again(id: RowId, by: (&str), reason: (Option<&str>)) -> OperateResult<RowId>;
         fn publish_again(request: (&PublishAgain<'_>), by: (&str), reason: (Option<&str>)) -> OperateResult<u64>;
         fn catch_up(request: (&CatchUp<'_>), by: (&str), reason: (Option<&str>)) -> OperateResult<CatchUpReport>;

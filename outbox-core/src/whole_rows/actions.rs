@@ -40,14 +40,9 @@ pub fn forbidden_call(handler: &str, now: DateTime<Utc>) -> Effect {
 }
 
 /// Creates the pending row that replays a dead letter.
-pub fn new_replay(
-    dead: &OutboxRow,
-    action: OperatorAction,
-    all_handlers: bool,
-    now: DateTime<Utc>,
-) -> OutboxRow {
+pub fn new_replay(dead: &OutboxRow, action: OperatorAction, now: DateTime<Utc>) -> OutboxRow {
     let mut progress = dead.progress.clone();
-    progress.retain(|_, state| !all_handlers && *state != HandlerState::Refused);
+    progress.retain(|_, state| *state != HandlerState::Refused);
     OutboxRow {
         replay: dead.replay + 1,
         claims: dead.claims,

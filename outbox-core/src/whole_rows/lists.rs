@@ -11,7 +11,7 @@ use chrono::{DateTime, Utc};
 /// Whether a filter selects a row. `is_replayed` matters only for dead letters.
 pub fn fits(row: &OutboxRow, is_replayed: bool, filter: &ListFilter, now: DateTime<Utc>) -> bool {
     let is_unresolved = is_unresolved(row);
-    let has_state = match filter.effective_state() {
+    let has_state = match filter.state {
         StateFilter::Any => true,
         StateFilter::Live => row.finished_at.is_none(),
         StateFilter::Status(status) => row.status == status,
@@ -109,7 +109,6 @@ pub fn listed(row: &OutboxRow, copies: &[&OutboxRow], contents: bool) -> ListedR
             .then(|| RowContents { payload: envelope.payload.clone(), headers: json(&envelope.headers) }),
         ..ListedRow::pending(row.id, envelope.message_id, event, row.created_at)
     }
-    .with_deprecated_fields()
 }
 
 /// Whether a row of the outbox is unfinished or a dead letter, and doesn't list the handler as done.

@@ -22,8 +22,6 @@ mod setup;
 mod tables;
 mod tools;
 
-#[doc(hidden)]
-pub use crate::compat::doctor::*;
 pub use outbox_core::doctor::{Diagnosis, DoctorOptions, Finding, Severity, SkippedCheck, Subject};
 
 use crate::store::{SeaOrmStore, clock::clock, convert::store_error};

@@ -24,8 +24,6 @@
 
 mod listener;
 
-#[doc(hidden)]
-pub use crate::compat::notify::*;
 use crate::{
     connection::WatchedPool,
     sql::{

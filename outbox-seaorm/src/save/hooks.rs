@@ -43,8 +43,6 @@
 //! # fn main() {}
 //! ```
 
-#[doc(hidden)]
-pub use crate::compat::hooks::*;
 use crate::{
     save::{
         SaveError,
@@ -107,17 +105,7 @@ pub async fn raise_for<C: ConnectionTrait, E: Raisable>(
     id: impl ToString + Send,
     event: E,
 ) -> Result<MessageId, DbErr> {
-    store(tables, db, entity, id, &event).await
-}
-
-pub(crate) async fn store<C: ConnectionTrait>(
-    tables: TableNames,
-    db: &C,
-    entity: &str,
-    id: impl ToString + Send,
-    event: &impl Raisable,
-) -> Result<MessageId, DbErr> {
-    let envelope = Envelope::new(event).map_err(|error| not_stored(entity, error.into()))?;
+    let envelope = Envelope::new(&event).map_err(|error| not_stored(entity, error.into()))?;
     let envelope = envelope.with_aggregate(entity, &id.to_string());
     let message_id = envelope.message_id;
     if !is_transaction::<C>() && !db.is_mock_connection() && !scope::is_diverted() {

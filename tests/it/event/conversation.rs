@@ -1,6 +1,6 @@
 use outbox_core::{
-    Call, Envelope, EventBuffer, EventHandler, EventMetadata, FromMessage, HandlerError, MessageContext,
-    MessageId, OutboxStore, Relay, RelayConfig, Router, State, testing::MemoryStore,
+    Call, Envelope, EventBuffer, EventMetadata, FromMessage, HandlerError, MessageContext, MessageId,
+    OutboxStore, Relay, RelayConfig, Router, State, testing::MemoryStore,
 };
 use outbox_seaorm::{Outbox, SaveError, SeaOrmStore, append, hooks};
 use outbox_tests::{
@@ -251,13 +251,12 @@ impl Drop for Creator {
     }
 }
 
-struct ByStruct(Created);
-
-impl EventHandler<OrderPlaced> for ByStruct {
-    async fn handle(&self, _: OrderPlaced, _: &MessageContext) -> Result<(), HandlerError> {
-        self.0.lock().unwrap().push(note("struct"));
-        panic!("the next handler on this thread must not inherit the cause");
-    }
+async fn panics(
+    _: OrderPlaced,
+    outbox_core::State(list): outbox_core::State<Created>,
+) -> Result<(), HandlerError> {
+    list.lock().unwrap().push(note("called"));
+    panic!("the next handler on this thread must not inherit the cause");
 }
 
 #[outbox_tests::test]
@@ -274,7 +273,7 @@ async fn every_step_of_a_handler_has_its_message_as_cause_and_later_code_has_not
     };
     let router = Router::builder()
         .state(list.clone())
-        .on_struct("tests.by-struct", ByStruct(list.clone()))
+        .on("tests.panics", panics)
         .on("tests.hangs", hangs)
         .build()
         .unwrap();
@@ -285,7 +284,7 @@ async fn every_step_of_a_handler_has_its_message_as_cause_and_later_code_has_not
     let all = list.lock().unwrap();
     for id in ids {
         let of_message = all.iter().filter(|envelope| envelope.causation_id == Some(id)).count();
-        assert_eq!(of_message, 3, "struct, built and dropped");
+        assert_eq!(of_message, 3, "called, built and dropped");
     }
     assert_eq!((all.len(), origin(&cause())), (6, (None, None, None)));
 }

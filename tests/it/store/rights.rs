@@ -108,7 +108,6 @@ impl OutboxStore for ByRole {
 impl OutboxOperator for ByRole {
     with_role! {
         operator: replay(id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError>;
-        operator: replay_all_handlers(id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError>;
         operator: process_again(id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError>;
         operator: publish_again(request: &PublishAgain<'_>, by: &str, reason: Option<&str>) -> Result<u64, OperateError>;
         operator: catch_up(request: &CatchUp<'_>, by: &str, reason: Option<&str>) -> Result<CatchUpReport, OperateError>;

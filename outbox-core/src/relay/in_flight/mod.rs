@@ -116,7 +116,7 @@ impl InFlight {
         if recovered > 0 {
             log_recovery(&self.shared.name, recovered);
         }
-        self.report.add_recovered(recovered);
+        self.report.recovered += recovered;
         for row in &claimed.unreadable {
             let transition = decide_unreadable(row, &self.shared.config.retry, fastrand::f64());
             log!(

@@ -26,14 +26,10 @@ impl MemoryStore {
         let table = Table::of(id);
         action(&mut self.table(table), table.id(id)).map_err(|error| table.refused(error))
     }
+}
 
-    fn add_replay(
-        &self,
-        id: RowId,
-        by: &str,
-        reason: Option<&str>,
-        all_handlers: bool,
-    ) -> Result<RowId, OperateError> {
+impl OutboxOperator for MemoryStore {
+    async fn replay(&self, id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError> {
         OperateError::check_texts(by, reason)?;
         let now = self.now();
         let mut repeated = Vec::new();
@@ -42,28 +38,13 @@ impl MemoryStore {
             repeated.extend(
                 uncertain_handlers(dead).into_iter().map(|handler| (dead.envelope.message_id, handler)),
             );
-            let replay = new_replay(dead, operated(by, reason), all_handlers, now);
+            let replay = new_replay(dead, operated(by, reason), now);
             Ok(tables.insert(replay))
         });
         self.lock()
             .effects
             .retain(|call, effect| effect.state != EffectState::Uncertain || !repeated.contains(call));
         replay.map(|new| Table::of(id).id(new))
-    }
-}
-
-impl OutboxOperator for MemoryStore {
-    async fn replay(&self, id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError> {
-        self.add_replay(id, by, reason, false)
-    }
-
-    async fn replay_all_handlers(
-        &self,
-        id: RowId,
-        by: &str,
-        reason: Option<&str>,
-    ) -> Result<RowId, OperateError> {
-        self.add_replay(id, by, reason, true)
     }
 
     async fn process_again(&self, id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError> {

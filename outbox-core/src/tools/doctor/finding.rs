@@ -48,9 +48,6 @@ pub struct Finding {
     /// How to fix the problem: a single command, or a text with commands in backticks. Commands start with `outbox` or
     /// are SQL.
     pub fix: String,
-    #[doc(hidden)]
-    #[deprecated(note = "use `fix`")]
-    pub mend: String,
 }
 
 /// What a [`Finding`] is about.
@@ -85,19 +82,10 @@ impl From<EventName> for Subject {
     }
 }
 
-#[expect(deprecated)]
 impl Finding {
     /// Creates a finding of severity error. For stores.
     pub fn error(code: &'static str, what: String, why: &'static str, fix: String) -> Self {
-        Self {
-            severity: Severity::Error,
-            code,
-            what,
-            why,
-            subject: Subject::default(),
-            mend: fix.clone(),
-            fix,
-        }
+        Self { severity: Severity::Error, code, what, why, subject: Subject::default(), fix }
     }
 
     /// Creates a finding of severity warning. For stores.
@@ -147,16 +135,12 @@ pub struct Diagnosis {
     pub checked: Vec<&'static str>,
     /// Checks that didn't run, for example because this login lacks privileges.
     pub skipped: Vec<SkippedCheck>,
-    #[doc(hidden)]
-    #[deprecated(note = "use `skipped`")]
-    pub unasked: Vec<SkippedCheck>,
 }
 
-#[expect(deprecated)]
 impl Diagnosis {
     /// Creates an empty diagnosis. For stores.
     pub fn new(at: DateTime<Utc>) -> Self {
-        Self { at, findings: Vec::new(), checked: Vec::new(), skipped: Vec::new(), unasked: Vec::new() }
+        Self { at, findings: Vec::new(), checked: Vec::new(), skipped: Vec::new() }
     }
 
     /// Records the findings of a check, or the reason why it didn't run. For stores.
@@ -166,10 +150,7 @@ impl Diagnosis {
                 self.checked.push(what);
                 self.findings.extend(findings);
             }
-            Err(CheckFailed(why)) => {
-                self.skipped.push(SkippedCheck { what, why });
-                self.unasked.clone_from(&self.skipped);
-            }
+            Err(CheckFailed(why)) => self.skipped.push(SkippedCheck { what, why }),
         }
     }
 

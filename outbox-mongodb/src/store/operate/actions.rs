@@ -75,18 +75,12 @@ where
     db.transaction(run).await?
 }
 
-pub(super) async fn replay(
-    db: &Db,
-    id: RowId,
-    by: &str,
-    reason: Option<&str>,
-    all_handlers: bool,
-) -> Operated<RowId> {
+pub(super) async fn replay(db: &Db, id: RowId, by: &str, reason: Option<&str>) -> Operated<RowId> {
     OperateError::check_texts(by, reason)?;
     let replay = |locked: Locked| async move {
         let dead = &locked.stored.row;
         effects::allow_repeats(&locked.tx, dead.envelope.message_id, &uncertain_handlers(dead)).await?;
-        locked.insert(whole_rows::new_replay(dead, operated(by, reason), all_handlers, locked.now)).await
+        locked.insert(whole_rows::new_replay(dead, operated(by, reason), locked.now)).await
     };
     act(db, id, RowState::replay, None, replay).await
 }

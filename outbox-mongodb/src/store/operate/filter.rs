@@ -35,7 +35,7 @@ pub(super) async fn choose_index(
     let later = doc! { "$gt": date(now) };
     let none = doc! { "$exists": false };
     let some = doc! { "$exists": true };
-    let waits = match filter.effective_state() {
+    let waits = match filter.state {
         StateFilter::Unresolved | StateFilter::Replayable => {
             return Ok((index::DEAD, vec![doc! { "unresolved": true }]));
         }

@@ -49,11 +49,7 @@ impl MongoStore {
 
 impl OutboxOperator for MongoStore {
     async fn replay(&self, id: RowId, by: &str, reason: Option<&str>) -> Operated<RowId> {
-        actions::replay(&self.db, id, by, reason, false).await
-    }
-
-    async fn replay_all_handlers(&self, id: RowId, by: &str, reason: Option<&str>) -> Operated<RowId> {
-        actions::replay(&self.db, id, by, reason, true).await
+        actions::replay(&self.db, id, by, reason).await
     }
 
     async fn process_again(&self, id: RowId, by: &str, reason: Option<&str>) -> Operated<RowId> {

@@ -53,7 +53,7 @@ pub(super) fn waiting_condition(state: StateFilter) -> Option<&'static str> {
 pub(super) fn of_filter(store: &SeaOrmStore, filter: &ListFilter, at: DateTime<Utc>) -> Vec<Condition> {
     let none = Params::default;
     let mut all = Vec::new();
-    all.extend(of_state(store, filter.effective_state(), at));
+    all.extend(of_state(store, filter.state, at));
     if filter.failed {
         all.push(("o.error_class IS NOT NULL", none()));
     }

@@ -55,7 +55,7 @@ enum Section {
 }
 
 fn sections(filter: &ListFilter, table: Table) -> &'static [Section] {
-    match filter.effective_state() {
+    match filter.state {
         _ if filter.message_id.is_some() => &[Section::Message],
         StateFilter::Live | StateFilter::Status(Status::Pending | Status::Claimed) => &[Section::Live],
         state if waiting_condition(state).is_some() => &[Section::Live],
@@ -241,7 +241,7 @@ fn read(reader: &RowReader<'_>, contents: bool) -> Result<ListedRow, StoreError>
     if contents {
         row.contents = Some(RowContents { payload: reader.get("payload")?, headers: reader.get("headers")? });
     }
-    Ok(row.with_deprecated_fields())
+    Ok(row)
 }
 
 pub(super) async fn show(store: &SeaOrmStore, id: RowId, contents: bool) -> Result<RowDetails, OperateError> {

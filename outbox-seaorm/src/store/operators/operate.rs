@@ -102,36 +102,6 @@ struct ActionRow {
 type StateCheck = fn(RowState) -> Result<(), Refusal>;
 
 impl SeaOrmStore {
-    async fn add_replay(
-        &self,
-        id: RowId,
-        by: &str,
-        reason: Option<&str>,
-        all_handlers: bool,
-    ) -> Result<RowId, OperateError> {
-        OperateError::check_texts(by, reason)?;
-        let table = Table::of(id);
-        let store = &*self.of(Table::of(id));
-        let id = table.id(id);
-        retried_action(|| async move {
-            let (tx, ActionRow { mut progress, class, message, last_replay, .. }) =
-                store.begin_action(id, RowState::replay, false).await?;
-            let shown = shown_as_uncertain(class, &progress);
-            effects::allow_repeats(store, &tx, message.id, &shown).await.map_err(failed)?;
-            progress.retain(|_, state| !all_handlers && *state != HandlerState::Refused);
-            let progress = (!progress.is_empty()).then(|| serde_json::json!(progress).to_string());
-            let identity = (
-                SAME_MESSAGE,
-                Params::default().with("progress", progress).with("replay", last_replay.saturating_add(1)),
-            );
-            let params = self.now().with("id", id.0).with("by", by).with("reason", reason);
-            let new = store.copy(&tx, &message, identity, params).await.map_err(failed)?;
-            tx.commit().await.map_err(commit_failed)?;
-            Ok(table.id(new))
-        })
-        .await
-    }
-
     /// Forbids repeating at-most-once handler calls with an unknown outcome again, when an operator skips the replay
     /// (redelivery) that would have repeated them. An operator's consent to repeat such a call covers only that replay;
     /// otherwise a later catch-up could repeat the effect.
@@ -154,16 +124,27 @@ impl SeaOrmStore {
 
 impl OutboxOperator for SeaOrmStore {
     async fn replay(&self, id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError> {
-        self.add_replay(id, by, reason, false).await
-    }
-
-    async fn replay_all_handlers(
-        &self,
-        id: RowId,
-        by: &str,
-        reason: Option<&str>,
-    ) -> Result<RowId, OperateError> {
-        self.add_replay(id, by, reason, true).await
+        OperateError::check_texts(by, reason)?;
+        let table = Table::of(id);
+        let store = &*self.of(Table::of(id));
+        let id = table.id(id);
+        retried_action(|| async move {
+            let (tx, ActionRow { mut progress, class, message, last_replay, .. }) =
+                store.begin_action(id, RowState::replay, false).await?;
+            let shown = shown_as_uncertain(class, &progress);
+            effects::allow_repeats(store, &tx, message.id, &shown).await.map_err(failed)?;
+            progress.retain(|_, state| *state != HandlerState::Refused);
+            let progress = (!progress.is_empty()).then(|| serde_json::json!(progress).to_string());
+            let identity = (
+                SAME_MESSAGE,
+                Params::default().with("progress", progress).with("replay", last_replay.saturating_add(1)),
+            );
+            let params = self.now().with("id", id.0).with("by", by).with("reason", reason);
+            let new = store.copy(&tx, &message, identity, params).await.map_err(failed)?;
+            tx.commit().await.map_err(commit_failed)?;
+            Ok(table.id(new))
+        })
+        .await
     }
 
     async fn process_again(&self, id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError> {

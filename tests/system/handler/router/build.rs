@@ -118,7 +118,7 @@ fn invalid_handler_ids_are_refused() {
     let long = format!("mail.{}", "x".repeat(196));
     let (builder, second) = (builder.on(&long, accept), line!());
     let counter = Counter::default();
-    let (builder, third) = (builder.on_struct("stats.count_orders", counter), line!());
+    let (builder, third) = (builder.on("stats.count_orders", counter.handler()), line!());
     let example = "is invalid: use two or more lowercase kebab-case segments, such as \"mail.confirm-order\"";
     let expected = [
         format!("handler id \"Mail\" ({}) {example}", here(first)),

@@ -11,7 +11,7 @@ use std::{fmt, future, num::ParseIntError, time::Duration};
 #[outbox_tests::test]
 async fn a_struct_can_be_a_handler() {
     let counter = Counter::default();
-    let trial = Trial::new(Router::builder().on_struct("stats.count-orders", counter.clone()), placed());
+    let trial = Trial::new(Router::builder().on("stats.count-orders", counter.handler()), placed());
     assert_eq!(trial.pass(0).await.dispatched, 1);
     assert_eq!((trial.row().status, counter.calls()), (Status::Dispatched, 1));
 }
@@ -132,7 +132,7 @@ async fn a_handler_can_choose_the_retry_delay() {
 async fn a_handler_that_always_fails_uses_all_attempts() {
     let counter = Counter { failures: u32::MAX, ..Counter::default() };
     let retry = RetryPolicy { max_attempts: 3, ..RetryPolicy::default() };
-    let trial = Trial::new(Router::builder().on_struct("stats.count-orders", counter.clone()), placed())
+    let trial = Trial::new(Router::builder().on("stats.count-orders", counter.handler()), placed())
         .with_config(RelayConfig { retry, ..RelayConfig::default() });
     for pass in 0..6 {
         trial.pass(pass * 1_000).await;
@@ -170,9 +170,9 @@ async fn stored_errors_include_causes_and_are_truncated() {
 async fn only_unfinished_handlers_run_again() {
     let [first, flaky, last] = [0, 2, 0].map(|failures| Counter { failures, ..Counter::default() });
     let builder = Router::builder()
-        .on_struct("tests.run-first", first.clone())
-        .on_struct("tests.run-flaky", flaky.clone())
-        .on_struct("tests.run-last", last.clone());
+        .on("tests.run-first", first.handler())
+        .on("tests.run-flaky", flaky.handler())
+        .on("tests.run-last", last.handler());
     let trial = Trial::new(builder, placed());
     let done = ["tests.run-first", "tests.run-last"].map(|id| (id.to_owned(), HandlerState::Done));
     for seconds in [0, 100] {
@@ -190,9 +190,9 @@ async fn a_terminal_error_of_one_handler_does_not_stop_the_others() {
     let refusing = Counter { refuses: true, ..Counter::default() };
     let [done, flaky] = [0, 1].map(|failures| Counter { failures, ..Counter::default() });
     let builder = Router::builder()
-        .on_struct("tests.run-refusing", refusing.clone())
-        .on_struct("tests.run-flaky", flaky.clone())
-        .on_struct("tests.run-done", done.clone());
+        .on("tests.run-refusing", refusing.handler())
+        .on("tests.run-flaky", flaky.handler())
+        .on("tests.run-done", done.handler());
     let trial = Trial::new(builder, placed());
     let progress = |states: &[(&str, HandlerState)]| -> Progress {
         states.iter().map(|(id, state)| ((*id).to_owned(), *state)).collect()
@@ -213,7 +213,7 @@ async fn a_dead_letter_names_the_terminal_error_not_an_earlier_failure() {
     let flaky = Counter { failures: 1, ..Counter::default() };
     let refusing = Counter { refuses: true, ..Counter::default() };
     let builder =
-        Router::builder().on_struct("tests.run-flaky", flaky).on_struct("tests.run-refusing", refusing);
+        Router::builder().on("tests.run-flaky", flaky.handler()).on("tests.run-refusing", refusing.handler());
     let trial = Trial::new(builder, placed());
     assert_eq!(trial.pass(0).await.retried, 1);
     assert_eq!(trial.pass(100).await.dead, 1);
@@ -225,7 +225,7 @@ async fn a_panic_of_one_handler_does_not_stop_the_next() {
     let counter = Counter::default();
     let builder = Router::builder()
         .on("tests.run-panicking", |_: OrderPlaced| -> future::Ready<Fine> { panic!("first") })
-        .on_struct("stats.count-orders", counter.clone());
+        .on("stats.count-orders", counter.handler());
     let trial = Trial::new(builder, placed());
     assert_eq!((trial.pass(0).await.retried, counter.calls()), (1, 1));
     assert_eq!((trial.pass(100).await.retried, counter.calls()), (1, 1));

@@ -160,7 +160,7 @@ async fn a_handler_that_times_out_is_retried() {
     let counter = Counter::default();
     let builder = Router::builder()
         .on("tests.never-end", |_: OrderPlaced| future::pending::<Fine>())
-        .on_struct("stats.count-orders", counter.clone());
+        .on("stats.count-orders", counter.handler());
     let config = RelayConfig { handler_timeout: Duration::from_millis(1), ..RelayConfig::default() };
     let trial = Trial::new(builder, placed()).with_config(config);
     assert_eq!(trial.pass(0).await.retried, 1);

@@ -1,6 +1,6 @@
 use outbox_core::{
-    Call, Envelope, ErrorClass, EventHandler, FromMessage, HandlerError, MessageContext, MessageId,
-    OutboxEvent, OutboxRow, PassReport, Relay, RelayConfig, ResultExt, RouterBuilder, handler,
+    Call, Envelope, ErrorClass, FromMessage, Handler, HandlerError, MessageContext, MessageId, OutboxEvent,
+    OutboxRow, PassReport, Relay, RelayConfig, ResultExt, RouterBuilder, handler,
     testing::{HistoryEntry, MemoryStore},
 };
 use outbox_tests::{conformance::at, events::OrderPlaced};
@@ -129,10 +129,13 @@ impl Counter {
     fn calls(&self) -> u32 {
         self.calls.load(Relaxed)
     }
-}
 
-impl EventHandler<OrderPlaced> for Counter {
-    async fn handle(&self, event: OrderPlaced, cx: &MessageContext) -> Result<(), HandlerError> {
+    fn handler(&self) -> impl Handler<(OrderPlaced, MessageContext)> + use<> {
+        let counter = self.clone();
+        move |event, cx| std::future::ready(counter.handle(&event, &cx))
+    }
+
+    fn handle(&self, event: &OrderPlaced, cx: &MessageContext) -> Result<(), HandlerError> {
         assert_eq!((event.order_id, cx.event_type()), (42, OrderPlaced::EVENT_TYPE));
         if self.calls.fetch_add(1, Relaxed) < self.failures {
             return Err(HandlerError::transient("away"));
