@@ -154,6 +154,6 @@ async fn drain(store: MongoStore, events: u32) -> Result {
         counter.add_permits(1);
         std::future::ready(Ok::<_, HandlerError>(()))
     };
-    let relay = Relay::new(store, Router::builder().on_events("bench.nothing", "bench.*", handler).build()?);
+    let relay = Relay::new(store, Router::builder().on_any("bench.nothing", "bench.*", handler).build()?);
     Ok(relay.run(async move { drop(calls.acquire_many(events).await) }).await?)
 }

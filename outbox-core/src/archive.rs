@@ -43,8 +43,11 @@ pub struct Archive {
 }
 
 impl Archive {
-    /// Creates an archive from a function, which must return `Ok` only after it has stored the rows durably. A call
-    /// receives up to 1,000 rows or about 8 MiB, and a row can be passed twice.
+    /// Creates an archive from a function, which must return `Ok` only after it has stored the rows durably. After an
+    /// error, a panic or a crash, the rows stay, and are passed to the function again.
+    ///
+    /// A call receives up to 1,000 rows with their payloads, or about 8 MiB. A row can be passed twice, so use its `id` as
+    /// the key. A call that takes two minutes is cancelled, and its rows are passed again in smaller parts.
     pub fn new<F, Fut, E>(archive: F) -> Self
     where
         F: Fn(Vec<ListedRow>) -> Fut + Send + Sync + 'static,

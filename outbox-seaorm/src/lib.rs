@@ -188,9 +188,7 @@ pub use extend::*;
 #[doc(hidden)]
 pub use inbox::{Inbox, InboxError, Once};
 #[doc(hidden)]
-pub use migration::{
-    MigrationState, migrate_for, migration_sql, migration_states, migrations, migrations_for,
-};
+pub use migration::{MigrationState, migration_sql, migration_states, migrations};
 #[doc(hidden)]
 pub use outbox_core::{Lag, Monitor, OutboxOperator};
 #[doc(hidden)]

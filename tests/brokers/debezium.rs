@@ -160,7 +160,7 @@ async fn handle_until(last: MessageId, topic: &str) -> Vec<MessageId> {
             async { Ok::<(), HandlerError>(()) }
         }
     };
-    let router = Router::builder().on_events("tests.record", "orders.*", record).build().unwrap();
+    let router = Router::builder().on_any("tests.record", "orders.*", record).build().unwrap();
     let source = Kafka::new(&KafkaBroker::url()).unwrap().subscribe(&format!("{topic}.mail"), [topic]);
     let consumer = Running::consume(Consumer::new(source, store.clone(), router));
     until("all are handled", || async {

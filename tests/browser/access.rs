@@ -1,7 +1,7 @@
 use super::{HTML, INVOICE, Service, ann, browser::Browser, console, database, shop};
 use axum::{Router, response::Html, routing::get};
 use fantoccini::Locator;
-use outbox_seaorm::{SeaOrmStore, TableNames, migrate_for};
+use outbox_seaorm::{SeaOrmStore, TableNames};
 use outbox_web::Operator;
 use sea_orm::ConnectionTrait;
 use std::sync::{Arc, Mutex};
@@ -76,8 +76,8 @@ async fn received_events_have_their_own_pages() {
     let database = database("web::received").await;
     let id = shop(&database).await[3];
     let tables = TableNames::new().prefix("inbound_");
-    migrate_for(&database.db, tables).await.unwrap();
-    let console = console(&database).received(SeaOrmStore::with_tables(database.db.clone(), tables));
+    tables.migrate(&database.db).await.unwrap();
+    let console = console(&database).received(tables.store(database.db.clone()));
     let service = Service::start(console, Some(ann())).await;
     let browser = Browser::open().await;
     let follow = async |text| browser.0.find(Locator::LinkText(text)).await.unwrap().click().await.unwrap();

@@ -2,7 +2,7 @@
 
 use chrono::{DateTime, TimeDelta, Utc};
 use outbox_core::Envelope;
-use outbox_seaorm::{SeaOrmStore, TableNames, migrate_for};
+use outbox_seaorm::{SeaOrmStore, TableNames};
 use outbox_simulation::{Database, Detail, Scenario, Side, run_on};
 use outbox_tests::{database::TestDatabase, for_each_database, seeds, subject::append};
 use sea_orm::DatabaseConnection;
@@ -44,9 +44,9 @@ impl Database for RealTables {
 async fn seeds_keep_the_promises(database: &TestDatabase) {
     for seed in seeds::chosen_by("OUTBOX_TEST_SIMULATION_SEEDS", 0..1) {
         let own = TestDatabase::ready(database.backend, &format!("simulation_{seed}")).await;
-        migrate_for(&own.db, INBOUND).await.unwrap();
+        INBOUND.migrate(&own.db).await.unwrap();
         let tables = RealTables {
-            stores: [SeaOrmStore::new(own.db.clone()), SeaOrmStore::with_tables(own.db.clone(), INBOUND)],
+            stores: [SeaOrmStore::new(own.db.clone()), INBOUND.store(own.db.clone())],
             db: own.db.clone(),
             runtime: Handle::current(),
             // Saves and replays use the database's clock. Their rows are due at once while virtual time is ahead of it.

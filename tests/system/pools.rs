@@ -239,7 +239,7 @@ async fn two_outboxes_share_the_permits_of_one_handler_id(database: &TestDatabas
     let second = options().tables(SECOND).start(&first.db).await.unwrap();
     let append_to_second = async |events: &[Envelope]| {
         let tx = database.db.begin().await.unwrap();
-        Outbox::with_tables(SECOND).append_envelopes(&tx, events).await.unwrap();
+        SECOND.outbox().append_envelopes(&tx, events).await.unwrap();
         tx.commit().await.unwrap();
     };
     let events = placed_many(20);

@@ -217,8 +217,8 @@ fn batches(calls: mpsc::UnboundedSender<Instant>) -> RouterBuilder {
 fn with_failing_handler(router: RouterBuilder, work: &str) -> RouterBuilder {
     let down = async |_| Err::<(), _>(HandlerError::unavailable("it is down"));
     match work {
-        "beside" => router.on_events("bench.down", "bench.waiting", down).independent("bench.down"),
-        "handing" => router.on_events("bench.down", "bench.*", down).independent("bench.down"),
+        "beside" => router.on_any("bench.down", "bench.waiting", down).independent("bench.down"),
+        "handing" => router.on_any("bench.down", "bench.*", down).independent("bench.down"),
         _ => router,
     }
 }

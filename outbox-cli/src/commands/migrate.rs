@@ -8,7 +8,7 @@ use crate::{
     failure::{Exit, Failure},
     table::{Table, optional},
 };
-use outbox_seaorm::{TableNames, migrate_for, migration::migration_sql_from, migration_states};
+use outbox_seaorm::{TableNames, migration::migration_sql_from, migration_states};
 use sea_orm::{DatabaseConnection, DbBackend, DbErr};
 use serde_json::json;
 
@@ -47,7 +47,7 @@ async fn of_sql(db: &DatabaseConnection, tables: TableNames, migrates: bool) -> 
         )),
     };
     if migrates {
-        migrate_for(db, tables).await.map_err(failed)?;
+        tables.migrate(db).await.map_err(failed)?;
     }
     let states = migration_states(db, tables).await.map_err(failed)?;
     Ok(states.into_iter().map(|state| (state.name, state.recorded_in)).collect())

@@ -52,7 +52,7 @@ pub(crate) async fn connect(args: &GlobalArgs, needs_tables: bool) -> Result<Tar
     let has_scheme = |schemes: &[&str]| schemes.iter().any(|scheme| url.starts_with(scheme));
     let (store, connection) = if has_scheme(&SQL_SCHEMES) {
         let db = sql::connect(&url, args).await?;
-        (AnyStore::new(SeaOrmStore::with_tables(db.clone(), tables)), Connection::Sql(db, tables))
+        (AnyStore::new(tables.store(db.clone())), Connection::Sql(db, tables))
     } else if has_scheme(&MONGO_SCHEMES) {
         mongo::connect(&url, args, needs_tables).await?
     } else {

@@ -50,7 +50,7 @@ type TraceSource = Box<dyn Fn() -> Headers + Send + Sync>;
 
 static SOURCE: OnceLock<TraceSource> = OnceLock::new();
 
-/// The error from calling `set_source` or `set_linker` a second time.
+/// The error from calling `set_source` a second time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this process already has a trace source or linker; set each of them only once, at the start")]
 pub struct AlreadySet;
@@ -132,27 +132,7 @@ pub(crate) trait CallTracer: Send + Sync {
     fn fail(&self, _span: &Span, _class: &'static str) {}
 }
 
-/// The tracer of [`set_linker`].
-struct Linker<F>(F);
-
-impl<F: Fn(&Span, &TraceContext) + Send + Sync> CallTracer for Linker<F> {
-    fn begin(&self, span: &Span, call: &TracedCall<'_>) {
-        let traces = call.messages.iter().filter_map(|message| TraceContext::of(message.headers));
-        traces.for_each(|trace| self.0(span, &trace));
-    }
-}
-
 static TRACER: OnceLock<Box<dyn CallTracer>> = OnceLock::new();
-
-/// Sets the function that links a handler's span, `outbox.handle` or `outbox.handle_batch`, to the trace of an event. It is called
-/// for each message of a new span that has a trace context. The feature `opentelemetry` provides one.
-///
-/// # Errors
-///
-/// If a linker is already set.
-pub fn set_linker(linker: impl Fn(&Span, &TraceContext) + Send + Sync + 'static) -> Result<(), AlreadySet> {
-    set_tracer(Linker(linker))
-}
 
 pub(crate) fn set_tracer(tracer: impl CallTracer + 'static) -> Result<(), AlreadySet> {
     TRACER.set(Box::new(tracer)).map_err(|_| AlreadySet)

@@ -72,17 +72,6 @@ impl RouterBuilder {
         self
     }
 
-    /// Like [`on_any`](Self::on_any), for a function whose only argument is the message.
-    #[track_caller]
-    pub fn on_events<F, Fut, E>(self, id: &str, pattern: &str, handler: F) -> Self
-    where
-        F: Fn(MessageContext) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Result<(), E>> + Send + 'static,
-        E: Into<HandlerError>,
-    {
-        self.on_any(id, pattern, handler)
-    }
-
     /// Registers a function for all events whose name matches. `*` stands for any characters.
     ///
     /// The function gets the message as it is stored: name, version, payload, headers and ordering key. Use it for

@@ -3,14 +3,21 @@
 use super::{Diagnosis, DoctorOptions, examine};
 use crate::{
     sql::template::Params,
-    store::{SeaOrmStore, clock::clock, control::backfills, convert::store_error, upkeep::ahead},
+    store::{
+        SeaOrmStore,
+        clock::clock,
+        control::{archive, backfills, registry},
+        convert::store_error,
+        operators::signals::signals,
+        upkeep::ahead,
+    },
 };
 use chrono::{DateTime, Utc};
 use outbox_core::{
     Archive, ErrorClass, EventName, OutboxTools, RowId, StoreError,
     doctor::ExpiredLease,
     operate::{BackfillRun, EventSignals, ListRequest, OperateError, Purge, Signals},
-    spi::{command_line, delivery::Table},
+    spi::delivery::Table,
 };
 use sea_orm::{DbErr, QueryResult};
 
@@ -27,25 +34,17 @@ const EXPIRED: &str = "SELECT id, claimed_by, lease_expires_at
          WHERE lease_expires_at <= :before
          LIMIT :limit";
 
-impl SeaOrmStore {
-    /// Formats an `outbox` command with the flags for these tables: `outbox --prefix in_ replay 17`.
-    pub fn command(&self, arguments: &str) -> String {
-        let tables = self.names.names();
-        command_line(tables.schema_name(), tables.prefix_text(), arguments)
-    }
-}
-
 impl OutboxTools for SeaOrmStore {
     async fn clock(&self) -> Result<DateTime<Utc>, StoreError> {
         clock(self, None).await.map_err(|error| store_error("read the clock", error))
     }
 
     async fn purgeable(&self, purge: &Purge) -> Result<u64, StoreError> {
-        Self::purgeable(self, purge).await
+        self.count_purgeable(purge).await
     }
 
     async fn forget_program(&self, program: &str) -> Result<bool, StoreError> {
-        Self::forget_program(self, program).await
+        registry::forget_program(self, program).await
     }
 
     fn archived_to(mut self, archive: Archive) -> Self {
@@ -54,11 +53,7 @@ impl OutboxTools for SeaOrmStore {
     }
 
     async fn end_archive(&self) -> Result<(), StoreError> {
-        Self::end_archive(self).await
-    }
-
-    fn command(&self, arguments: &str) -> String {
-        Self::command(self, arguments)
+        archive::end(self).await
     }
 
     async fn examine(&self, options: &DoctorOptions) -> Result<Diagnosis, StoreError> {
@@ -66,7 +61,7 @@ impl OutboxTools for SeaOrmStore {
     }
 
     async fn signals_up_to(&self, limit: u32) -> Result<Signals, StoreError> {
-        Self::signals_up_to(self, limit).await
+        signals(self, None, limit).await
     }
 
     async fn unavailable_error(&self, stored: &EventName) -> Result<Option<String>, StoreError> {

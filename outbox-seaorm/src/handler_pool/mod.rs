@@ -31,13 +31,7 @@ impl HandlerPool {
     /// Creates a pool for an outbox with the default table names. [`start`](crate::start()) does this for you, and for a relay that
     /// you assemble, [`SeaOrmStore::handler_pool`](crate::SeaOrmStore::handler_pool) is the usual way.
     pub fn new(db: DatabaseConnection) -> Self {
-        Self::with_tables(db, TableNames::new())
-    }
-
-    /// Creates a pool for an outbox with other table names. Prefer [`SeaOrmStore::handler_pool`](crate::SeaOrmStore::handler_pool),
-    /// which can't have other names than the store.
-    pub fn with_tables(db: DatabaseConnection, tables: TableNames) -> Self {
-        Self::on(WatchedPool::new(db), tables)
+        Self::on(WatchedPool::new(db), TableNames::new())
     }
 
     pub(crate) fn on(db: WatchedPool, tables: TableNames) -> Self {

@@ -84,18 +84,13 @@ impl<T> Once<T> {
 /// * **Keep records longer than a message can be repeated;** see [`purge`](Self::purge).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Inbox {
-    tables: TableNames,
+    pub(crate) tables: TableNames,
 }
 
 impl Inbox {
-    /// Creates an inbox with the default table names.
+    /// Creates an inbox with the default table names. For other names, call [`TableNames::inbox`].
     pub const fn new() -> Self {
-        Self::with_tables(TableNames::new())
-    }
-
-    /// Creates an inbox with other table names. The usual way to write this is [`TableNames::inbox`].
-    pub const fn with_tables(tables: TableNames) -> Self {
-        Self { tables }
+        Self { tables: TableNames::new() }
     }
 
     /// Runs an effect in the caller's transaction, unless the consumer has already handled the message.

@@ -12,7 +12,7 @@ use sea_orm::DbErr;
 use sea_orm_migration::{MigrationName, MigrationTrait, SchemaManager, SchemaManagerConnection, async_trait};
 use std::ops::RangeBounds;
 
-/// As [`migrations_for`](super::migrations_for), but only those of these table formats.
+/// As [`TableNames::migrations`], but only those of these table formats.
 ///
 /// SeaORM's `Migrator` refuses to run if the database has a migration that isn't in its list. So after the list has grown,
 /// the previous build of your service can't start. To avoid that, list only the formats that your database has recorded, such

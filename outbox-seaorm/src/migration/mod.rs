@@ -58,12 +58,7 @@ use sea_orm_migration::MigrationTrait;
 /// [`exclusively`]. The list grows with this library, which can keep the previous build of your service from starting:
 /// see [`migrations_of`].
 pub fn migrations() -> Vec<Box<dyn MigrationTrait>> {
-    migrations_for(TableNames::new())
-}
-
-/// As [`migrations`], for other table names.
-pub fn migrations_for(tables: TableNames) -> Vec<Box<dyn MigrationTrait>> {
-    migrations_of(.., tables)
+    migrations_of(.., TableNames::new())
 }
 
 /// Creates or updates the tables, for programs without their own `Migrator`. Call it at every start; several processes
@@ -78,18 +73,10 @@ pub fn migrations_for(tables: TableNames) -> Vec<Box<dyn MigrationTrait>> {
 /// The database's error, or [`DbErr::Migration`] if the tables have an unknown format or stay locked. PostgreSQL and SQLite
 /// roll the failed migration back; MySQL continues it in the next call.
 pub async fn migrate(db: &DatabaseConnection) -> Result<(), DbErr> {
-    migrate_for(db, TableNames::new()).await
+    migrate_tables(db, TableNames::new()).await
 }
 
-/// As [`migrate`], for other table names.
-///
-/// `outbox_migrations` has their prefix. On PostgreSQL, it is in their schema; on MySQL and SQLite, it is in the
-/// connection's database.
-///
-/// # Errors
-///
-/// See [`migrate`].
-pub async fn migrate_for(db: &DatabaseConnection, tables: TableNames) -> Result<(), DbErr> {
+pub(crate) async fn migrate_tables(db: &DatabaseConnection, tables: TableNames) -> Result<(), DbErr> {
     let backend = Dialect::of(db.get_database_backend())?.backend;
     cancel_safe(backend, standalone::migrate(db, Target { backend, tables })).await
 }

@@ -90,25 +90,20 @@ pub struct Appended {
 /// # async fn f(db: sea_orm::DatabaseConnection) -> Result<(), Box<dyn std::error::Error>> {
 /// let tx = db.begin().await?;
 /// // … change the stock on `&tx` …
-/// Outbox::with_tables(TABLES).append(&tx, LevelFell { sku: "A-1".into() }).await?;
+/// TABLES.outbox().append(&tx, LevelFell { sku: "A-1".into() }).await?;
 /// tx.commit().await?;
 /// # Ok(())
 /// # }
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Outbox {
-    pub(super) tables: TableNames,
+    pub(crate) tables: TableNames,
 }
 
 impl Outbox {
-    /// Creates an outbox with the default table names.
+    /// Creates an outbox with the default table names. For other names, call [`TableNames::outbox`].
     pub const fn new() -> Self {
-        Self::with_tables(TableNames::new())
-    }
-
-    /// Creates an outbox with other table names. The usual way to write this is [`TableNames::outbox`].
-    pub const fn with_tables(tables: TableNames) -> Self {
-        Self { tables }
+        Self { tables: TableNames::new() }
     }
 
     /// Appends an event, or a [`Scheduled`](crate::Scheduled) one, within the caller's transaction.

@@ -96,15 +96,10 @@ impl SeaOrmStore {
     ///
     /// If the outbox doesn't support the connection's backend. It supports all backends of SeaORM 2.0.
     pub fn new(db: DatabaseConnection) -> Self {
-        Self::with_tables(db, TableNames::new())
+        Self::on_tables(db, TableNames::new())
     }
 
-    /// The outbox with these table names. The usual way to write this is [`TableNames::store`].
-    ///
-    /// # Panics
-    ///
-    /// As [`new`](Self::new).
-    pub fn with_tables(db: DatabaseConnection, tables: TableNames) -> Self {
+    pub(crate) fn on_tables(db: DatabaseConnection, tables: TableNames) -> Self {
         let backend = db.get_database_backend();
         match Dialect::of(backend) {
             Ok(dialect) => {
@@ -175,7 +170,7 @@ impl SeaOrmStore {
 
     /// Returns a store for other tables, on the same pools.
     pub(crate) fn sibling(&self, tables: TableNames) -> Self {
-        Self { db: self.db.clone(), ..Self::with_tables(self.connection().clone(), tables) }
+        Self { db: self.db.clone(), ..Self::on_tables(self.connection().clone(), tables) }
     }
 
     /// Returns the same store on the connections of handlers.
@@ -193,16 +188,6 @@ impl SeaOrmStore {
     /// The database connection that the store was created with.
     pub fn connection(&self) -> &DatabaseConnection {
         self.db.own_pools().map_or_else(|| self.db.unwatched(), |pools| &pools.application)
-    }
-
-    /// Unregisters a program whose relays never come back, so that no event waits for it. The handlers that only this
-    /// program has registered are [retired](outbox_core::OutboxOperator::retire). Returns whether it was known.
-    ///
-    /// # Errors
-    ///
-    /// The database's error.
-    pub async fn forget_program(&self, program: &str) -> Result<bool, StoreError> {
-        control::registry::forget_program(self, program).await
     }
 
     /// Returns a view of this store whose statements target `table`. The view uses ids and event names as that table

@@ -1,7 +1,7 @@
 use outbox_core::{Envelope, HandlerError, Relay, RelayConfig, Router, spi::LastSave};
 use outbox_seaorm::{
     Aggregate, EventBuffer, Outbox, OutboxTransaction, SaveError, SeaOrmStore, TableNames, UnitOfWork,
-    migrate_for, save_all,
+    save_all,
 };
 use outbox_tests::{
     database::{TestDatabase, connect},
@@ -264,7 +264,7 @@ struct OtherNote {
 }
 
 async fn events_go_to_the_tables_of_their_aggregates(database: &TestDatabase) {
-    migrate_for(&database.db, OTHER).await.unwrap();
+    OTHER.migrate(&database.db).await.unwrap();
     let mut note = OtherNote::new(notes::ActiveModel { title: Set("a".into()), body: Set("b".into()) });
     note.raise(NoteTaken { text: "b".into() });
     let (mut first, mut last) = (Order::place("A-1"), Order::place("A-2"));

@@ -1,5 +1,5 @@
 use outbox_core::{HandlerError, Relay, Router};
-use outbox_seaorm::{Outbox, SeaOrmStore, TableNames, entity, migrate_for};
+use outbox_seaorm::{Outbox, SeaOrmStore, TableNames, entity};
 use outbox_tests::{
     database::TestDatabase,
     entities::Order,
@@ -42,9 +42,9 @@ async fn the_entity_reads_every_column(database: &TestDatabase) {
 
 async fn the_entity_finds_tables_with_a_prefix(database: &TestDatabase) {
     const SHOP: TableNames = TableNames::new().prefix("shop_");
-    migrate_for(&database.db, SHOP).await.unwrap();
+    SHOP.migrate(&database.db).await.unwrap();
     let tx = database.db.begin().await.unwrap();
-    Outbox::with_tables(SHOP).append(&tx, CustomerMoved { customer_id: 7 }).await.unwrap();
+    SHOP.outbox().append(&tx, CustomerMoved { customer_id: 7 }).await.unwrap();
     tx.commit().await.unwrap();
     let moved = entity::find_for(SHOP).filter(entity::Column::EventType.eq("orders.customer-moved"));
     assert_eq!(moved.clone().count(&database.db).await.unwrap(), 1);

@@ -1,7 +1,5 @@
 use outbox_core::{Relay, Router};
-use outbox_seaorm::{
-    Outbox, SeaOrmStore, TableNames, migrate, migrate_for, migration::exclusively, migrations,
-};
+use outbox_seaorm::{Outbox, SeaOrmStore, TableNames, migrate, migration::exclusively, migrations};
 use outbox_tests::{
     database::{Backend, TestDatabase, connect, count},
     events::{OrderPlaced, placed},
@@ -130,15 +128,15 @@ async fn two_outboxes_live_in_one_database(database: &TestDatabase) {
     const ORDER: TableNames = TableNames::new().prefix("Order ");
     let db = &database.db;
     migrate(db).await.unwrap();
-    migrate_for(db, ORDER).await.unwrap();
+    ORDER.migrate(db).await.unwrap();
     let tx = db.begin().await.unwrap();
-    Outbox::with_tables(ORDER).append(&tx, OrderPlaced { order_id: 1, total_cents: 1 }).await.unwrap();
+    ORDER.outbox().append(&tx, OrderPlaced { order_id: 1, total_cents: 1 }).await.unwrap();
     tx.commit().await.unwrap();
     let accept = |_: OrderPlaced| async { Ok::<(), outbox_core::HandlerError>(()) };
     let router = Router::builder().on("tests.accept", accept).build().unwrap();
     let pass = async |store| Relay::new(store, router.clone()).pass().await.unwrap().dispatched;
     assert_eq!(pass(SeaOrmStore::new(db.clone())).await, 0);
-    assert_eq!(pass(SeaOrmStore::with_tables(db.clone(), ORDER)).await, 1);
+    assert_eq!(pass(ORDER.store(db.clone())).await, 1);
     let quote = if database.backend == Backend::MySql { '`' } else { '"' };
     assert_eq!(database.count(&format!("{quote}Order outbox{quote} WHERE status = 'dispatched'")).await, 1);
     assert_eq!(database.count("outbox").await, 0);

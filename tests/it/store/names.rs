@@ -2,7 +2,7 @@ use outbox_core::{
     HandlerError, MessageId, OutboxOperator, OutboxStore, Relay, RelayConfig, RetryPolicy, Router, Status,
     spi::{Purge, PurgeTarget},
 };
-use outbox_seaorm::{Aggregate, EventBuffer, Outbox, SeaOrmStore, TableNames, migrate_for};
+use outbox_seaorm::{Aggregate, EventBuffer, Outbox, SeaOrmStore, TableNames};
 use outbox_tests::{
     conformance::at,
     database::{Backend, TestDatabase, connect},
@@ -69,13 +69,13 @@ async fn count(db: &DatabaseConnection, from: String) -> i64 {
 
 async fn every_statement_honours_schema_and_prefix(database: &TestDatabase) {
     let db = odd_schema(database, &format!("obx_names_{}", std::process::id())).await;
-    migrate_for(&db, ODD).await.unwrap();
-    migrate_for(&db, ODD).await.unwrap();
+    ODD.migrate(&db).await.unwrap();
+    ODD.migrate(&db).await.unwrap();
     let mut note = OddNote::new(notes::ActiveModel { title: Set("a".into()), body: Set("b".into()) });
     note.raise(OrderPlaced { order_id: 1, total_cents: 1 });
     note.save(&db).await.unwrap();
     let tx = outbox_tests::database::begin_immediate(&db).await;
-    let outbox = Outbox::with_tables(ODD);
+    let outbox = ODD.outbox();
     outbox.append(&tx, CustomerMoved { customer_id: 7 }).await.unwrap();
     outbox.append_once(&tx, MessageId::new(), OrderPlaced { order_id: 2, total_cents: 1 }).await.unwrap();
     tx.commit().await.unwrap();
@@ -90,7 +90,7 @@ async fn every_statement_honours_schema_and_prefix(database: &TestDatabase) {
         if event.order_id == 2 { Err(HandlerError::transient("no")) } else { Ok(()) }
     };
     let router = Router::builder().on("tests.handle", handle).build().unwrap();
-    let store = SeaOrmStore::with_tables(db.clone(), ODD);
+    let store = ODD.store(db.clone());
     let lost = outbox_tests::conformance::request(1, at(0));
     assert_eq!(store.claim(&lost).await.unwrap().rows.len(), 1);
     let retry = RetryPolicy { max_attempts: 1, ..RetryPolicy::default() };
@@ -117,17 +117,17 @@ async fn every_statement_honours_schema_and_prefix(database: &TestDatabase) {
 
 async fn marks_go_where_the_row_was_claimed(database: &TestDatabase) {
     const SECOND: TableNames = TableNames::new().prefix("second_");
-    migrate_for(&database.db, SECOND).await.unwrap();
+    SECOND.migrate(&database.db).await.unwrap();
     // Both tables have a row 1.
     let mut ids = Vec::new();
     for tables in [TableNames::new(), SECOND] {
         let (tx, event) = (database.db.begin().await.unwrap(), OrderPlaced { order_id: 1, total_cents: 1 });
-        ids.push(Outbox::with_tables(tables).append(&tx, event).await.unwrap());
+        ids.push(tables.outbox().append(&tx, event).await.unwrap());
         tx.commit().await.unwrap();
     }
     let accept = |_: OrderPlaced| async { Ok::<(), HandlerError>(()) };
     let router = Router::builder().on("tests.accept", accept).build().unwrap();
-    let second = SeaOrmStore::with_tables(database.db.clone(), SECOND);
+    let second = SECOND.store(database.db.clone());
     assert_eq!(Relay::new(second.clone(), router).pass().await.unwrap().dispatched, 1);
     let first = SeaOrmStore::new(database.db.clone());
     assert_eq!(first.find(ids[0]).await.unwrap().unwrap().status, Status::Pending);

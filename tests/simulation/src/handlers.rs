@@ -98,7 +98,7 @@ fn register<D: Database>(actor: Actor<D>, router: RouterBuilder, id: &str, build
         (Handler::Mail | Handler::Sms, true) => on::<PlacedV2>(actor, router, id, build),
         (Handler::Search, _) if build.drops_shipped => on::<Reserved>(actor, router, id, build),
         (Handler::Search, false) if build.modes.is_empty() && actor.guard().is_none() => {
-            router.on_events(id, "sim-stock.*", move |cx| actor.clone().handle(vec![cx]))
+            router.on_any(id, "sim-stock.*", move |cx| actor.clone().handle(vec![cx]))
         }
         (Handler::Search, _) => on::<Stock>(actor, router, id, build),
         (Handler::Ledger, _) => on::<Shipped>(actor, router, id, build),

@@ -7,7 +7,7 @@ use outbox_core::{
     publish::{Outgoing, Publication, Publisher},
     testing::{MemoryBroker, MemoryStore, TestRelay},
 };
-use outbox_seaorm::{Outbox, SeaOrmStore, TableNames, migrate_for};
+use outbox_seaorm::{Outbox, SeaOrmStore, TableNames};
 use outbox_tests::{
     database::TestDatabase,
     events::{NoteTaken, OrderPlaced, OrderShipped},
@@ -326,8 +326,8 @@ async fn a_failing_handler_does_not_hold_up_publications_with_their_own_tables(d
         calls.fetch_add(1, SeqCst);
         Err(HandlerError::transient("the mail server is down"))
     }
-    migrate_for(&database.db, INBOUND).await.unwrap();
-    let inbound = SeaOrmStore::with_tables(database.db.clone(), INBOUND);
+    INBOUND.migrate(&database.db).await.unwrap();
+    let inbound = INBOUND.store(database.db.clone());
     let (broker, calls) = (MemoryBroker::default(), Arc::<AtomicU32>::default());
     let publications = Router::builder()
         .publish(Publication::new("broker.notes", broker.clone()).event::<NoteTaken>())
@@ -355,8 +355,8 @@ async fn is_done<F: Future>(future: &mut Pin<Box<F>>) -> bool {
 
 /// One of several calls stores the messages of all.
 async fn a_message_is_not_lost_if_the_call_that_stores_it_is_cancelled(database: &TestDatabase) {
-    migrate_for(&database.db, INBOUND).await.unwrap();
-    let local = LocalPublisher::new(SeaOrmStore::with_tables(database.db.clone(), INBOUND)).keep_unhandled();
+    INBOUND.migrate(&database.db).await.unwrap();
+    let local = LocalPublisher::new(INBOUND.store(database.db.clone())).keep_unhandled();
     // On a busy machine, the database can answer within one poll. Then nothing is cancelled, and it takes another round.
     let (mut round, mut result) = (0, None);
     while result.is_none() {

@@ -1,5 +1,5 @@
 use outbox_core::MessageId;
-use outbox_seaorm::{Inbox, InboxError, Once, OutboxTransaction, SaveError, TableNames, migrate_for};
+use outbox_seaorm::{Inbox, InboxError, Once, OutboxTransaction, SaveError, TableNames};
 use outbox_tests::{
     database::{Backend, SESSIONS, TestDatabase, begin_immediate},
     entities::{Order, notes},
@@ -325,13 +325,13 @@ async fn a_purged_message_is_handled_again(database: &TestDatabase) {
 
 async fn inboxes_with_different_table_names_are_independent(database: &TestDatabase) {
     const OTHER: TableNames = TableNames::new().prefix("other_");
-    migrate_for(&database.db, OTHER).await.unwrap();
+    OTHER.migrate(&database.db).await.unwrap();
     let id = MessageId::new();
-    for inbox in [Inbox::default(), Inbox::with_tables(OTHER)] {
+    for inbox in [Inbox::default(), OTHER.inbox()] {
         let once = inbox.once_in(&database.db, "a", id, async |tx| effect(tx).await).await;
         assert_eq!(once, Ok(Once::Done(())));
     }
-    assert_eq!(purge_after(2, Inbox::with_tables(OTHER), &database.db).await, 1);
+    assert_eq!(purge_after(2, OTHER.inbox(), &database.db).await, 1);
     assert_eq!((database.count("outbox_inbox").await, database.count("other_outbox_inbox").await), (1, 0));
 }
 

@@ -1,5 +1,6 @@
 use outbox_core::{
-    HandlerError, HealthStatus, OutboxOperator, OutboxStore, Relay, Router, RouterBuilder,
+    Archive, HandlerError, HealthStatus, OutboxOperator, OutboxStore, OutboxTools, Relay, Router,
+    RouterBuilder,
     operate::{ListedRow, Purge, PurgeTarget},
 };
 use outbox_seaorm::SeaOrmStore;
@@ -51,7 +52,7 @@ fn archiving(database: &TestDatabase) -> (SeaOrmStore, Arc<Mutex<Vec<ListedRow>>
         rows.lock().unwrap().extend(new);
         async { Ok::<_, String>(()) }
     };
-    (SeaOrmStore::new(database.db.clone()).with_archive(archive), archived)
+    (SeaOrmStore::new(database.db.clone()).archived_to(Archive::new(archive)), archived)
 }
 
 for_each_database!(
@@ -66,8 +67,12 @@ for_each_database!(
 async fn only_rows_that_the_archive_has_are_deleted(database: &TestDatabase) {
     dispatched(database, 3).await;
     let (plain, purge) = (SeaOrmStore::new(database.db.clone()), everything(PurgeTarget::Dispatched));
-    let error =
-        plain.clone().with_archive(|_| async { Err("the bucket is full") }).purge(&purge).await.unwrap_err();
+    let error = plain
+        .clone()
+        .archived_to(Archive::new(|_| async { Err("the bucket is full") }))
+        .purge(&purge)
+        .await
+        .unwrap_err();
     assert!(error.to_string().contains("the archive has failed"), "{error}");
     assert!(plain.purge(&purge).await.unwrap_err().to_string().contains("archived first"));
     outbox(database, &["purge", "--older-than", "0s", "--yes"]).await.failed(3, "--archive FILE");
@@ -76,7 +81,7 @@ async fn only_rows_that_the_archive_has_are_deleted(database: &TestDatabase) {
     // While the archive writes, one row is opened again and another one is finished.
     append(&database.db, &[placed(4)]).await;
     let db = database.db.clone();
-    let changing = plain.with_archive(move |rows| {
+    let changing = plain.archived_to(Archive::new(move |rows| {
         let db = db.clone();
         async move {
             assert_eq!(rows.iter().map(|row| row.id.0).collect::<Vec<_>>(), [1, 2, 3]);
@@ -89,7 +94,7 @@ async fn only_rows_that_the_archive_has_are_deleted(database: &TestDatabase) {
             .await
             .map(drop)
         }
-    });
+    }));
     assert_eq!(
         (changing.purge(&purge).await.unwrap().rows, database.count("outbox WHERE id IN (2, 4)").await),
         (2, 2)
@@ -122,7 +127,7 @@ fn purging(store: SeaOrmStore) -> Relay<SeaOrmStore> {
 async fn an_archive_that_panics_stops_no_relay(database: &TestDatabase) {
     dispatched(database, 1).await;
     let archive = |_| -> std::future::Ready<Result<(), String>> { panic!("no bucket") };
-    let relay = purging(SeaOrmStore::new(database.db.clone()).with_archive(archive));
+    let relay = purging(SeaOrmStore::new(database.db.clone()).archived_to(Archive::new(archive)));
     let (health, running) = (relay.health(), Running::start(relay));
     let names_archive = |error: &str| error.contains("the archive has failed") && error.contains("no bucket");
     until(
@@ -149,7 +154,8 @@ async fn a_slow_archive_gets_each_row_once(database: &TestDatabase) {
             Ok::<_, String>(())
         }
     };
-    let running = Running::start(purging(SeaOrmStore::new(database.db.clone()).with_archive(archive)));
+    let running =
+        Running::start(purging(SeaOrmStore::new(database.db.clone()).archived_to(Archive::new(archive))));
     for id in 1..=800 {
         assert_eq!(uploads.recv().await, Some(id));
     }

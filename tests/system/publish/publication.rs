@@ -460,7 +460,7 @@ async fn a_handler_of_a_pattern_sees_the_stored_message() {
             async { Ok::<(), HandlerError>(()) }
         }
     };
-    let router = Router::builder().on_events("tests.webhook", "orders.*", collect).build();
+    let router = Router::builder().on_any("tests.webhook", "orders.*", collect).build();
     let report = TestRelay::new(store, router.unwrap()).drain().await;
     assert_eq!(report.left.rows().len(), 1, "no handler reads the note");
     let mut seen = seen.lock().unwrap().clone();

@@ -218,7 +218,7 @@ pub(super) async fn a_handler_that_runs_nowhere_delays_no_purge_and_stays_retire
     assert_eq!(store.purge(&PURGE).await.unwrap().rows, 20);
     assert_eq!(store.retire(MAIL, None, "ann").await.unwrap(), 20);
 
-    let with_new_event = calls.build(&[LEDGER]).router(|router| router.on_events(MAIL, "orders.*", accept));
+    let with_new_event = calls.build(&[LEDGER]).router(|router| router.on_any(MAIL, "orders.*", accept));
     let ledger = worker(site, "ledger", with_new_event).await;
     save(site, &[placed(21)]).await;
     calls.until(LEDGER, 21).await;

@@ -7,11 +7,8 @@ use crate::{
     sql::template::Params,
     store::{SeaOrmStore, convert::store_error},
 };
-use outbox_core::{Archive, StoreError, operate::ListedRow};
+use outbox_core::StoreError;
 use sea_orm::{ConnectionTrait, DbErr};
-use std::error::Error;
-
-type ArchiveFnError = Box<dyn Error + Send + Sync>;
 
 const REQUIRE: &str =
     "INSERT INTO {control} (kind, name, updated_at) VALUES ({kind archive}, 'required', :now)
@@ -20,37 +17,6 @@ const IS_REQUIRED: &str = "SELECT name FROM {control} WHERE kind = {kind archive
 const END: &str = "DELETE FROM {control} WHERE kind = {kind archive} AND name = 'required'";
 
 impl SeaOrmStore {
-    /// Gives dispatched rows and resolved dead letters to a function before a purge deletes them. Return `Ok` only when
-    /// the archive has stored them durably. After an error, a panic or a crash the rows stay, and are passed to the
-    /// function again.
-    ///
-    /// A call gets up to 1,000 rows with their payloads, or about 8 MiB. A row can come twice, so use its `id` as the key. A
-    /// call that takes two minutes is cancelled, and its rows come again in smaller parts.
-    ///
-    /// **From then on, stores without an archive refuse to purge these rows,** until [`end_archive`](Self::end_archive).
-    #[must_use]
-    pub fn with_archive<F, Fut, E>(mut self, archive: F) -> Self
-    where
-        F: Fn(Vec<ListedRow>) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Result<(), E>> + Send + 'static,
-        E: Into<ArchiveFnError>,
-    {
-        self.archive = Some(Archive::new(archive));
-        self
-    }
-
-    /// Lets purges delete rows without an archive, until a store with one purges again.
-    ///
-    /// # Errors
-    ///
-    /// The database's error.
-    pub async fn end_archive(&self) -> Result<(), StoreError> {
-        self.write(END, &Params::default(), false)
-            .await
-            .map(drop)
-            .map_err(|error| store_error("end the archive", error))
-    }
-
     /// Returns whether a store with an archive has recorded that purges need one.
     pub(crate) async fn requires_archive(&self) -> Result<bool, StoreError> {
         is_required(self, &self.db).await.map_err(|error| store_error("check the archive", error))
@@ -67,6 +33,12 @@ pub(in crate::store) async fn require(store: &SeaOrmStore) -> Result<(), StoreEr
             .map_err(|error| store_error("archive finished rows", error))?;
     }
     Ok(())
+}
+
+/// Lets purges delete rows without an archive, until a store with one purges again.
+pub(crate) async fn end(store: &SeaOrmStore) -> Result<(), StoreError> {
+    let ended = store.write(END, &Params::default(), false).await;
+    ended.map(drop).map_err(|error| store_error("end the archive", error))
 }
 
 pub(in crate::store) async fn is_required(

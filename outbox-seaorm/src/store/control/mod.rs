@@ -3,14 +3,14 @@
 //! A poll leaves out large values while the version is unchanged. It always reads pauses, because released commands
 //! don't change the version.
 
-pub(super) mod archive;
+pub(crate) mod archive;
 pub(crate) mod backfills;
 pub(crate) mod connections;
 pub(super) mod control_rows;
 pub(super) mod deletions;
 pub(super) mod jobs;
 pub(super) mod permits;
-pub(super) mod registry;
+pub(crate) mod registry;
 pub(super) mod schedules;
 
 use super::{SeaOrmStore, convert::store_error};

@@ -137,7 +137,7 @@ async fn close(store: &SeaOrmStore, tx: &GuardedTransaction, handler: &str) -> R
     Ok(closes)
 }
 
-pub(in crate::store) async fn forget_program(store: &SeaOrmStore, program: &str) -> Result<bool, StoreError> {
+pub(crate) async fn forget_program(store: &SeaOrmStore, program: &str) -> Result<bool, StoreError> {
     if !forget_handlers(store, program).await? {
         return Ok(false);
     }

@@ -30,20 +30,7 @@ const EVENTS_PER_QUERY: usize = 100;
 
 type ByEvent = BTreeMap<(String, u16), EventSignals>;
 
-impl SeaOrmStore {
-    /// Returns the outbox's status, counting up to `limit` unfinished rows of each event type. The cost grows with the
-    /// backlog.
-    ///
-    /// # Errors
-    ///
-    /// The database's error.
-    #[doc(hidden)]
-    pub async fn signals_up_to(&self, limit: u32) -> Result<Signals, StoreError> {
-        signals(self, None, limit).await
-    }
-}
-
-pub(in crate::store) async fn signals(
+pub(crate) async fn signals(
     store: &SeaOrmStore,
     now: Option<DateTime<Utc>>,
     limit: u32,

@@ -231,12 +231,7 @@ fn first_column<T: TryGetable>(rows: &[QueryResult]) -> Result<Vec<T>, DbErr> {
 }
 
 impl SeaOrmStore {
-    /// Counts the rows that this purge would delete, up to its limit. Deletes nothing.
-    ///
-    /// # Errors
-    ///
-    /// The database's error.
-    pub async fn purgeable(&self, purge: &Purge) -> Result<u64, StoreError> {
+    pub(crate) async fn count_purgeable(&self, purge: &Purge) -> Result<u64, StoreError> {
         let store = self.at(purge.now);
         let mut found = store.count_old(purge).await?;
         if let Some(rest) = rest(purge, found) {

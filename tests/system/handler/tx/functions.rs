@@ -1,6 +1,6 @@
 use super::*;
 use outbox_core::Status;
-use outbox_seaorm::{TableNames, migrate_for};
+use outbox_seaorm::TableNames;
 use outbox_tests::{
     database::{connect, count as count_rows},
     events::placed_many,
@@ -88,7 +88,7 @@ async fn other_tables_have_their_own_functions(database: &TestDatabase) {
     let (effects, schema) = (watched(database).await, r#""My ""shop""""#);
     execute(database, &format!("{DROP}; CREATE SCHEMA {schema}; GRANT USAGE ON SCHEMA {schema} TO PUBLIC"))
         .await;
-    migrate_for(&database.db, TABLES).await.unwrap();
+    TABLES.migrate(&database.db).await.unwrap();
     let watch = format!(
         r#"CREATE TRIGGER note AFTER UPDATE OF handler_progress ON {schema}."It's outbox" EXECUTE FUNCTION note()"#
     );

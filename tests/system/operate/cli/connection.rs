@@ -86,7 +86,7 @@ async fn every_command_uses_schema_and_prefix(database: &TestDatabase) {
         Backend::Sqlite => {}
     }
     let tables = TableNames::new().schema(schema).prefix("Select it's ");
-    let store = SeaOrmStore::with_tables(database.db.clone(), tables);
+    let store = tables.store(database.db.clone());
     let run = async |arguments: &[&str]| {
         let names = ["--schema", schema, "--prefix", "Select it's "];
         outbox(database, &[arguments, &names].concat()).await
@@ -98,7 +98,7 @@ async fn every_command_uses_schema_and_prefix(database: &TestDatabase) {
 
     let tx = database.db.begin().await.unwrap();
     let envelopes = [placed(1), placed(2)];
-    Outbox::with_tables(tables).append_envelopes(&tx, &envelopes).await.unwrap();
+    tables.outbox().append_envelopes(&tx, &envelopes).await.unwrap();
     tx.commit().await.unwrap();
     let claim = request(1, None);
     let claimed = store.claim(&claim).await.unwrap().rows;

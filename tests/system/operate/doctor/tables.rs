@@ -3,7 +3,6 @@ use outbox_core::{OutboxStore, spi::Transition};
 use outbox_seaorm::{
     SeaOrmStore, TableNames,
     doctor::{DoctorOptions, Severity, examine},
-    migrate_for,
 };
 use outbox_tests::{
     conformance::{at, claim, mark},
@@ -34,15 +33,15 @@ for_each_database! {
 
 async fn missing_tables_are_reported_and_the_migration_creates_them(database: &TestDatabase) {
     let tables = TableNames::new().prefix("it's ");
-    let store = SeaOrmStore::with_tables(database.db.clone(), tables);
+    let store = tables.store(database.db.clone());
     let diagnosis = examine(&store, &DoctorOptions::default()).await.unwrap();
     let finding = only(&diagnosis, "tables-missing");
     assert_eq!(finding.severity, Severity::Error);
     assert_eq!(finding.fix, r"run your Migrator, or `outbox --prefix 'it'\''s ' migrate up`");
-    migrate_for(&database.db, tables).await.unwrap();
+    tables.migrate(&database.db).await.unwrap();
     assert_eq!(examine(&store, &DoctorOptions::default()).await.unwrap().findings, []);
 
-    let mistyped = SeaOrmStore::with_tables(database.db.clone(), TableNames::new().prefix("its"));
+    let mistyped = TableNames::new().prefix("its").store(database.db.clone());
     let diagnosis = examine(&mistyped, &DoctorOptions::default()).await.unwrap();
     let fix = &only(&diagnosis, "tables-missing").fix;
     assert!(
