@@ -6,10 +6,10 @@ use super::{
     deliveries::{MAIL, SMS, claim_queue, handed_over, of_key, reject_first, tidy},
     mark,
 };
-use crate::{events::OrderPlaced, subject::Subject};
+use crate::subject::Subject;
 use chrono::DateTime;
 use outbox_core::{
-    OutboxEvent, OutboxOperator, OutboxStore,
+    OutboxOperator, OutboxStore,
     operate::{CatchUp, OperateError},
     spi::Transition,
     testing::Inspect,

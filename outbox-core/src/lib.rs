@@ -111,7 +111,7 @@ pub use router::{
 pub use row::{DeadLetter, ErrorClass, OutboxRow, RetryPolicy, RowId, Status, UnknownValue};
 pub use stop_signal::stop_signal;
 pub use store::{OutboxStore, StoreError, StoreErrorKind};
-pub use tools::{AnyStore, OutboxTools, doctor};
+pub use tools::{OutboxTools, doctor};
 pub use wake::wake_relays;
 
 /// Makes a struct or an enum an event: with a stable name and version, an ordering policy, payload schemas and an entry

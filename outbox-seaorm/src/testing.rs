@@ -8,6 +8,7 @@ use crate::{
     },
     store::SeaOrmStore,
 };
+use async_trait::async_trait;
 pub use outbox_core::testing::*;
 use outbox_core::{OutboxRow, StoreError, spi::delivery::Table};
 use parking_lot::Mutex;
@@ -63,6 +64,7 @@ impl Capture {
     }
 }
 
+#[async_trait]
 impl Inspect for SeaOrmStore {
     async fn all_rows(&self) -> Result<Vec<OutboxRow>, StoreError> {
         self.rows("ORDER BY id", &self.dialect.at(None)).await

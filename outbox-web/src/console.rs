@@ -14,14 +14,14 @@ use axum::{
     middleware::{from_fn, from_fn_with_state},
     routing::get,
 };
-use outbox_core::{AnyStore, OutboxTools, operate::Signals, spi::without_login};
+use outbox_core::{OutboxTools, operate::Signals, spi::without_login};
 use std::{fmt, sync::Arc};
 
 /// The operator's console. See the [crate's documentation](crate) for how to mount it.
 #[derive(Clone)]
 pub struct Console {
-    store: AnyStore,
-    received: Option<AnyStore>,
+    store: Arc<dyn OutboxTools>,
+    received: Option<Arc<dyn OutboxTools>>,
     settings: Settings,
     history: Arc<History>,
 }
@@ -30,11 +30,18 @@ impl Console {
     /// Creates a console for one set of outbox tables.
     pub fn new(store: impl OutboxTools) -> Self {
         Self {
-            store: AnyStore::new(store),
+            store: Arc::new(store),
             received: None,
             settings: Settings::default(),
             history: Arc::default(),
         }
+    }
+
+    /// Creates the console of `outbox web`, whose permission errors name flags instead of the methods of `Operator`.
+    #[doc(hidden)]
+    pub fn for_command(store: Arc<dyn OutboxTools>) -> Self {
+        let settings = Settings { is_command: true, ..Settings::default() };
+        Self { store, received: None, settings, history: Arc::default() }
     }
 
     /// Shows the application and its environment on every page and in the title.
@@ -63,7 +70,7 @@ impl Console {
     /// Adds the tables of received events as a second outbox, with links to switch between the two.
     #[must_use]
     pub fn received(mut self, store: impl OutboxTools) -> Self {
-        self.received = Some(AnyStore::new(store));
+        self.received = Some(Arc::new(store));
         self.settings.has_received = true;
         self
     }
@@ -81,14 +88,6 @@ impl Console {
     #[must_use]
     pub fn on_action(mut self, hook: impl Fn(&Action<'_>) + Send + Sync + 'static) -> Self {
         self.settings.on_action = Some(Arc::new(hook));
-        self
-    }
-
-    /// Makes permission errors name the flags of `outbox web` instead of the methods of `Operator`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn command_line(mut self) -> Self {
-        self.settings.is_command = true;
         self
     }
 

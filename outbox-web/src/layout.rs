@@ -14,7 +14,7 @@ use crate::{
 };
 use chrono::{DateTime, SecondsFormat, Utc};
 use maud::{DOCTYPE, Markup, html};
-use outbox_core::{OutboxTools, operate::EventSignals, spi::visible};
+use outbox_core::{operate::EventSignals, spi::visible};
 
 /// The entries of the navigation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use chrono::{DateTime, Utc};
 use outbox_core::{
-    AnyStore, EventName,
+    EventName, OutboxTools,
     operate::{DeadGroup, DeadGroups, ListFilter, Signals, StateFilter},
 };
 use std::{
@@ -30,7 +30,11 @@ pub(crate) struct MainCauses {
 pub(crate) type CausesByEvent = BTreeMap<EventName, MainCauses>;
 
 /// Returns the causes for a new snapshot, and reuses those of `earlier` that still hold. An event whose query fails has none.
-pub(crate) async fn read(store: &AnyStore, signals: &Signals, mut earlier: CausesByEvent) -> CausesByEvent {
+pub(crate) async fn read(
+    store: &dyn OutboxTools,
+    signals: &Signals,
+    mut earlier: CausesByEvent,
+) -> CausesByEvent {
     let mut events: Vec<_> = signals.events.iter().filter(|event| event.dead_letters() > 0).collect();
     events.sort_by_key(|event| Reverse(event.dead_letters()));
     let started = Instant::now();

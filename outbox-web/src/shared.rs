@@ -8,7 +8,7 @@ use crate::{
 };
 use chrono::{DateTime, TimeDelta, Utc};
 use outbox_core::{
-    AnyStore, MessageId, OutboxOperator, OutboxTools,
+    MessageId, OutboxTools,
     operate::{
         BlockedKey, EventSignals, HandlerSignals, ListFilter, ListPage, ListRequest, ListedRow, Pause,
         Signals, search,
@@ -69,7 +69,7 @@ pub(crate) struct Settings {
 }
 
 pub(crate) struct Shared {
-    pub(crate) store: AnyStore,
+    pub(crate) store: Arc<dyn OutboxTools>,
     pub(crate) settings: Settings,
     pub(crate) history: Arc<History>,
     /// Whether the store holds received events instead of the service's own.
@@ -147,7 +147,7 @@ pub(crate) struct CachedSnapshot {
 
 impl Shared {
     pub(crate) fn new(
-        store: AnyStore,
+        store: Arc<dyn OutboxTools>,
         settings: Settings,
         history: Arc<History>,
         is_received: bool,
@@ -158,7 +158,10 @@ impl Shared {
 
     /// Runs a query with the console's concurrency limit and timeout. The query has its own task, which holds a permit
     /// until the database responds: a dropped query would continue on the server, and break its connection on MySQL.
-    pub(crate) async fn query<T, E, F>(&self, query: impl FnOnce(AnyStore) -> F) -> Result<T, Failure>
+    pub(crate) async fn query<T, E, F>(
+        &self,
+        query: impl FnOnce(Arc<dyn OutboxTools>) -> F,
+    ) -> Result<T, Failure>
     where
         T: Send + 'static,
         E: Into<Failure> + Send + 'static,
@@ -186,7 +189,8 @@ impl Shared {
         let filter = filter.clone();
         self.query(|store| async move {
             let filter = &filter;
-            search(&store, &ListRequest { filter, newest_first, after, limit, max_read, contents, now }).await
+            search(&*store, &ListRequest { filter, newest_first, after, limit, max_read, contents, now })
+                .await
         })
         .await
     }
@@ -264,7 +268,7 @@ impl Shared {
         keys.sort_by_key(|key| (std::cmp::Reverse(key.followers), key.head));
         let read = Instant::now();
         let earlier = self.cache.lock().cached.snapshot.as_ref().map(|snapshot| snapshot.causes.clone());
-        let causes = main_causes::read(&self.store, &signals, earlier.unwrap_or_default()).await;
+        let causes = main_causes::read(&*self.store, &signals, earlier.unwrap_or_default()).await;
         Ok((Snapshot { signals, keys, causes, read }, started.elapsed()))
     }
 
@@ -287,7 +291,7 @@ impl Shared {
             {
                 shared.history.record(&signals);
             }
-            shared.cache().next_count =
+            shared.cache.lock().next_count =
                 Some(Instant::now() + MIN_FULL_COUNT_INTERVAL.max(started.elapsed() * IDLE_FACTOR));
         });
     }

@@ -1,6 +1,7 @@
 //! A wrapper for a store that fails calls on demand, before or after they take effect.
 
 use crate::conformance::Time;
+use async_trait::async_trait;
 use outbox_core::{
     EventName, MessageId, OutboxRow, OutboxStore, RowId, StoreError,
     spi::{
@@ -134,7 +135,7 @@ impl<S> fmt::Debug for Interposed<S> {
     }
 }
 
-#[warn(clippy::missing_trait_methods)]
+#[async_trait]
 impl<S: OutboxStore> OutboxStore for Interposed<S> {
     async fn check(&self) -> Result<(), StoreError> {
         self.ask(Asked::Check).await?.check().await

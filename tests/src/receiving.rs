@@ -34,7 +34,7 @@ async fn record(
     Ok(())
 }
 
-impl<S: InboundStore> Service<S> {
+impl<S: InboundStore + Clone> Service<S> {
     /// Creates a service with these tables.
     pub fn on(store: S) -> Self {
         Self { store, handled: Handled::default() }

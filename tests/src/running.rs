@@ -28,7 +28,7 @@ impl Running {
     }
 
     /// Starts a consumer with a relay that polls every ten milliseconds.
-    pub fn consume<C: Source, S: InboundStore>(consumer: Consumer<C, S>) -> Self {
+    pub fn consume<C: Source, S: InboundStore + Clone>(consumer: Consumer<C, S>) -> Self {
         let consumer = consumer.relay(|relay| relay.with_config(fast()));
         Self::run(|stopped| consumer.run(stopped))
     }

@@ -147,7 +147,7 @@ pub async fn without_overlap_one_occurrence_is_unfinished_and_a_dead_letter_ends
     assert_eq!(*calls.lock().unwrap(), ["01 09:00", "01 09:00", "01 09:40", "01 09:50"]);
 }
 
-pub async fn doctor_reports_an_occurrence_that_no_live_relay_declares(store: &impl OutboxTools) {
+pub async fn doctor_reports_an_occurrence_that_no_live_relay_declares(store: &(impl OutboxTools + Clone)) {
     let start = async |name: &str| {
         let router = Router::builder().recurring(name, "0 0 29 2 *", "UTC", note).ignore::<NoteTaken>();
         let running = Running::start(Relay::new(store.clone(), router.build().unwrap()));

@@ -17,13 +17,13 @@ pub(crate) struct FanOut<S, E> {
     lookups: Arc<Lookups<E>>,
 }
 
-impl<S: InboundStore, E> FanOut<S, E> {
+impl<S: InboundStore + Clone, E> FanOut<S, E> {
     pub(crate) fn new(store: S, lookups: Arc<Lookups<E>>) -> Self {
         Self { rows: LocalPublisher::new(store).keep_unhandled(), lookups }
     }
 }
 
-impl<S: InboundStore, E: Endpoints> Publisher for FanOut<S, E> {
+impl<S: InboundStore + Clone, E: Endpoints> Publisher for FanOut<S, E> {
     async fn publish(&self, event: Outgoing) -> Result<(), PublishError> {
         let ids = self.lookups.call("of_event", self.lookups.endpoints.of_event(&event)).await.map_err(
             |error| {

@@ -60,7 +60,7 @@ pub struct Webhooks<S, E> {
     give_up_after: Duration,
 }
 
-impl<S: InboundStore, E: Endpoints> Webhooks<S, E> {
+impl<S: InboundStore + Clone, E: Endpoints> Webhooks<S, E> {
     /// Creates a builder with no events selected; add them with [`events`](Self::events). `store` is a clone of the
     /// relay's store.
     pub fn new(store: S, endpoints: E) -> Self {

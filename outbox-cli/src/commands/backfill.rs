@@ -8,10 +8,7 @@ use crate::{
     table::{Table, cell, count, optional, time},
 };
 use chrono::TimeDelta;
-use outbox_core::{
-    OutboxStore, OutboxTools,
-    operate::{BackfillRun, BackfillState, BackfillWait},
-};
+use outbox_core::operate::{BackfillRun, BackfillState, BackfillWait};
 use serde_json::json;
 use std::time::Duration;
 

@@ -7,10 +7,7 @@ use crate::{
     json,
     table::{cell, count, event_suffix, instant, time},
 };
-use outbox_core::{
-    OutboxOperator,
-    operate::{CatchUp, CatchUpReport},
-};
+use outbox_core::operate::{CatchUp, CatchUpReport};
 
 /// The maximum number of ordering keys to list in the error about keys that were too busy to resend their past events.
 const MAX_LISTED_KEYS: usize = 20;

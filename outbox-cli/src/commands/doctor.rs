@@ -7,10 +7,7 @@ use crate::{
     json,
     table::{cell, count, short},
 };
-use outbox_core::{
-    OutboxTools,
-    doctor::{Diagnosis, DoctorOptions, Finding},
-};
+use outbox_core::doctor::{Diagnosis, DoctorOptions, Finding};
 
 /// The maximum number of findings to print individually. Above it, findings are grouped by kind.
 const MAX_UNGROUPED_FINDINGS: usize = 5;

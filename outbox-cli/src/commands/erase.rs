@@ -6,10 +6,7 @@ use crate::{
     failure::{Exit, Failure},
     table::{cell, count},
 };
-use outbox_core::{
-    OutboxOperator,
-    operate::{Erase, EraseReport},
-};
+use outbox_core::operate::{Erase, EraseReport};
 use serde_json::{Value, json};
 
 /// The maximum number of row ids to list in the error about rows that couldn't be erased.
@@ -61,7 +58,7 @@ async fn warn_of_no_match(context: &mut Context<'_>, request: &Erase<'_>) -> Res
         "warning: no stored event has the aggregate {aggregate:?}; the type and the id must match exactly, including their case"
     ));
     filter::warn_of_white_space(context, "aggregate", [request.aggregate_type, request.aggregate_id]);
-    for close in request.close_matches(&context.target.store).await? {
+    for close in request.close_matches(&*context.target.store).await? {
         context.console.print_error(&format!("did you mean {close:?}?"));
     }
     Ok(())

@@ -5,7 +5,7 @@ use crate::{
     failure::{Exit, Failure},
     table::{Table, cell},
 };
-use outbox_core::{EventName, OutboxStore, operate::LiveRelay};
+use outbox_core::{EventName, operate::LiveRelay};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 

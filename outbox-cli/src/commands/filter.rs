@@ -8,7 +8,7 @@ use crate::{
     values::Moment,
 };
 use outbox_core::{
-    OutboxOperator, OutboxStore, Status,
+    Status,
     operate::{ListFilter, ListedRow, MaskValues, TIME_HINT, cause_of},
     spi::shell,
 };

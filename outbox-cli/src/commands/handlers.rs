@@ -7,7 +7,7 @@ use crate::{
     table::{Table, cell, optional, optional_time, span},
 };
 use outbox_core::{
-    AnyStore, OutboxOperator, OutboxTools,
+    OutboxTools,
     operate::{HandlerSignals, Signals},
 };
 use serde_json::json;
@@ -16,7 +16,7 @@ pub(super) async fn run(context: &mut Context<'_>) -> Result<Exit, Failure> {
     let signals = context.target.store.signals().await?;
     let mut parts =
         vec![table(&signals, |_| true).unwrap_or_else(|| "no relay has registered a handler".to_owned())];
-    parts.extend(warnings(&signals, &context.target.store));
+    parts.extend(warnings(&signals, &*context.target.store));
     context.print(|| parts.join("\n\n"), || json!({ "handlers": json::handlers(&signals) }));
     Ok(Exit::Success)
 }
@@ -58,7 +58,7 @@ pub(super) fn table(signals: &Signals, is_chosen: impl Fn(&HandlerSignals) -> bo
 }
 
 /// Returns a warning, with its fix, for each handler whose waiting events no running relay can deliver.
-pub(super) fn warnings(signals: &Signals, store: &AnyStore) -> Vec<String> {
+pub(super) fn warnings(signals: &Signals, store: &dyn OutboxTools) -> Vec<String> {
     let warning = |absence: outbox_core::operate::Absence<'_>| {
         let fix = absence.fix(|arguments| store.command(arguments));
         format!("warning: {}\n  fix: {}", cell(&absence.to_string()), cell(&fix))

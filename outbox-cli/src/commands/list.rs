@@ -33,7 +33,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &List) -> Result<Exit, 
         contents: args.payload,
         ..ListRequest::new(&filter)
     };
-    let page = search(&context.target.store, &request).await?;
+    let page = search(&*context.target.store, &request).await?;
     filter::explain_result(context, &filter, &page.rows);
     let table = if args.skipped { skipped(&page.rows) } else { filter::table(&page.rows) };
     context.print(|| text(&page, &table, request.bounded_limit()), || json::page(&page));

@@ -8,7 +8,6 @@ use crate::{
     table::cell,
 };
 use outbox_core::{
-    OutboxOperator, OutboxStore,
     operate::{HeaderFilter, ListFilter, ListRequest, OperateError, Pause, PauseEntry, Signals},
     spi::Control,
 };

@@ -7,10 +7,7 @@ use crate::{
     json,
     table::{count, event_suffix, instant},
 };
-use outbox_core::{
-    OutboxOperator,
-    operate::{OperateError, PublishAgain},
-};
+use outbox_core::operate::{OperateError, PublishAgain};
 use serde_json::json;
 
 pub(super) async fn run(context: &mut Context<'_>, args: &args::PublishAgain) -> Result<Exit, Failure> {
@@ -39,7 +36,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::PublishAgain) ->
     if args.dry_run || !args.yes {
         let n = context.target.store.publish_again(&request, &by, reason).await?;
         if args.dry_run || n == 0 {
-            let left_out = request.count(&context.target.store, &by).await?.left_out;
+            let left_out = request.count(&*context.target.store, &by).await?.left_out;
             let named = if left_out.count == 0 { String::new() } else { format!("; left out: {left_out}") };
             let text = || format!("{publication} would publish {} again: {range}{named}", count(n, "event"));
             context.print(text, || json(n, true));

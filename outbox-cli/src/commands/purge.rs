@@ -8,7 +8,7 @@ use crate::{
     table::count,
 };
 use outbox_core::{
-    Archive, OutboxTools,
+    Archive,
     operate::{Purge, PurgeTarget},
     spi::{PurgeStop, exact_span, purge_in_batches},
 };
@@ -52,9 +52,12 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::Purge) -> Result
     }
     if let Some(path) = &args.archive {
         let file = ArchiveFile::open(path)?;
-        store = store.archived_to(Archive::new(move |rows| std::future::ready(file.append(&rows))));
+        store = context
+            .target
+            .connection
+            .archived_to(Archive::new(move |rows| std::future::ready(file.append(&rows))));
     }
-    let deleted = match purge_in_batches(&store, purge, BUSY_TIMEOUT).await {
+    let deleted = match purge_in_batches(&*store, purge, BUSY_TIMEOUT).await {
         (deleted, None) => deleted,
         (_, Some(PurgeStop::Failed(error))) => return Err(error.into()),
         (deleted, Some(PurgeStop::Busy)) => {

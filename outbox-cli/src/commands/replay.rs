@@ -11,10 +11,7 @@ use crate::{
     json,
     table::count,
 };
-use outbox_core::{
-    OutboxOperator,
-    operate::{ListFilter, OperateError, ReplayPlan, RowState},
-};
+use outbox_core::operate::{ListFilter, OperateError, ReplayPlan, RowState};
 use serde_json::json;
 
 const ACTION: &str = "the replay";
@@ -62,7 +59,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::Replay) -> Resul
 async fn replay_matching(context: &mut Context<'_>, args: &args::Replay, by: &str) -> Result<Exit, Failure> {
     let mut filter = filter::resolve(context, &args.filter).await?;
     let uncertain = filter.exclude_uncertain();
-    let plan = ReplayPlan::find(&context.target.store, &filter, args.limit).await?;
+    let plan = ReplayPlan::find(&*context.target.store, &filter, args.limit).await?;
     if let Some(uncertain) = uncertain {
         report_uncertain(context, &uncertain, args.limit, plan.uncertain_in_history().len()).await?;
     }
@@ -93,7 +90,7 @@ async fn replay_matching(context: &mut Context<'_>, args: &args::Replay, by: &st
         ))?;
     }
     let reason = args.operator.reason.as_deref();
-    let reports = plan.execute(&context.target.store, by, reason).await?;
+    let reports = plan.execute(&*context.target.store, by, reason).await?;
     let results = reports.into_iter();
     let results = results.map(|done| RowResult { id: done.dead_letter, result: done.result.map(Some) });
     report(context, "replayed", results.collect()).await
@@ -106,7 +103,7 @@ async fn report_uncertain(
     limit: u32,
     others: usize,
 ) -> Result<(), Failure> {
-    let plan = ReplayPlan::find(&context.target.store, filter, limit).await?;
+    let plan = ReplayPlan::find(&*context.target.store, filter, limit).await?;
     let left_out = plan.rows().len() + others;
     if left_out > 0 {
         let more = if plan.is_complete() { "" } else { "more than " };

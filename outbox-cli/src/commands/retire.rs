@@ -5,10 +5,7 @@ use crate::{
     args::Retire,
     failure::{Exit, Failure},
 };
-use outbox_core::{
-    OutboxOperator, OutboxStore, OutboxTools,
-    operate::{EventSignals, OperateError, Signals},
-};
+use outbox_core::operate::{EventSignals, OperateError, Signals};
 use serde_json::json;
 
 pub(super) async fn run(context: &mut Context<'_>, args: &Retire) -> Result<Exit, Failure> {

@@ -11,7 +11,7 @@ use crate::{
     table::count,
 };
 use outbox_core::{
-    EventName, OutboxOperator, OutboxStore, RowId, Status,
+    EventName, RowId, Status,
     operate::{
         BlockCause, BlockedKey, ListFilter, ListRequest, ListedRow, OperateError, RowDetails, RowState,
         StateFilter, as_listed,

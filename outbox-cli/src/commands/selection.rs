@@ -7,7 +7,7 @@ use crate::{
     table::count,
 };
 use outbox_core::{
-    OutboxOperator, OutboxTools, RowId,
+    RowId,
     operate::{ListFilter, ListRequest, ListedRow, OperateError, Refusal, RowState, as_listed, search},
 };
 use serde_json::json;
@@ -24,7 +24,7 @@ pub(super) struct Selection {
 /// Selects the oldest rows that match a filter.
 pub(super) async fn of_filter(context: &Context<'_>, filter: &ListFilter) -> Result<Selection, Failure> {
     let request = ListRequest { limit: ListRequest::MAX_LIMIT, ..ListRequest::new(filter) };
-    let page = search(&context.target.store, &request).await?;
+    let page = search(&*context.target.store, &request).await?;
     Ok(Selection { rows: page.rows, has_more: page.next.is_some(), refusals: Vec::new() })
 }
 

@@ -8,7 +8,7 @@ use crate::{
     table::{Table, cell, optional, optional_time, time},
 };
 use outbox_core::{
-    MessageId, OutboxOperator, RowId, Status,
+    MessageId, RowId, Status,
     operate::{
         HandlerHistory, ListFilter, ListPage, ListRequest, ListedAttempt, ListedRow, RowDetails, as_listed,
     },
@@ -26,7 +26,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &Show) -> Result<Exit, 
         deliveries = rows_of(context, details.row.message_id).await?.rows;
         deliveries.retain(|row| row.id.is_delivery() && row.resolved_at.is_none());
     }
-    let handlers = HandlerHistory::read(&context.target.store, &details).await?;
+    let handlers = HandlerHistory::read(&*context.target.store, &details).await?;
     context
         .print(|| text(&details, &handlers, &deliveries), || json::details(&details, &handlers, &deliveries));
     Ok(Exit::Success)

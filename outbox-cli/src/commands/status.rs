@@ -6,10 +6,7 @@ use crate::{
     json,
     table::{Table, cell, count, optional, optional_time, span, time},
 };
-use outbox_core::{
-    OutboxOperator,
-    operate::{BlockCause, BlockedKey, HandlerSignals, Signals},
-};
+use outbox_core::operate::{BlockCause, BlockedKey, HandlerSignals, Signals};
 use std::cmp::Reverse;
 
 /// The maximum number of blocked ordering keys to read from the store.
@@ -29,7 +26,7 @@ pub(super) async fn run(context: &mut Context<'_>) -> Result<Exit, Failure> {
     keys.sort_by_key(|key| Reverse(key.followers));
     keys.truncate(MAX_LISTED_KEYS);
     let url = context.target.url.clone();
-    let warnings = handlers::warnings(&signals, &context.target.store);
+    let warnings = handlers::warnings(&signals, &*context.target.store);
     context.print(|| text(&url, &signals, &keys, warnings), || json::status(&signals, &keys));
     Ok(Exit::Success)
 }

@@ -54,7 +54,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &Web) -> Result<Exit, F
     let hosts = ["localhost".to_owned(), host.to_ascii_lowercase()];
     let operator = Operator::new(by).may_act(args.write).may_purge(args.write).may_see_payloads(args.payload);
     let session = Arc::new(Session { token, hosts, operator, has_metrics: args.metrics });
-    let console = Console::new(context.target.store.clone()).database(&context.target.url).command_line();
+    let console = Console::for_command(context.target.store.clone()).database(&context.target.url);
     let router = console.into_router().layer(from_fn_with_state(session, sign_in));
     let mode = if args.write { "" } else { "\nread-only; add --write to change anything" };
     context.print(|| format!("{url}{mode}\nstop with Ctrl-C"), || json!({ "url": url }));

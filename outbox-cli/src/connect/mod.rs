@@ -7,16 +7,17 @@ mod sql;
 pub(crate) use sql::tables;
 
 use crate::{args::GlobalArgs, failure::Failure, redact::redact_url};
-use outbox_core::AnyStore;
-use outbox_seaorm::{SeaOrmStore, TableNames};
+use outbox_core::{Archive, OutboxTools};
+use outbox_seaorm::TableNames;
 use sea_orm::DatabaseConnection;
+use std::sync::Arc;
 
 const SQL_SCHEMES: [&str; 5] = ["postgres://", "postgresql://", "mysql://", "mariadb://", "sqlite:"];
 const MONGO_SCHEMES: [&str; 2] = ["mongodb://", "mongodb+srv://"];
 
 /// The outbox that a command works on.
 pub(crate) struct Target {
-    pub(crate) store: AnyStore,
+    pub(crate) store: Arc<dyn OutboxTools>,
     pub(crate) connection: Connection,
     /// The database URL for display, without credentials and query string, followed by any custom table names.
     pub(crate) url: String,
@@ -31,6 +32,15 @@ pub(crate) enum Connection {
 }
 
 impl Connection {
+    /// Returns a store on this connection that archives events before it purges them.
+    pub(crate) fn archived_to(&self, archive: Archive) -> Arc<dyn OutboxTools> {
+        match self {
+            Self::Sql(db, tables) => Arc::new(tables.store(db.clone()).archived_to(archive)),
+            #[cfg(feature = "mongodb")]
+            Self::Mongo(store, _) => Arc::new(store.clone().archived_to(archive)),
+        }
+    }
+
     pub(crate) async fn close(self) {
         match self {
             Self::Sql(db, _) => drop(db.close().await),
@@ -52,7 +62,7 @@ pub(crate) async fn connect(args: &GlobalArgs, needs_tables: bool) -> Result<Tar
     let has_scheme = |schemes: &[&str]| schemes.iter().any(|scheme| url.starts_with(scheme));
     let (store, connection) = if has_scheme(&SQL_SCHEMES) {
         let db = sql::connect(&url, args).await?;
-        (AnyStore::new(tables.store(db.clone())), Connection::Sql(db, tables))
+        (Arc::new(tables.store(db.clone())) as Arc<dyn OutboxTools>, Connection::Sql(db, tables))
     } else if has_scheme(&MONGO_SCHEMES) {
         mongo::connect(&url, args, needs_tables).await?
     } else {
@@ -74,13 +84,13 @@ pub(crate) async fn connect(args: &GlobalArgs, needs_tables: bool) -> Result<Tar
 
 #[cfg(not(feature = "mongodb"))]
 mod mongo {
-    use super::{AnyStore, Connection, Failure, GlobalArgs};
+    use super::{Connection, Failure, GlobalArgs, OutboxTools};
 
     pub(super) fn connect(
         _: &str,
         _: &GlobalArgs,
         _: bool,
-    ) -> impl Future<Output = Result<(AnyStore, Connection), Failure>> {
+    ) -> impl Future<Output = Result<(Arc<dyn OutboxTools>, Connection), Failure>> {
         std::future::ready(Err(Failure::usage(
             "this build of `outbox` has no MongoDB; install it with `--features mongodb`",
         )))

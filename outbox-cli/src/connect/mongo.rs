@@ -2,7 +2,7 @@
 
 use super::{Connection, unreachable};
 use crate::{args::GlobalArgs, failure::Failure, redact::redact_url};
-use outbox_core::{AnyStore, OutboxStore, OutboxTools, StoreErrorKind};
+use outbox_core::{OutboxStore, OutboxTools, StoreErrorKind};
 use outbox_mongodb::{
     MongoStore,
     mongodb::{
@@ -11,7 +11,7 @@ use outbox_mongodb::{
         options::ClientOptions,
     },
 };
-use std::error::Error as _;
+use std::{error::Error as _, sync::Arc};
 
 /// An example URL for error messages. It mentions `authSource`, because a database in the URL replaces `admin` as the
 /// authentication database.
@@ -22,7 +22,7 @@ pub(super) async fn connect(
     url: &str,
     args: &GlobalArgs,
     needs_collections: bool,
-) -> Result<(AnyStore, Connection), Failure> {
+) -> Result<(Arc<dyn OutboxTools>, Connection), Failure> {
     if args.schema.is_some() {
         return Err(Failure::usage(format!(
             "MongoDB has no --schema; name the database in the URL: {URL_ADVICE}"
@@ -61,5 +61,5 @@ pub(super) async fn connect(
     if needs_collections {
         store.check().await.map_err(|error| Failure::database(error.to_string()))?;
     }
-    Ok((AnyStore::new(store.clone()), Connection::Mongo(store, client)))
+    Ok((Arc::new(store.clone()), Connection::Mongo(store, client)))
 }

@@ -99,7 +99,7 @@ impl fmt::Debug for ConsumerError {
     }
 }
 
-impl<C: Source, S: InboundStore> Consumer<C, S> {
+impl<C: Source, S: InboundStore + Clone> Consumer<C, S> {
     /// Creates a consumer. The tables of the store must not be those of the service's own outbox.
     pub fn new(source: C, store: S, router: Router) -> Self {
         Self::with_relay(source, Relay::new(store, router), Vec::new())
@@ -122,7 +122,7 @@ impl<C: Source, S: InboundStore> Consumer<C, S> {
     ///
     /// ```
     /// # use outbox_core::{RelayConfig, consume::*};
-    /// # fn f<C: Source, S: InboundStore>(consumer: Consumer<C, S>) -> Consumer<C, S> {
+    /// # fn f<C: Source, S: InboundStore + Clone>(consumer: Consumer<C, S>) -> Consumer<C, S> {
     /// consumer.relay(|relay| relay.on_dead_letter(|letter| eprintln!("alert: {letter}")))
     /// # }
     /// ```
@@ -137,7 +137,7 @@ impl<C: Source, S: InboundStore> Consumer<C, S> {
     /// ```
     /// # use outbox_core as outbox_seaorm;
     /// # use outbox_core::consume::*;
-    /// # fn f<C: Source, S: InboundStore>(consumer: Consumer<C, S>) -> Consumer<C, S> {
+    /// # fn f<C: Source, S: InboundStore + Clone>(consumer: Consumer<C, S>) -> Consumer<C, S> {
     /// use outbox_seaorm::EventName;
     ///
     /// const PAID: EventName = EventName::new("payments.payment-received", 1);

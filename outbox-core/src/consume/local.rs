@@ -52,7 +52,7 @@ struct Waiting {
     done: oneshot::Sender<Result<(), String>>,
 }
 
-impl<S: InboundStore> LocalPublisher<S> {
+impl<S: InboundStore + Clone> LocalPublisher<S> {
     /// Creates a publisher that copies events into `store`. The publishing relay must use other tables than `store`.
     pub fn new(store: S) -> Self {
         Self { store, filter: Some(Arc::default()), waiting: Arc::default(), storing: Arc::default() }
@@ -70,7 +70,7 @@ impl<S: InboundStore> LocalPublisher<S> {
     }
 }
 
-impl<S: InboundStore> Publisher for LocalPublisher<S> {
+impl<S: InboundStore + Clone> Publisher for LocalPublisher<S> {
     async fn publish(&self, message: Outgoing) -> Result<(), PublishError> {
         let event = Received::from(&message).event().map_err(PublishError::rejected)?;
         if let Some(filter) = &self.filter

@@ -37,7 +37,7 @@ struct HandledCache {
 impl Filter {
     /// Returns whether to copy an event to the consumer's tables. Returns a retryable error while a relay
     /// that handles the event may still be starting.
-    pub(super) async fn admits(&self, store: &impl OutboxStore, name: &str) -> Result<bool, PublishError> {
+    pub(super) async fn admits(&self, store: &dyn OutboxStore, name: &str) -> Result<bool, PublishError> {
         let arrived = Instant::now();
         let mut cache = self.0.lock().await;
         let began = *cache.began.get_or_insert(arrived);
@@ -74,7 +74,7 @@ impl Filter {
 }
 
 impl HandledCache {
-    async fn refresh(&mut self, store: &impl OutboxStore) -> Result<(), PublishError> {
+    async fn refresh(&mut self, store: &dyn OutboxStore) -> Result<(), PublishError> {
         let refreshed_at = Instant::now();
         let control = store.control(None).await.map_err(PublishError::unavailable)?;
         self.refreshed_at = Some(refreshed_at);

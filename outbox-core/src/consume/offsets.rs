@@ -64,7 +64,7 @@ impl SeenOffsets {
     }
 
     /// Writes the changed offsets. After a failure, the next call tries again.
-    pub(super) async fn write(&mut self, store: &impl InboundStore) {
+    pub(super) async fn write(&mut self, store: &dyn InboundStore) {
         if self.unwritten.is_empty() {
             return;
         }

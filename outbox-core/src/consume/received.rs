@@ -68,7 +68,7 @@ impl Received {
     ///
     /// ```
     /// # use outbox_core::consume::*;
-    /// # fn f<C: Source, S: InboundStore>(consumer: Consumer<C, S>) -> Consumer<C, S> {
+    /// # fn f<C: Source, S: InboundStore + Clone>(consumer: Consumer<C, S>) -> Consumer<C, S> {
     /// // Confluent's registry puts a zero byte and the id of the schema before the payload.
     /// consumer.read_with(|message| message.with_payload(&message.payload[5..]).event().map(Some))
     /// # }

@@ -92,7 +92,7 @@ async fn or_stop<T>(
     }
 }
 
-impl<C: Source, S: InboundStore> Receiver<C, S> {
+impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
     /// Receives until `stop` is set. `first_attempt` is told when the first attempt to connect has ended without a rejection.
     ///
     /// # Errors

@@ -6,7 +6,7 @@ use crate::{
     raise::Envelope,
     store::{OutboxStore, StoreError},
 };
-use std::future::Future;
+use async_trait::async_trait;
 
 /// The partition offsets of a subscription before and after a batch of messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,7 +18,8 @@ pub struct PositionChange {
 }
 
 /// The storage side of a consumer: tables like those of an outbox, for received events. Clones share the connection.
-pub trait InboundStore: OutboxStore + Clone {
+#[async_trait]
+pub trait InboundStore: OutboxStore {
     /// Stores events and positions in one transaction. Skips [duplicates](super::KnownEvents), and returns
     /// the number of new events.
     ///
@@ -28,59 +29,50 @@ pub trait InboundStore: OutboxStore + Clone {
     /// # Errors
     ///
     /// The database's error. Then nothing is stored.
-    fn store_received(
+    async fn store_received(
         &self,
         subscription: &str,
         events: &[Envelope],
         positions: &PositionChange,
-    ) -> impl Future<Output = Result<Option<u64>, StoreError>> + Send;
+    ) -> Result<Option<u64>, StoreError>;
 
     /// Makes this store and its clones keep [deduplication records](super::Records) of received events, for
     /// when rows are deleted on dispatch. A purge of the history deletes old records. Without them, a store
     /// recognises a duplicate only while it has the row.
-    fn keep_records(&self) {}
+    fn keep_records(&self);
 
     /// Reads the stored next offset of each partition of `subscription`.
     ///
     /// # Errors
     ///
     /// The database's error.
-    fn positions(&self, subscription: &str) -> impl Future<Output = Result<Positions, StoreError>> + Send;
+    async fn positions(&self, subscription: &str) -> Result<Positions, StoreError>;
 
     /// The size of the largest payload that the database accepts.
     ///
     /// # Errors
     ///
     /// The database's error.
-    fn max_payload_bytes(&self) -> impl Future<Output = Result<usize, StoreError>> + Send {
-        async { Ok(usize::MAX) }
-    }
+    async fn max_payload_bytes(&self) -> Result<usize, StoreError>;
 
     /// Counts unfinished rows, up to a limit.
     ///
     /// # Errors
     ///
     /// The database's error.
-    fn unfinished(&self, limit: u32) -> impl Future<Output = Result<u32, StoreError>> + Send;
+    async fn unfinished(&self, limit: u32) -> Result<u32, StoreError>;
 
-    /// Counts the unfinished rows with one stored name, which can be that of a handler's deliveries, up to a limit. The default
-    /// counts all rows.
+    /// Counts the unfinished rows with one stored name, which can be that of a handler's deliveries, up to a limit.
     ///
     /// # Errors
     ///
     /// The database's error.
-    fn unfinished_of(
-        &self,
-        _stored: &EventName,
-        limit: u32,
-    ) -> impl Future<Output = Result<u32, StoreError>> + Send {
-        self.unfinished(limit)
-    }
+    async fn unfinished_of(&self, stored: &EventName, limit: u32) -> Result<u32, StoreError>;
 }
 
 /// Counts the rows that `max_unfinished` limits. A handler that has never run may never start, so its rows don't count.
 /// Nor do unreadable messages, which wait behind a dead letter and must not hold up readable ones.
-pub(super) async fn backlog(store: &impl InboundStore, limit: u32) -> Result<u32, StoreError> {
+pub(super) async fn backlog(store: &dyn InboundStore, limit: u32) -> Result<u32, StoreError> {
     let all = store.unfinished(limit).await?;
     if all < limit {
         return Ok(all);

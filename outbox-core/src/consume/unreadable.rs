@@ -137,7 +137,7 @@ pub(super) struct Rereader<S> {
     observers: Observers,
 }
 
-impl<S: InboundStore> Rereader<S> {
+impl<S: InboundStore + Clone> Rereader<S> {
     pub(super) fn new(
         subscription: &str,
         store: S,

@@ -42,7 +42,7 @@ pub(crate) fn overdue_schedules(
 
 /// Returns each missing handler of the overdue schedules. An occurrence that is running, retried or paused has none.
 pub(crate) async fn blocked_schedules(
-    store: &impl OutboxStore,
+    store: &dyn OutboxStore,
     overdue: Vec<(String, DateTime<Utc>)>,
     control: &Control,
 ) -> Result<Vec<BlockedSchedule>, StoreError> {
@@ -73,7 +73,7 @@ impl BlockedSchedule {
     ///
     /// The store's error.
     #[doc(hidden)]
-    pub async fn find(store: &impl OutboxStore, control: &Control) -> Result<Vec<Self>, StoreError> {
+    pub async fn find(store: &dyn OutboxStore, control: &Control) -> Result<Vec<Self>, StoreError> {
         if control.schedules.values().flatten().next().is_none() {
             return Ok(Vec::new());
         }

@@ -49,7 +49,7 @@ impl DeadGroups {
     ///
     /// The store's error.
     pub async fn find(
-        store: &impl OutboxOperator,
+        store: &dyn OutboxOperator,
         filter: &ListFilter,
         handlers: &[HandlerSignals],
         continues: impl Fn(u64) -> bool + Send,

@@ -81,7 +81,7 @@ impl HandlerHistory {
     /// # Errors
     ///
     /// The store's error.
-    pub async fn read(store: &impl OutboxOperator, shown: &RowDetails) -> Result<Vec<Self>, OperateError> {
+    pub async fn read(store: &dyn OutboxOperator, shown: &RowDetails) -> Result<Vec<Self>, OperateError> {
         let rows = related_rows(store, shown).await?;
         let control = store.control(None).await?;
         let version = u16::try_from(shown.row.event_version).unwrap_or_default();
@@ -105,7 +105,7 @@ impl HandlerHistory {
 
 /// Loads the rows of a message with their failures: the outbox first, and each replay after its dead letter.
 async fn related_rows(
-    store: &impl OutboxOperator,
+    store: &dyn OutboxOperator,
     shown: &RowDetails,
 ) -> Result<Vec<RowDetails>, OperateError> {
     let filter = ListFilter { message_id: Some(shown.row.message_id), ..ListFilter::default() };

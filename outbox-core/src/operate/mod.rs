@@ -74,10 +74,10 @@ pub use {
     search::{as_listed, search},
 };
 
-use crate::store::{OutboxStore, StoreError, StoreErrorKind};
+use crate::store::{OutboxStore, StoreError};
 use crate::{event::MessageId, row::RowId};
+use async_trait::async_trait;
 use chrono::{DateTime, Utc};
-use std::future::Future;
 
 /// Operator actions on an outbox.
 ///
@@ -104,6 +104,7 @@ use std::future::Future;
 ///     Ok(())
 /// }
 /// ```
+#[async_trait]
 pub trait OutboxOperator: OutboxStore {
     /// Delivers a dead letter again, to the handlers that haven't succeeded yet. Returns the new row. It has the same
     /// `message_id`, so receivers recognise a copy. The dead letter is resolved once the replay is dispatched.
@@ -114,12 +115,7 @@ pub trait OutboxOperator: OutboxStore {
     /// # Errors
     ///
     /// [`OperateError::State`] unless the row is dead, unresolved and not replayed yet; the store's error.
-    fn replay(
-        &self,
-        id: RowId,
-        by: &str,
-        reason: Option<&str>,
-    ) -> impl Future<Output = Result<RowId, OperateError>> + Send;
+    async fn replay(&self, id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError>;
 
     /// Processes a dispatched event or a dead letter once more, **which repeats its effects.** Returns the row of a new
     /// event, with a new `message_id`, the same payload, and the old event as its cause. All handlers run. The new
@@ -129,12 +125,7 @@ pub trait OutboxOperator: OutboxStore {
     ///
     /// [`OperateError::State`] if the row is pending or claimed, or a dead letter whose replay isn't finished; the store's
     /// error.
-    fn process_again(
-        &self,
-        id: RowId,
-        by: &str,
-        reason: Option<&str>,
-    ) -> impl Future<Output = Result<RowId, OperateError>> + Send;
+    async fn process_again(&self, id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError>;
 
     /// Sends delivered events to a broker again, with the same `message_id`, and returns their number. Their handlers
     /// don't run again. The events of an ordering key are published in their order.
@@ -145,13 +136,13 @@ pub trait OutboxOperator: OutboxStore {
     ///
     /// [`OperateError::Publication`], [`OperateError::TooMany`], [`OperateError::BusyKeys`], [`OperateError::LeftOut`]; the
     /// store's error.
-    fn publish_again(
+    async fn publish_again(
         &self,
         request: &PublishAgain<'_>,
         by: &str,
         reason: Option<&str>,
-    ) -> impl Future<Output = Result<u64, OperateError>> + Send {
-        request.run(self, by, reason)
+    ) -> Result<u64, OperateError> {
+        request.run(self, by, reason).await
     }
 
     /// Delivers retained past events to one handler, for example to fill a new search index. **This repeats the effects
@@ -166,13 +157,13 @@ pub trait OutboxOperator: OutboxStore {
     /// # Errors
     ///
     /// [`OperateError::Handler`], [`OperateError::NotOwed`], [`OperateError::TakenOver`]; the store's error.
-    fn catch_up(
+    async fn catch_up(
         &self,
         request: &CatchUp<'_>,
         by: &str,
         reason: Option<&str>,
-    ) -> impl Future<Output = Result<CatchUpReport, OperateError>> + Send {
-        catch_up::catch_up(self, request, by, reason)
+    ) -> Result<CatchUpReport, OperateError> {
+        catch_up::catch_up(self, request, by, reason).await
     }
 
     /// Deletes the events of an aggregate from all tables, with their deliveries, failed attempts and receipts.
@@ -184,20 +175,13 @@ pub trait OutboxOperator: OutboxStore {
     /// # Errors
     ///
     /// [`OperateError::Text`]; the store's error. Then some events may be deleted; repeat the call.
-    fn erase(&self, request: &Erase<'_>) -> impl Future<Output = Result<EraseReport, OperateError>> + Send {
-        erase::erase(self, request)
+    async fn erase(&self, request: &Erase<'_>) -> Result<EraseReport, OperateError> {
+        erase::erase(self, request).await
     }
 
     /// Deletes all data of the given messages of an aggregate, except messages with a row that a relay holds. Returns
     /// the number of deleted messages.
-    #[doc(hidden)]
-    fn erase_messages(
-        &self,
-        _request: &Erase<'_>,
-        _messages: &[MessageId],
-    ) -> impl Future<Output = Result<u64, StoreError>> + Send {
-        std::future::ready(Err(StoreError::new(StoreErrorKind::Setup, "this store can't erase events")))
-    }
+    async fn erase_messages(&self, request: &Erase<'_>, messages: &[MessageId]) -> Result<u64, StoreError>;
 
     /// Ends the subscription of a handler to one event, or to all. No more such events are kept for the handler, and
     /// **the copies queued for it (deliveries) are deleted.** Returns the number of deleted copies. A relay with the
@@ -206,13 +190,8 @@ pub trait OutboxOperator: OutboxStore {
     /// # Errors
     ///
     /// [`OperateError::Handler`], [`OperateError::NotOwed`], [`OperateError::Running`]; the store's error.
-    fn retire(
-        &self,
-        handler: &str,
-        event: Option<&str>,
-        by: &str,
-    ) -> impl Future<Output = Result<u64, OperateError>> + Send {
-        handlers::retire(self, handler, event, by)
+    async fn retire(&self, handler: &str, event: Option<&str>, by: &str) -> Result<u64, OperateError> {
+        handlers::retire(self, handler, event, by).await
     }
 
     /// Gives up on a dead letter, or on a pending row that no relay handles any more: marks the row as resolved without
@@ -222,41 +201,30 @@ pub trait OutboxOperator: OutboxStore {
     ///
     /// [`OperateError::State`] if a relay has the row, or if it is dispatched, already resolved, or replayed (skip the replay
     /// instead); the store's error.
-    fn skip(
-        &self,
-        id: RowId,
-        by: &str,
-        reason: Option<&str>,
-    ) -> impl Future<Output = Result<(), OperateError>> + Send {
-        self.skip_at(id, by, reason, None)
+    async fn skip(&self, id: RowId, by: &str, reason: Option<&str>) -> Result<(), OperateError> {
+        self.skip_at(id, by, reason, None).await
     }
 
     /// Like [`skip`](Self::skip), but `now` replaces the database's clock.
-    #[doc(hidden)]
-    fn skip_at(
+    async fn skip_at(
         &self,
         id: RowId,
         by: &str,
         reason: Option<&str>,
         now: Option<DateTime<Utc>>,
-    ) -> impl Future<Output = Result<(), OperateError>> + Send;
+    ) -> Result<(), OperateError>;
 
     /// Ends the backoff of a pending row, which makes it due now.
     ///
     /// # Errors
     ///
     /// [`OperateError::State`] unless the row is pending; the store's error.
-    fn retry_now(&self, id: RowId) -> impl Future<Output = Result<(), OperateError>> + Send {
-        self.retry_now_at(id, None)
+    async fn retry_now(&self, id: RowId) -> Result<(), OperateError> {
+        self.retry_now_at(id, None).await
     }
 
     /// Like [`retry_now`](Self::retry_now), but `now` replaces the database's clock.
-    #[doc(hidden)]
-    fn retry_now_at(
-        &self,
-        id: RowId,
-        now: Option<DateTime<Utc>>,
-    ) -> impl Future<Output = Result<(), OperateError>> + Send;
+    async fn retry_now_at(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<(), OperateError>;
 
     /// Releases a crashed relay's claim on a row. Use it for events that no relay handles any more; relays recover
     /// other rows themselves. The lost attempt counts and is added to the history.
@@ -265,17 +233,12 @@ pub trait OutboxOperator: OutboxStore {
     ///
     /// [`OperateError::State`] unless the row is claimed and its lease has expired by the database's clock; the store's
     /// error.
-    fn release(&self, id: RowId) -> impl Future<Output = Result<(), OperateError>> + Send {
-        self.release_at(id, None)
+    async fn release(&self, id: RowId) -> Result<(), OperateError> {
+        self.release_at(id, None).await
     }
 
     /// Like [`release`](Self::release), but `now` replaces the database's clock.
-    #[doc(hidden)]
-    fn release_at(
-        &self,
-        id: RowId,
-        now: Option<DateTime<Utc>>,
-    ) -> impl Future<Output = Result<(), OperateError>> + Send;
+    async fn release_at(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<(), OperateError>;
 
     /// Lists up to `limit` blocked ordering keys, those behind dead letters first. It checks a few thousand keys, so it may
     /// miss some in a larger outbox.
@@ -283,17 +246,16 @@ pub trait OutboxOperator: OutboxStore {
     /// # Errors
     ///
     /// The store's error.
-    fn blocked_keys(&self, limit: u32) -> impl Future<Output = Result<Vec<BlockedKey>, StoreError>> + Send {
-        self.blocked_keys_at(limit, None)
+    async fn blocked_keys(&self, limit: u32) -> Result<Vec<BlockedKey>, StoreError> {
+        self.blocked_keys_at(limit, None).await
     }
 
     /// Like [`blocked_keys`](Self::blocked_keys), but `now` replaces the database's clock.
-    #[doc(hidden)]
-    fn blocked_keys_at(
+    async fn blocked_keys_at(
         &self,
         limit: u32,
         now: Option<DateTime<Utc>>,
-    ) -> impl Future<Output = Result<Vec<BlockedKey>, StoreError>> + Send;
+    ) -> Result<Vec<BlockedKey>, StoreError>;
 
     /// Counts the backlog, dead letters and blocked keys. The cost grows with the number of events and of unfinished rows,
     /// up to [`EventSignals::MAX_COUNTED`] for each event, and not with history.
@@ -301,16 +263,12 @@ pub trait OutboxOperator: OutboxStore {
     /// # Errors
     ///
     /// The store's error.
-    fn signals(&self) -> impl Future<Output = Result<Signals, StoreError>> + Send {
-        self.signals_at(None)
+    async fn signals(&self) -> Result<Signals, StoreError> {
+        self.signals_at(None).await
     }
 
     /// Like [`signals`](Self::signals), but `now` replaces the database's clock.
-    #[doc(hidden)]
-    fn signals_at(
-        &self,
-        now: Option<DateTime<Utc>>,
-    ) -> impl Future<Output = Result<Signals, StoreError>> + Send;
+    async fn signals_at(&self, now: Option<DateTime<Utc>>) -> Result<Signals, StoreError>;
 
     /// Lists a page of rows, sorted by id: first the outbox, then the deliveries. Unreadable rows are reported in
     /// [`ListPage::unreadable`].
@@ -321,26 +279,18 @@ pub trait OutboxOperator: OutboxStore {
     /// # Errors
     ///
     /// The store's error.
-    fn list(&self, request: &ListRequest<'_>) -> impl Future<Output = Result<ListPage, StoreError>> + Send;
+    async fn list(&self, request: &ListRequest<'_>) -> Result<ListPage, StoreError>;
 
     /// Returns a row with its failed attempts and replays; with `contents`, also its payload and headers.
     ///
     /// # Errors
     ///
     /// [`OperateError::NotFound`]; the store's error, also if a column of the row cannot be read.
-    fn show(
-        &self,
-        id: RowId,
-        contents: bool,
-    ) -> impl Future<Output = Result<RowDetails, OperateError>> + Send;
+    async fn show(&self, id: RowId, contents: bool) -> Result<RowDetails, OperateError>;
 
     /// Returns the last failure of each handler of these rows, which aren't deliveries. The default shows each row.
-    #[doc(hidden)]
-    fn last_failures(
-        &self,
-        rows: &[RowId],
-    ) -> impl Future<Output = Result<Vec<LastFailure>, StoreError>> + Send {
-        search::shown_failures(self, rows)
+    async fn last_failures(&self, rows: &[RowId]) -> Result<Vec<LastFailure>, StoreError> {
+        search::shown_failures(self, rows).await
     }
 
     /// Pauses delivery of everything, one event, one handler or the events with a header. Relays apply the pause within
@@ -351,17 +301,12 @@ pub trait OutboxOperator: OutboxStore {
     ///
     /// [`OperateError::Text`]; [`OperateError::Version`] for a single version of an event; [`OperateError::Pattern`];
     /// the store's error.
-    fn pause(
-        &self,
-        pause: &Pause,
-        by: &str,
-        reason: Option<&str>,
-    ) -> impl Future<Output = Result<(), OperateError>> + Send;
+    async fn pause(&self, pause: &Pause, by: &str, reason: Option<&str>) -> Result<(), OperateError>;
 
     /// Ends a pause, and returns `false` if there was none. For a renamed handler, covers both its old and its new id.
     ///
     /// # Errors
     ///
     /// The store's error.
-    fn resume(&self, pause: &Pause) -> impl Future<Output = Result<bool, OperateError>> + Send;
+    async fn resume(&self, pause: &Pause) -> Result<bool, OperateError>;
 }

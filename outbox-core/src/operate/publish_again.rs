@@ -40,7 +40,7 @@ impl<'a> PublishAgain<'a> {
     ) -> Result<u64, OperateError> {
         OperateError::check_texts(by, reason)?;
         self.check_publication(&store.control(self.now).await?)?;
-        let counted = store.catch_up(&self.request(true), by, None).await?.events;
+        let counted = self.count(store, by).await?.events;
         if counted > u64::from(self.limit) {
             return Err(OperateError::TooMany { limit: self.limit });
         }
@@ -54,6 +54,19 @@ impl<'a> PublishAgain<'a> {
             }
             CatchUpReport { events, busy_keys: keys, .. } => Err(OperateError::BusyKeys { events, keys }),
         }
+    }
+
+    /// Counts the events that would be published again, and those that would be left out. Changes nothing.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`OutboxOperator::catch_up`].
+    pub async fn count<S: OutboxOperator + ?Sized>(
+        &self,
+        store: &S,
+        by: &str,
+    ) -> Result<CatchUpReport, OperateError> {
+        store.catch_up(&self.request(true), by, None).await
     }
 
     /// Checks that a running relay has the publication, and sends the selected event with it.

@@ -20,7 +20,7 @@ pub enum PurgeStop {
 /// Deletes up to `purge.limit` rows. Returns their number, and the reason if it stopped early. Only one purge runs at a
 /// time, so each batch waits up to `busy_timeout` for that of a relay.
 pub async fn purge_in_batches(
-    store: &impl OutboxStore,
+    store: &dyn OutboxStore,
     purge: Purge,
     busy_timeout: Duration,
 ) -> (u64, Option<PurgeStop>) {

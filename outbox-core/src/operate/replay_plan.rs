@@ -49,7 +49,7 @@ impl ReplayPlan {
     ///
     /// The store's error.
     pub async fn find(
-        store: &impl OutboxOperator,
+        store: &dyn OutboxOperator,
         filter: &ListFilter,
         limit: u32,
     ) -> Result<Self, OperateError> {
@@ -63,7 +63,7 @@ impl ReplayPlan {
     ///
     /// The store's error.
     pub async fn find_after(
-        store: &impl OutboxOperator,
+        store: &dyn OutboxOperator,
         after: Option<RowId>,
         filter: &ListFilter,
         limit: u32,
@@ -78,7 +78,7 @@ impl ReplayPlan {
     /// The store's error.
     #[doc(hidden)]
     pub async fn find_at(
-        store: &impl OutboxOperator,
+        store: &dyn OutboxOperator,
         mut after: Option<RowId>,
         filter: &ListFilter,
         limit: u32,
@@ -137,7 +137,7 @@ impl ReplayPlan {
     /// Replays that were made before the future is dropped stay; a new plan finds the rest.
     pub async fn execute(
         self,
-        store: &impl OutboxOperator,
+        store: &dyn OutboxOperator,
         by: &str,
         reason: Option<&str>,
     ) -> Result<Vec<ReplayReport>, OperateError> {

@@ -18,7 +18,7 @@ impl LastFailures {
     /// Reads the history of the shared rows that have an error. For the row's own error, that is needed only if a handler may be
     /// uncertain.
     pub(super) async fn read(
-        store: &impl OutboxOperator,
+        store: &dyn OutboxOperator,
         rows: &[ListedRow],
         scope: &ErrorScope,
     ) -> Result<Self, StoreError> {
@@ -75,7 +75,7 @@ pub fn as_listed(details: RowDetails) -> ListedRow {
 /// # Errors
 ///
 /// The store's error.
-pub async fn search(store: &impl OutboxOperator, request: &ListRequest<'_>) -> Result<ListPage, StoreError> {
+pub async fn search(store: &dyn OutboxOperator, request: &ListRequest<'_>) -> Result<ListPage, StoreError> {
     let filter = &request.filter.errors;
     let handler = if let ErrorScope::Handler(handler) = &filter.scope { Some(&**handler) } else { None };
     let limit = request.bounded_limit() as usize;

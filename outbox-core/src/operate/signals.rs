@@ -7,10 +7,7 @@ use crate::store::{
     delivery::{event_type_of, split_queue_name},
 };
 use chrono::{DateTime, TimeDelta, Utc};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 /// The state of an outbox at one moment.
 ///

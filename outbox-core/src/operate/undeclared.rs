@@ -16,7 +16,7 @@ pub(crate) struct UndeclaredOccurrence {
 }
 
 /// Reads the cursors of the schedules. A store that doesn't support schedules has none.
-pub(crate) async fn stored_cursors(store: &impl OutboxStore) -> Result<ScheduleCursors, StoreError> {
+pub(crate) async fn stored_cursors(store: &dyn OutboxStore) -> Result<ScheduleCursors, StoreError> {
     match store.schedule_cursors().await {
         Err(error) if error.kind() == StoreErrorKind::Setup => Ok(ScheduleCursors::new()),
         cursors => cursors,
@@ -26,7 +26,7 @@ pub(crate) async fn stored_cursors(store: &impl OutboxStore) -> Result<ScheduleC
 /// Finds none unless relays are live, and all of them announce their schedules. Read `control` after `cursors`, so that
 /// it has the relays that stored them.
 pub(crate) async fn undeclared_occurrences(
-    store: &impl OutboxStore,
+    store: &dyn OutboxStore,
     cursors: ScheduleCursors,
     control: &Control,
 ) -> Result<Vec<UndeclaredOccurrence>, StoreError> {

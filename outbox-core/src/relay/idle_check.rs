@@ -6,7 +6,7 @@
 
 use super::{health::HealthStatus, peers::Peers, shared::RelayShared};
 use crate::{
-    store::{OutboxStore, STORE_TIMEOUT, StoreErrorKind, delivery::Table, with_time_limit},
+    store::{STORE_TIMEOUT, StoreErrorKind, delivery::Table, with_time_limit},
     tuning::{CONTROL_INTERVAL, MAX_POLL_GAP, SLOW_CHECK},
 };
 use tokio::time::Instant;

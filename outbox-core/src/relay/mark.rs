@@ -12,7 +12,7 @@ use crate::{
     origin::{Origin, log},
     row::{DeadLetter, Status, Transition},
     store::{
-        DynStore, LOCK_TIMEOUT, Mark, MarksHeldUp, OutboxStore, STORE_TIMEOUT, StoreError, delivery::Table,
+        LOCK_TIMEOUT, Mark, MarksHeldUp, OutboxStore, STORE_TIMEOUT, StoreError, delivery::Table,
         with_time_limit,
     },
     tuning::{BUSY_MARK_DELAY, MARK_DELAY, MARK_RETRY_DELAY, MAX_CONCURRENT_WRITES, MAX_MARK_RETRIES},
@@ -124,7 +124,7 @@ fn in_order(mut marks: Vec<PendingMark>) -> (Vec<PendingMark>, Vec<PendingMark>)
 
 /// Buffers marks, and writes them to the store in batches.
 pub(crate) struct Marks {
-    store: DynStore,
+    store: Arc<dyn OutboxStore>,
     now: Option<DateTime<Utc>>,
     batch: usize,
     waiting: Vec<PendingMark>,
@@ -174,7 +174,7 @@ impl WriteOutcome {
 }
 
 impl Marks {
-    pub(crate) fn new(store: DynStore, batch: usize, now: Option<DateTime<Utc>>) -> Self {
+    pub(crate) fn new(store: Arc<dyn OutboxStore>, batch: usize, now: Option<DateTime<Utc>>) -> Self {
         Self {
             store,
             now,
@@ -277,7 +277,7 @@ impl Marks {
         runs.dedup_by(|a, b| Arc::ptr_eq(a, b));
         let count = marks.len();
         let write = async move {
-            WriteOutcome { frees, awaited, is_locked_retry, ..write_batch(&store, marks, now).await }
+            WriteOutcome { frees, awaited, is_locked_retry, ..write_batch(&*store, marks, now).await }
         };
         self.runs_of_write
             .insert(self.writes.spawn(Origin::inherit(write.instrument(span))).id(), (runs, count));
@@ -331,7 +331,11 @@ impl Marks {
     }
 }
 
-async fn write_batch(store: &DynStore, marks: Vec<PendingMark>, now: Option<DateTime<Utc>>) -> WriteOutcome {
+async fn write_batch(
+    store: &dyn OutboxStore,
+    marks: Vec<PendingMark>,
+    now: Option<DateTime<Utc>>,
+) -> WriteOutcome {
     let batch: Vec<_> = marks.iter().map(|pending| pending.mark.clone()).collect();
     let written = with_time_limit(LOCK_TIMEOUT, store.mark(&batch, now)).await;
 
@@ -368,7 +372,7 @@ async fn write_batch(store: &DynStore, marks: Vec<PendingMark>, now: Option<Date
 /// Returns the results that are certainly stored. The store reports how many were `lost`, but not which. After a loss,
 /// later claimed rows of all the written ordering keys are therefore released, and only dead letters are looked up,
 /// because they trigger alerts.
-async fn stored_results(store: &DynStore, marks: Vec<PendingMark>, lost: u64) -> Vec<AttemptResult> {
+async fn stored_results(store: &dyn OutboxStore, marks: Vec<PendingMark>, lost: u64) -> Vec<AttemptResult> {
     if lost > 0 {
         marks.iter().flat_map(|pending| &pending.order).for_each(|order| order.set_broken());
     }
@@ -396,7 +400,7 @@ fn retries(marks: Vec<PendingMark>) -> Vec<PendingMark> {
 /// Writes marks one by one. Those that the database keeps rejecting are dropped, and their rows are recovered when the
 /// leases expire.
 async fn write_one_by_one(
-    store: &DynStore,
+    store: &dyn OutboxStore,
     marks: Vec<PendingMark>,
     now: Option<DateTime<Utc>>,
 ) -> WriteOutcome {

@@ -60,8 +60,8 @@ use crate::{
     router::Router,
     row::DeadLetter,
     store::{
-        Control, DynStore, LOCK_TIMEOUT, OutboxStore, RegistryUpdate, STORE_TIMEOUT, StoreError,
-        StoreErrorKind, erased::Boxed, with_time_limit,
+        Control, LOCK_TIMEOUT, OutboxStore, RegistryUpdate, STORE_TIMEOUT, StoreError, StoreErrorKind,
+        with_time_limit,
     },
     tuning::FINAL_WRITE_TIMEOUT,
 };
@@ -99,7 +99,7 @@ use upkeep::{CHECK_SETUP, Schedules, Upkeep};
 /// # Ok(())
 /// # }
 /// ```
-pub struct Relay<S> {
+pub struct Relay<S: ?Sized> {
     store: Arc<S>,
     router: Router,
     config: RelayConfig,
@@ -303,9 +303,9 @@ impl<S: OutboxStore> Relay<S> {
     }
 
     /// Returns an owned copy of the relay with a type-erased store, which can be moved into a task.
-    fn to_dyn(&self) -> Relay<DynStore> {
+    fn to_dyn(&self) -> Relay<dyn OutboxStore> {
         Relay {
-            store: Arc::new(DynStore::new(self.store.clone())),
+            store: self.store.clone(),
             router: self.router.clone(),
             config: self.config.clone(),
             health: self.health.clone(),
@@ -314,18 +314,20 @@ impl<S: OutboxStore> Relay<S> {
     }
 }
 
+type Boxed<T> = std::pin::Pin<Box<dyn Future<Output = T> + Send>>;
+
 // A future is compiled in the crate that boxes or awaits it, so boxing here shortens the builds of applications. The
 // boxes also keep the caller's future small.
-impl Relay<DynStore> {
+impl Relay<dyn OutboxStore> {
     fn boxed_serve(
         self,
         shutdown: Shutdown,
         started: Box<dyn FnOnce() + Send>,
-    ) -> Boxed<'static, Result<(), RelayError>> {
+    ) -> Boxed<Result<(), RelayError>> {
         Box::pin(self.store.origin().scope(async move { self.serve(shutdown, started).await }))
     }
 
-    fn boxed_pass(self, now: Option<DateTime<Utc>>) -> Boxed<'static, Result<PassReport, RelayError>> {
+    fn boxed_pass(self, now: Option<DateTime<Utc>>) -> Boxed<Result<PassReport, RelayError>> {
         Box::pin(self.store.origin().scope(async move { self.make_pass(now).await }))
     }
 
@@ -400,7 +402,7 @@ impl Relay<DynStore> {
             );
         }
         let shared = Arc::new(RelayShared {
-            store: DynStore::clone(&self.store),
+            store: self.store.clone(),
             router: self.router.clone(),
             config: self.config.clone(),
             name: self.config.unique_name(),

@@ -9,7 +9,7 @@ use crate::{
     origin::log,
     router::Entry,
     row::{ClaimedRow, ErrorClass, Failure, HandlerReport, LeaseToken, NOT_CALLED},
-    store::{Effect, EffectChange, EffectState, OutboxStore, STORE_TIMEOUT, StoreError, with_time_limit},
+    store::{Effect, EffectChange, EffectState, STORE_TIMEOUT, StoreError, with_time_limit},
 };
 use chrono::{SubsecRound, Utc};
 

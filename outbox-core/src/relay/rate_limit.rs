@@ -3,7 +3,7 @@
 //! A permit is taken just before its call. If the claim took it, rows that wait for a slot would later start together.
 
 use super::shared::RelayShared;
-use crate::store::{OutboxStore, PermitRequest, Permits, STORE_TIMEOUT, StoreError, with_time_limit};
+use crate::store::{PermitRequest, Permits, STORE_TIMEOUT, StoreError, with_time_limit};
 
 pub(super) const TAKE_PERMITS: &str = "take permits";
 

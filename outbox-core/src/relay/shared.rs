@@ -7,13 +7,14 @@ use super::{
 use crate::{
     observe::{Observed, Observers},
     router::Router,
-    store::{DynStore, StoreError},
+    store::{OutboxStore, StoreError},
 };
 use chrono::{DateTime, Utc};
+use std::sync::Arc;
 
 /// The store, settings and state that the loop, the tasks and the background maintenance of a relay share.
 pub(super) struct RelayShared {
-    pub(super) store: DynStore,
+    pub(super) store: Arc<dyn OutboxStore>,
     pub(super) router: Router,
     pub(super) config: RelayConfig,
     /// The name under which this relay appears in the tables.

@@ -1,10 +1,7 @@
 //! Relays and consumers in tasks of their own, and the handle that stops them together.
 
 use super::{Relay, RelayError, RelayHealth};
-use crate::{
-    origin::Origin,
-    store::{OutboxStore, erased::Boxed},
-};
+use crate::{origin::Origin, store::OutboxStore};
 use tokio::{
     sync::{oneshot, watch},
     task::JoinSet,
@@ -23,7 +20,7 @@ pub struct RelayHandle {
 /// Tells the caller of [`spawn_all`] that a task has passed its startup checks.
 pub(crate) type Started = Box<dyn FnOnce() + Send>;
 
-type RunFn<E> = Box<dyn FnOnce(Boxed<'static, ()>, Started) -> Boxed<'static, Result<(), E>> + Send>;
+type RunFn<E> = Box<dyn FnOnce(super::Boxed<()>, Started) -> super::Boxed<Result<(), E>> + Send>;
 
 /// One of the tasks that a [`RelayHandle`] controls.
 pub(crate) struct Task<E> {
@@ -35,7 +32,7 @@ impl<E: 'static> Task<E> {
     /// Creates a task from a function that gets the shutdown signal.
     pub(crate) fn new<F: Future<Output = Result<(), E>> + Send + 'static>(
         health: Option<RelayHealth>,
-        run: impl FnOnce(Boxed<'static, ()>, Started) -> F + Send + 'static,
+        run: impl FnOnce(super::Boxed<()>, Started) -> F + Send + 'static,
     ) -> Self {
         Self { health, run: Box::new(|shutdown, started| Box::pin(run(shutdown, started))) }
     }

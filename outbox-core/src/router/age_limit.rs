@@ -28,7 +28,7 @@ impl AgeLimit {
     /// the age of its row, because the period restarts when an operator has an old event delivered again.
     pub(crate) async fn left(
         self,
-        store: &impl OutboxStore,
+        store: &dyn OutboxStore,
         message: &MessageContext,
         now: Option<DateTime<Utc>>,
     ) -> AgeBudget {

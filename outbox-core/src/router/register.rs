@@ -12,7 +12,7 @@ use crate::{
     },
     publish::{AnyPublication, CHECK_TIMEOUT, PUBLISH_TIMEOUT, Publication, Publisher},
 };
-use std::{collections::BTreeSet, future::Future, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc};
 
 impl RouterBuilder {
     /// Registers a function with a stable id. If the function has `#[handler]`, the id and the settings in that attribute

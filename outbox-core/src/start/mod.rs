@@ -99,7 +99,7 @@ impl<S, C> Default for Startup<S, C> {
     }
 }
 
-impl<S: InboundStore + OutboxOperator, C: Clone> Startup<S, C> {
+impl<S: InboundStore + Clone + OutboxOperator, C: Clone> Startup<S, C> {
     /// Changes the router.
     pub fn configure_router(&mut self, configure: impl FnOnce(RouterBuilder) -> RouterBuilder) {
         self.router = configure(std::mem::take(&mut self.router));

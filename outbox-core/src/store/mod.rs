@@ -8,7 +8,6 @@ pub mod catch_up;
 mod control;
 pub mod delivery;
 mod effect;
-pub(crate) mod erased;
 mod error;
 mod header;
 mod job;
@@ -23,7 +22,6 @@ pub use backfill::{BackfillRun, BackfillState, BackfillWait, LeftOutRow};
 pub(crate) use control::PLACEHOLDER_PROGRAM;
 pub use control::{Announcement, Control, LiveRelay, Pause, PauseEntry, RegistryUpdate};
 pub use effect::{Effect, EffectChange, EffectState, shown_as_uncertain};
-pub(crate) use erased::DynStore;
 pub use error::{MarksHeldUp, StoreError, StoreErrorKind, with_time_limit};
 pub use header::HeaderFilter;
 pub use permits::{PermitRequest, Permits, Rate};
@@ -39,12 +37,14 @@ pub use schedules::{ScheduleAdvance, ScheduleCursors};
 
 use crate::{
     event::{EventName, MessageId},
+    handler::States,
     origin::Origin,
     row::{OutboxRow, Recovery, RowId},
     wake::OutboxName,
 };
+use async_trait::async_trait;
 use chrono::{DateTime, Utc};
-use std::{collections::BTreeSet, future::Future, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 /// The storage side of a relay.
 ///
@@ -54,79 +54,41 @@ use std::{collections::BTreeSet, future::Future, time::Duration};
 /// **Oldest first:** a claim takes the rows that became due first. Rows that can't be claimed, because of their
 /// event, a blocked key or a later due time, cost it nothing or are read only once.
 ///
-/// # Default methods
-///
-/// Every default method switches a feature off. **A store that wraps another store must forward all of them,** including
-/// those that are hidden from this page. With `#[warn(clippy::missing_trait_methods)]` on its `impl`, clippy reports a missing one.
-///
-/// | method | with the default | fails with an error |
-/// | --- | --- | --- |
-/// | [`check_setup`](Self::check_setup) | Setups that hide, delay or reorder events aren't detected or repaired. | no |
-/// | [`warn_of_setup`](Self::warn_of_setup) | Risky setups aren't logged. | no |
-/// | [`check_states`](Self::check_states) | The router's states aren't checked against the store. | no |
-/// | [`outbox_name`](Self::outbox_name) | Commits to any outbox of the process wake the relay, and can delay the wake-ups for its own. | no |
-/// | [`claims_at_once`](Self::claims_at_once) | A relay doesn't scale up its claims for a backlog, so throughput can be lower. | no |
-/// | [`may_have_due_rows`](Self::may_have_due_rows) | An idle relay sends all its claims and recoveries. | no |
-/// | `origin` (hidden) | Logs and dead letters don't name the tables. | no |
-/// | `has_archive` (hidden) | The relay's timeout applies to the whole purge, and can cancel a slow archive. | no |
-/// | [`update_registry`](Self::update_registry) | No subscriptions are stored and no queues are opened, so there are no deliveries. | no |
-/// | [`open_queue_keys`](Self::open_queue_keys) | A handler with a queue gets all its ordered events as deliveries. | no |
-/// | [`correct_due_times`](Self::correct_due_times) | Rows that were stored while the clock was ahead wait until their stored time. | no |
-/// | [`age_of`](Self::age_of) | A replay or catch-up doesn't restart the age limit of a handler, such as a webhook. | no |
-/// | [`unfinished_rows`](Self::unfinished_rows) | A blocked schedule isn't reported. | no |
-/// | `catch_up_step` (hidden) | Catch-ups make no progress. | yes |
-/// | [`take_permits`](Self::take_permits) | A relay with a rate limit doesn't start. | yes |
-/// | [`change_effect`](Self::change_effect) | Handlers with `AtMostOnce` aren't called. | yes |
-/// | [`schedule_cursors`](Self::schedule_cursors) | A relay with a recurring event doesn't start. | yes |
-/// | [`advance_schedule`](Self::advance_schedule) | No occurrences of recurring events are stored. | yes |
+/// Implement the trait with `#[async_trait]`. It has no default methods, so a store that wraps another can't omit one.
+#[async_trait]
 pub trait OutboxStore: Send + Sync + 'static {
     /// Checks that the tables exist and are compatible with this version. A relay calls it when it starts.
     ///
     /// # Errors
     ///
     /// [`StoreErrorKind::Setup`] with what to do, or the database's error.
-    fn check(&self) -> impl Future<Output = Result<(), StoreError>> + Send;
+    async fn check(&self) -> Result<(), StoreError>;
 
     /// Checks that nothing in the database hides, delays or reorders events, and repairs such problems where possible.
-    /// A relay calls this method at startup and every ten seconds. Default: no check.
+    /// A relay calls this method at startup and every ten seconds.
     ///
     /// # Errors
     ///
     /// [`StoreErrorKind::Setup`] keeps a relay from starting. Any error makes the relay unhealthy.
-    fn check_setup(&self) -> impl Future<Output = Result<(), StoreError>> + Send {
-        std::future::ready(Ok(()))
-    }
+    async fn check_setup(&self) -> Result<(), StoreError>;
 
     /// Logs warnings about a risky setup, from checks that [`check_setup`](Self::check_setup) omits to keep startup
     /// fast. A relay calls it after its first claim and then every ten seconds, so it should log each risk once.
-    /// Default: no check.
-    fn warn_of_setup(&self) -> impl Future<Output = ()> + Send {
-        std::future::ready(())
-    }
+    async fn warn_of_setup(&self);
 
     /// Checks that a router's state values, such as the connection pool for handlers, work with this store. A relay
-    /// calls it when it starts. Default: no check.
+    /// calls it when it starts.
     ///
     /// # Errors
     ///
     /// [`StoreErrorKind::Setup`] with what to do, or the database's error.
-    fn check_states(
-        &self,
-        _: &crate::handler::States,
-    ) -> impl Future<Output = Result<(), StoreError>> + Send {
-        std::future::ready(Ok(()))
-    }
+    async fn check_states(&self, states: &States) -> Result<(), StoreError>;
 
-    /// The names of the tables, for logs, dead letters and the commands that they suggest. Default: none.
-    #[doc(hidden)]
-    fn origin(&self) -> Origin {
-        Origin::default()
-    }
+    /// The names of the tables, for logs, dead letters and the commands that they suggest.
+    fn origin(&self) -> Origin;
 
-    /// The name under which commits wake the relays of this store. Default: none, so all commits wake them.
-    fn outbox_name(&self) -> Option<OutboxName> {
-        None
-    }
+    /// The name under which commits wake the relays of this store. With `None`, all commits wake them.
+    fn outbox_name(&self) -> Option<OutboxName>;
 
     /// Claims due rows without an ordering key: counts the attempt and sets the lease.
     ///
@@ -136,12 +98,10 @@ pub trait OutboxStore: Send + Sync + 'static {
     /// # Errors
     ///
     /// The database's error. Then nothing is claimed, or only until the lease expires.
-    fn claim(&self, request: &ClaimRequest<'_>) -> impl Future<Output = Result<Claimed, StoreError>> + Send;
+    async fn claim(&self, request: &ClaimRequest<'_>) -> Result<Claimed, StoreError>;
 
-    /// Whether a claim can run concurrently with other writes. Only then does a relay claim more than one batch. Default: no.
-    fn claims_at_once(&self) -> bool {
-        false
-    }
+    /// Whether a claim can run concurrently with other writes. Only then does a relay claim more than one batch.
+    fn claims_at_once(&self) -> bool;
 
     /// Claims due rows with an ordering key: for each key, consecutive rows starting at its first unfinished row (see
     /// `spi::key_order`). Keys of crashed relays are included, as far as `recovery` allows.
@@ -152,38 +112,33 @@ pub trait OutboxStore: Send + Sync + 'static {
     /// # Errors
     ///
     /// As [`claim`](Self::claim).
-    fn claim_ordered(
+    async fn claim_ordered(
         &self,
         request: &ClaimRequest<'_>,
         recovery: Recovery,
-    ) -> impl Future<Output = Result<Claimed, StoreError>> + Send;
+    ) -> Result<Claimed, StoreError>;
 
     /// Claims rows without an ordering key whose lease has expired, as far as `recovery` allows.
     ///
     /// # Errors
     ///
     /// As [`claim`](Self::claim).
-    fn recover(
-        &self,
-        request: &ClaimRequest<'_>,
-        recovery: Recovery,
-    ) -> impl Future<Output = Result<Claimed, StoreError>> + Send;
+    async fn recover(&self, request: &ClaimRequest<'_>, recovery: Recovery) -> Result<Claimed, StoreError>;
 
     /// Returns whether a claim or a recovery of these events could find a row. An idle relay calls it instead of them. `routes` can
     /// name both events and [deliveries](delivery::queue_name). `now` replaces the clock in tests.
     ///
-    /// It may wrongly return true, but never false. It only reads, and should take one request. Default: always true.
+    /// It may wrongly return true, but never false. It only reads, and should take one request. A store whose claims are as cheap
+    /// as such a check returns true.
     ///
     /// # Errors
     ///
     /// The database's error. The relay then polls.
-    fn may_have_due_rows(
+    async fn may_have_due_rows(
         &self,
-        _routes: &[EventName],
-        _now: Option<DateTime<Utc>>,
-    ) -> impl Future<Output = Result<bool, StoreError>> + Send {
-        std::future::ready(Ok(true))
-    }
+        routes: &[EventName],
+        now: Option<DateTime<Utc>>,
+    ) -> Result<bool, StoreError>;
 
     /// Writes the results of claimed rows, each under its lease token. A row whose token has changed is left alone and
     /// counted as lost. The later rows of its key are released, and counted too.
@@ -192,11 +147,7 @@ pub trait OutboxStore: Send + Sync + 'static {
     ///
     /// The database's error; the call can be retried. If the error's source is [`MarksHeldUp`], only the rows that it
     /// lists need the retry.
-    fn mark(
-        &self,
-        marks: &[Mark],
-        now: Option<DateTime<Utc>>,
-    ) -> impl Future<Output = Result<MarkReport, StoreError>> + Send;
+    async fn mark(&self, marks: &[Mark], now: Option<DateTime<Utc>>) -> Result<MarkReport, StoreError>;
 
     /// Extends leases. An expired lease isn't lost until another relay claims the row. Rows that another transaction
     /// has locked are skipped, so that the other leases don't expire during a lock wait.
@@ -204,7 +155,7 @@ pub trait OutboxStore: Send + Sync + 'static {
     /// # Errors
     ///
     /// The database's error; it can be tried again.
-    fn renew(&self, renewal: &Renewal<'_>) -> impl Future<Output = Result<RenewalReport, StoreError>> + Send;
+    async fn renew(&self, renewal: &Renewal<'_>) -> Result<RenewalReport, StoreError>;
 
     /// Ends the backoff of rows that wait for a handler that has recovered. Doing so uses none of their attempts. Rows
     /// that began to fail within `failing_for` are claimed in the order in which they were stored, and before newer
@@ -213,10 +164,7 @@ pub trait OutboxStore: Send + Sync + 'static {
     /// # Errors
     ///
     /// The database's error. The rows are retried later anyway.
-    fn retry_failing(
-        &self,
-        request: &RetryFailing<'_>,
-    ) -> impl Future<Output = Result<RetryReport, StoreError>> + Send;
+    async fn retry_failing(&self, request: &RetryFailing<'_>) -> Result<RetryReport, StoreError>;
 
     /// Deletes finished rows that are older than `older_than`. Only one purge runs at a time, and none deletes events while a
     /// [catch-up](catch_up) is stored.
@@ -224,142 +172,90 @@ pub trait OutboxStore: Send + Sync + 'static {
     /// # Errors
     ///
     /// The database's error.
-    fn purge(&self, purge: &Purge) -> impl Future<Output = Result<PurgeReport, StoreError>> + Send;
+    async fn purge(&self, purge: &Purge) -> Result<PurgeReport, StoreError>;
 
     /// Whether purges pass rows to an archive before deleting them. If so, the store applies timeouts to its own
-    /// statements, and a relay sets no timeout for the whole purge. Default: no.
-    #[doc(hidden)]
-    fn has_archive(&self) -> bool {
-        false
-    }
+    /// statements, and a relay sets no timeout for the whole purge.
+    fn has_archive(&self) -> bool;
 
     /// Runs one step of a catch-up: reads the next rows, copies the chosen events into the handler's queue, and [stores
     /// the job](catch_up::Step::advance).
-    #[doc(hidden)]
-    fn catch_up_step(
-        &self,
-        _step: &mut catch_up::Step,
-    ) -> impl Future<Output = Result<(), StoreError>> + Send {
-        let text = "this store has no deliveries, so it can't catch up";
-        std::future::ready(Err(StoreError::new(StoreErrorKind::Setup, text)))
-    }
+    async fn catch_up_step(&self, step: &mut catch_up::Step) -> Result<(), StoreError>;
 
     /// Announces the handlers of a relay to other relays, until the announcement expires.
     ///
     /// # Errors
     ///
     /// The database's error.
-    fn announce(
-        &self,
-        announcement: &Announcement<'_>,
-    ) -> impl Future<Output = Result<(), StoreError>> + Send;
+    async fn announce(&self, announcement: &Announcement<'_>) -> Result<(), StoreError>;
 
     /// Removes a relay's announcement, so that the relay no longer counts as live.
     ///
     /// # Errors
     ///
     /// The database's error; the announcement expires anyway.
-    fn withdraw(&self, relay: &str) -> impl Future<Output = Result<(), StoreError>> + Send;
+    async fn withdraw(&self, relay: &str) -> Result<(), StoreError>;
 
     /// Reads the state that coordinates relays: operators' pauses, the live relays and the handlers' subscriptions.
     ///
     /// # Errors
     ///
     /// The database's error.
-    fn control(&self, now: Option<DateTime<Utc>>)
-    -> impl Future<Output = Result<Control, StoreError>> + Send;
+    async fn control(&self, now: Option<DateTime<Utc>>) -> Result<Control, StoreError>;
 
     /// Changes the stored subscriptions of handlers, while no other change or new relay announcement can happen. The
     /// same transaction deletes a batch of deliveries whose subscriptions have [ended](Control::ended), and closes
     /// empty [idle queues](Control::idle_queues). Returns the number of deleted deliveries.
     ///
-    /// Default: nothing is stored. Subscriptions then exist only while their handlers or programs are announced, and
-    /// relays don't dispatch events for which they lack a handler.
-    ///
     /// # Errors
     ///
     /// The database's error.
-    fn update_registry(
-        &self,
-        _update: &RegistryUpdate<'_>,
-    ) -> impl Future<Output = Result<u64, StoreError>> + Send {
-        std::future::ready(Ok(0))
-    }
+    async fn update_registry(&self, update: &RegistryUpdate<'_>) -> Result<u64, StoreError>;
 
     /// Returns the subset of these [delivery keys](delivery::queue_key) that have an unfinished delivery or an
-    /// unresolved dead letter. Default: all keys, which is always safe.
+    /// unresolved dead letter.
     ///
     /// # Errors
     ///
     /// The database's error.
-    fn open_queue_keys(
-        &self,
-        keys: &BTreeSet<String>,
-    ) -> impl Future<Output = Result<BTreeSet<String>, StoreError>> + Send {
-        std::future::ready(Ok(keys.clone()))
-    }
+    async fn open_queue_keys(&self, keys: &BTreeSet<String>) -> Result<BTreeSet<String>, StoreError>;
 
     /// Takes permits from a handler's rate limit, as computed by [`PermitRequest::answer`]. No two requests get the same permit.
     ///
     /// # Errors
     ///
-    /// The database's error. Default: always [`StoreErrorKind::Setup`], so that a relay with a rate doesn't start.
-    fn take_permits(
-        &self,
-        request: &PermitRequest<'_>,
-    ) -> impl Future<Output = Result<Permits, StoreError>> + Send {
-        let text = format!("this store can't count calls; remove the `rate` of {}", request.handler);
-        std::future::ready(Err(StoreError::new(StoreErrorKind::Setup, text)))
-    }
+    /// The database's error.
+    async fn take_permits(&self, request: &PermitRequest<'_>) -> Result<Permits, StoreError>;
 
     /// Applies and commits a compare-and-swap on the record of an at-most-once call. Returns the record that is stored
     /// afterwards.
     ///
     /// # Errors
     ///
-    /// The database's error. Default: always [`StoreErrorKind::Setup`], so that a handler with `AtMostOnce` isn't called.
-    fn change_effect(
-        &self,
-        change: &EffectChange<'_>,
-    ) -> impl Future<Output = Result<Option<Effect>, StoreError>> + Send {
-        let text = format!("this store can't record calls; remove `AtMostOnce` from {}", change.handler);
-        std::future::ready(Err(StoreError::new(StoreErrorKind::Setup, text)))
-    }
+    /// The database's error.
+    async fn change_effect(&self, change: &EffectChange<'_>) -> Result<Option<Effect>, StoreError>;
 
     /// Reads the stored position of each recurring event in its schedule.
     ///
     /// # Errors
     ///
-    /// The database's error. Default: always [`StoreErrorKind::Setup`], so that a relay with a recurring event doesn't start.
-    fn schedule_cursors(&self) -> impl Future<Output = Result<ScheduleCursors, StoreError>> + Send {
-        std::future::ready(Err(schedules::unsupported()))
-    }
+    /// The database's error.
+    async fn schedule_cursors(&self) -> Result<ScheduleCursors, StoreError>;
 
-    /// Returns the id and the stored event name of each unfinished row of a message, including its deliveries. Default: none, so a
-    /// blocked schedule isn't reported.
+    /// Returns the id and the stored event name of each unfinished row of a message, including its deliveries.
     ///
     /// # Errors
     ///
     /// The database's error.
-    fn unfinished_rows(
-        &self,
-        _message: MessageId,
-    ) -> impl Future<Output = Result<Vec<(RowId, EventName)>, StoreError>> + Send {
-        std::future::ready(Ok(Vec::new()))
-    }
+    async fn unfinished_rows(&self, message: MessageId) -> Result<Vec<(RowId, EventName)>, StoreError>;
 
     /// Moves the cursor of a schedule and stores its occurrence, in one transaction. Returns false and changes nothing if the cursor
     /// isn't the expected one, or if the occurrence that it [follows](ScheduleAdvance::follows) is unfinished.
     ///
     /// # Errors
     ///
-    /// As [`schedule_cursors`](Self::schedule_cursors).
-    fn advance_schedule(
-        &self,
-        _advance: &ScheduleAdvance<'_>,
-    ) -> impl Future<Output = Result<bool, StoreError>> + Send {
-        std::future::ready(Err(schedules::unsupported()))
-    }
+    /// The database's error.
+    async fn advance_schedule(&self, advance: &ScheduleAdvance<'_>) -> Result<bool, StoreError>;
 
     /// Returns the events that have unfinished rows, and the [stored names](delivery::queue_name) of unfinished
     /// deliveries.
@@ -367,7 +263,7 @@ pub trait OutboxStore: Send + Sync + 'static {
     /// # Errors
     ///
     /// The database's error.
-    fn unfinished_events(&self) -> impl Future<Output = Result<BTreeSet<EventName>, StoreError>> + Send;
+    async fn unfinished_events(&self) -> Result<BTreeSet<EventName>, StoreError>;
 
     /// Makes rows due that wait only because the database's clock was ahead when they were stored, by more than
     /// [`CLOCK_TOLERANCE`]. Returns their number; call it again if that isn't 0. `now` replaces the clock in tests.
@@ -375,35 +271,22 @@ pub trait OutboxStore: Send + Sync + 'static {
     /// # Errors
     ///
     /// The database's error.
-    fn correct_due_times(
-        &self,
-        now: Option<DateTime<Utc>>,
-    ) -> impl Future<Output = Result<u64, StoreError>> + Send {
-        let _ = now;
-        std::future::ready(Ok(0))
-    }
+    async fn correct_due_times(&self, now: Option<DateTime<Utc>>) -> Result<u64, StoreError>;
 
     /// Returns how long ago a row was stored, or `None` if the row doesn't exist. A delivery that a catch-up has made
     /// has the timestamps of its event, so its age counts from its first failure. `now` replaces the clock in tests.
-    /// Default: always `None`.
     ///
     /// # Errors
     ///
     /// The database's error.
-    fn age_of(
-        &self,
-        _id: RowId,
-        _now: Option<DateTime<Utc>>,
-    ) -> impl Future<Output = Result<Option<Duration>, StoreError>> + Send {
-        std::future::ready(Ok(None))
-    }
+    async fn age_of(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<Option<Duration>, StoreError>;
 
     /// Finds the newest row of a message: its last replay, if there is one.
     ///
     /// # Errors
     ///
     /// The database's error, or a row that this version can't read.
-    fn find(&self, id: MessageId) -> impl Future<Output = Result<Option<OutboxRow>, StoreError>> + Send;
+    async fn find(&self, id: MessageId) -> Result<Option<OutboxRow>, StoreError>;
 }
 
 /// How far in the future an unscheduled row may be due before its due time is corrected. It allows for small clock adjustments.

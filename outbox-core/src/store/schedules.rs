@@ -1,7 +1,6 @@
 //! The cursors of recurring events. A cursor names the last stored occurrence and outlives its row, so each occurrence is stored once
 //! with any retention.
 
-use super::{StoreError, StoreErrorKind};
 use crate::{event::MessageId, raise::Envelope, row::OutboxRow};
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
@@ -48,11 +47,4 @@ impl ScheduleAdvance<'_> {
     pub fn deletes(&self, row: &OutboxRow) -> bool {
         self.replaces == Some(row.envelope.message_id) && row.claims == 0 && row.finished_at.is_none()
     }
-}
-
-pub(super) fn unsupported() -> StoreError {
-    StoreError::new(
-        StoreErrorKind::Setup,
-        "this store has no recurring events; remove `recurring` from the router",
-    )
 }

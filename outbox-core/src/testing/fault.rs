@@ -13,6 +13,7 @@ use crate::{
     },
     wake::OutboxName,
 };
+use async_trait::async_trait;
 use chrono::{DateTime, Utc};
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, future::pending, sync::Arc, time::Duration};
@@ -79,7 +80,7 @@ pub(super) struct FaultyStore<S> {
     pub(super) faults: Arc<Faults>,
 }
 
-#[warn(clippy::missing_trait_methods)]
+#[async_trait]
 impl<S: Inspect> OutboxStore for FaultyStore<S> {
     async fn check(&self) -> Result<(), StoreError> {
         self.store.check().await

@@ -9,16 +9,18 @@ use crate::{
     row::{OutboxRow, Status},
     store::{OutboxStore, StoreError},
 };
-use std::{fmt, future::Future};
+use async_trait::async_trait;
+use std::fmt;
 
 /// A store whose rows tests can read: [`MemoryStore`], and `SeaOrmStore` with the feature `testing` of `outbox-seaorm`.
+#[async_trait]
 pub trait Inspect: OutboxStore {
     /// All rows of the outbox, sorted by id.
     ///
     /// # Errors
     ///
     /// The database's error, or a row that this version cannot read.
-    fn all_rows(&self) -> impl Future<Output = Result<Vec<OutboxRow>, StoreError>> + Send;
+    async fn all_rows(&self) -> Result<Vec<OutboxRow>, StoreError>;
 
     /// Returns all deliveries, oldest first. Their event names include the handler id, and their ordering keys include
     /// a hash of that id.
@@ -26,11 +28,10 @@ pub trait Inspect: OutboxStore {
     /// # Errors
     ///
     /// As [`all_rows`](Self::all_rows).
-    fn all_deliveries(&self) -> impl Future<Output = Result<Vec<OutboxRow>, StoreError>> + Send {
-        std::future::ready(Ok(Vec::new()))
-    }
+    async fn all_deliveries(&self) -> Result<Vec<OutboxRow>, StoreError>;
 }
 
+#[async_trait]
 impl Inspect for MemoryStore {
     async fn all_rows(&self) -> Result<Vec<OutboxRow>, StoreError> {
         Ok(self.rows())

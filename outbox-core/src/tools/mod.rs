@@ -1,9 +1,6 @@
 //! What the console and the command line need from a store.
 
-mod any;
 pub mod doctor;
-
-pub use any::AnyStore;
 
 use crate::{
     archive::Archive,
@@ -18,25 +15,27 @@ use crate::{
         delivery::{event_type_of, split_queue_name},
     },
 };
+use async_trait::async_trait;
 use chrono::{DateTime, Utc};
-use doctor::{Context, Diagnosis, DoctorOptions, ExpiredLease};
-use std::{fmt, future::Future};
+use doctor::{Diagnosis, DoctorOptions, ExpiredLease};
+use std::fmt;
 
-/// A store that the console and the command line can work with. Clones share the connection.
-pub trait OutboxTools: OutboxOperator + Clone + fmt::Debug {
+/// A store that the console and the command line can work with.
+#[async_trait]
+pub trait OutboxTools: OutboxOperator + fmt::Debug {
     /// Waits for a connection, and returns the time of the database's clock.
     ///
     /// # Errors
     ///
     /// The database's error.
-    fn clock(&self) -> impl Future<Output = Result<DateTime<Utc>, StoreError>> + Send;
+    async fn clock(&self) -> Result<DateTime<Utc>, StoreError>;
 
     /// Counts the rows that this purge would delete, up to its limit. Deletes nothing.
     ///
     /// # Errors
     ///
     /// The database's error.
-    fn purgeable(&self, purge: &Purge) -> impl Future<Output = Result<u64, StoreError>> + Send;
+    async fn purgeable(&self, purge: &Purge) -> Result<u64, StoreError>;
 
     /// Unregisters a decommissioned program, so that no event waits for it. Handlers that only this program has
     /// registered are [retired](OutboxOperator::retire): their subscriptions end. Returns whether the program was
@@ -45,12 +44,14 @@ pub trait OutboxTools: OutboxOperator + Clone + fmt::Debug {
     /// # Errors
     ///
     /// The database's error.
-    fn forget_program(&self, program: &str) -> impl Future<Output = Result<bool, StoreError>> + Send;
+    async fn forget_program(&self, program: &str) -> Result<bool, StoreError>;
 
     /// Returns a store that archives events before it purges them. From then on, stores without an archive refuse to
     /// purge events.
     #[must_use]
-    fn archived_to(self, archive: Archive) -> Self;
+    fn archived_to(self, archive: Archive) -> Self
+    where
+        Self: Sized;
 
     /// Lifts the requirement to archive events before purging them. The requirement returns when a store with an
     /// archive next purges.
@@ -58,40 +59,26 @@ pub trait OutboxTools: OutboxOperator + Clone + fmt::Debug {
     /// # Errors
     ///
     /// The database's error.
-    fn end_archive(&self) -> impl Future<Output = Result<(), StoreError>> + Send;
+    async fn end_archive(&self) -> Result<(), StoreError>;
 
     /// Formats an `outbox` command with the flags for this store: `outbox --prefix in_ replay 17`.
     fn command(&self, arguments: &str) -> String {
         self.origin().command(arguments)
     }
 
-    /// Checks the outbox for all known problems. Default: the checks of [`doctor::check_delivery`] and
-    /// [`doctor::check_catch_ups`], which work with each store.
+    /// Checks the outbox for all known problems. The checks that work with each store are in `spi::doctor`.
     ///
     /// # Errors
     ///
     /// If the database is unreachable.
-    fn examine(&self, options: &DoctorOptions) -> impl Future<Output = Result<Diagnosis, StoreError>> + Send {
-        async move {
-            self.check().await?;
-            let cx = Context { store: self, options, at: options.now.unwrap_or(self.clock().await?) };
-            let mut diagnosis = Diagnosis::new(cx.at);
-            doctor::check_delivery(&cx, &mut diagnosis).await;
-            doctor::check_catch_ups(&cx, &mut diagnosis).await;
-            diagnosis.sort();
-            Ok(diagnosis)
-        }
-    }
+    async fn examine(&self, options: &DoctorOptions) -> Result<Diagnosis, StoreError>;
 
-    /// Returns a snapshot of the outbox's state, counting up to `limit` unfinished rows of each event. The default
-    /// implementation ignores `limit`.
+    /// Returns a snapshot of the outbox's state, counting up to `limit` unfinished rows of each event.
     ///
     /// # Errors
     ///
     /// The database's error.
-    fn signals_up_to(&self, _limit: u32) -> impl Future<Output = Result<Signals, StoreError>> + Send {
-        self.signals()
-    }
+    async fn signals_up_to(&self, limit: u32) -> Result<Signals, StoreError>;
 
     /// Returns the error of any unfinished row of the event `stored` whose last error has the class `unavailable`. The
     /// default lists the rows, which can be slow in a large backlog.
@@ -99,16 +86,11 @@ pub trait OutboxTools: OutboxOperator + Clone + fmt::Debug {
     /// # Errors
     ///
     /// The database's error.
-    fn unavailable_error(
-        &self,
-        stored: &EventName,
-    ) -> impl Future<Output = Result<Option<String>, StoreError>> + Send {
-        async move {
-            let class = Some(ErrorClass::Unavailable);
-            let filter = ListFilter { class, ..stored_filter(stored, StateFilter::Live) };
-            let page = self.list(&ListRequest { limit: 1, ..ListRequest::new(&filter) }).await?;
-            Ok(page.rows.into_iter().find_map(|row| row.last_error))
-        }
+    async fn unavailable_error(&self, stored: &EventName) -> Result<Option<String>, StoreError> {
+        let class = Some(ErrorClass::Unavailable);
+        let filter = ListFilter { class, ..stored_filter(stored, StateFilter::Live) };
+        let page = self.list(&ListRequest { limit: 1, ..ListRequest::new(&filter) }).await?;
+        Ok(page.rows.into_iter().find_map(|row| row.last_error))
     }
 
     /// Returns up to 1,000 rows of the event `stored` whose leases had expired by `at`. The default lists the rows,
@@ -117,49 +99,36 @@ pub trait OutboxTools: OutboxOperator + Clone + fmt::Debug {
     /// # Errors
     ///
     /// The database's error.
-    fn expired_leases(
+    async fn expired_leases(
         &self,
         stored: &EventName,
         at: DateTime<Utc>,
-    ) -> impl Future<Output = Result<Vec<ExpiredLease>, StoreError>> + Send {
-        async move {
-            let filter = stored_filter(stored, StateFilter::Expired);
-            let request =
-                ListRequest { limit: ListRequest::MAX_LIMIT, now: Some(at), ..ListRequest::new(&filter) };
-            let rows = self.list(&request).await?.rows.into_iter();
-            let leases = rows.filter_map(|row| {
-                Some(ExpiredLease { id: row.id, relay: row.claimed_by?, expired: row.lease_expires_at? })
-            });
-            Ok(leases.collect())
-        }
+    ) -> Result<Vec<ExpiredLease>, StoreError> {
+        let filter = stored_filter(stored, StateFilter::Expired);
+        let request =
+            ListRequest { limit: ListRequest::MAX_LIMIT, now: Some(at), ..ListRequest::new(&filter) };
+        let rows = self.list(&request).await?.rows.into_iter();
+        let leases = rows.filter_map(|row| {
+            Some(ExpiredLease { id: row.id, relay: row.claimed_by?, expired: row.lease_expires_at? })
+        });
+        Ok(leases.collect())
     }
 
     /// Returns a sample of the rows that were stored while the database's clock was ahead, and that
-    /// [`correct_due_times`](OutboxStore::correct_due_times) would make due. Default: none.
+    /// [`correct_due_times`](OutboxStore::correct_due_times) would make due.
     ///
     /// # Errors
     ///
     /// The database's error.
-    fn stored_ahead(
-        &self,
-        _now: Option<DateTime<Utc>>,
-    ) -> impl Future<Output = Result<Vec<RowId>, StoreError>> + Send {
-        std::future::ready(Ok(Vec::new()))
-    }
+    async fn stored_ahead(&self, now: Option<DateTime<Utc>>) -> Result<Vec<RowId>, StoreError>;
 
     /// Starts a run of a backfill at the first row, which replaces any earlier run. A process that has the backfill does the work.
-    /// The default is for stores without backfills, and rejects each name.
+    /// A store without backfills rejects each name.
     ///
     /// # Errors
     ///
     /// [`OperateError::Backfill`] if no relay has announced the name, or the database's error.
-    fn start_backfill(
-        &self,
-        name: &str,
-        _by: &str,
-    ) -> impl Future<Output = Result<BackfillRun, OperateError>> + Send {
-        std::future::ready(Err(OperateError::Backfill { name: name.to_owned(), nearest: None }))
-    }
+    async fn start_backfill(&self, name: &str, by: &str) -> Result<BackfillRun, OperateError>;
 
     /// Cancels the run of a backfill. Its stored events are still delivered. For a finished run that has left out rows, it ends the
     /// doctor's report of them.
@@ -167,13 +136,7 @@ pub trait OutboxTools: OutboxOperator + Clone + fmt::Debug {
     /// # Errors
     ///
     /// [`OperateError::BackfillNotRunning`] if there is no such run, or the database's error.
-    fn cancel_backfill(
-        &self,
-        name: &str,
-        _by: &str,
-    ) -> impl Future<Output = Result<BackfillRun, OperateError>> + Send {
-        std::future::ready(Err(OperateError::BackfillNotRunning { name: name.to_owned() }))
-    }
+    async fn cancel_backfill(&self, name: &str, by: &str) -> Result<BackfillRun, OperateError>;
 }
 
 /// Removes `program` from the stored handler subscriptions, for [`OutboxTools::forget_program`]. Returns whether the
@@ -182,7 +145,7 @@ pub trait OutboxTools: OutboxOperator + Clone + fmt::Debug {
 /// # Errors
 ///
 /// The database's error.
-pub async fn forget_handlers(store: &impl OutboxStore, program: &str) -> Result<bool, StoreError> {
+pub async fn forget_handlers(store: &dyn OutboxStore, program: &str) -> Result<bool, StoreError> {
     let is_known = store.control(None).await?.has_program(program);
     if is_known {
         update_fully(store, &|control| control.forget(program)).await?;

@@ -6,6 +6,7 @@ use crate::{
     rows::{Reader, binary, insert_events, of_messages, queues_of},
     setup::index,
 };
+use async_trait::async_trait;
 use mongodb::bson::doc;
 use outbox_core::{
     Envelope, EventName, MessageId, StoreError, StoreErrorKind,
@@ -20,6 +21,7 @@ const POSITION: &str = "position";
 /// reserved for headers, errors and progress.
 const MAX_PAYLOAD_BYTES: usize = 15 * 1024 * 1024;
 
+#[async_trait]
 impl InboundStore for MongoStore {
     async fn store_received(
         &self,

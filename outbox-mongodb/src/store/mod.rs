@@ -26,6 +26,7 @@ use crate::{
     save::{self, SaveError, Transaction},
     setup::{self, index},
 };
+use async_trait::async_trait;
 use mongodb::{Database, bson::doc, options::ClientOptions};
 use outbox_core::{
     Archive, EventName, MessageId, OutboxRow, OutboxStore, RowId, StoreError, StoreErrorKind,
@@ -180,6 +181,7 @@ impl MongoStore {
     }
 }
 
+#[async_trait]
 impl OutboxStore for MongoStore {
     async fn check(&self) -> Result<()> {
         setup::check(&self.db).await?;
@@ -339,9 +341,18 @@ impl OutboxStore for MongoStore {
         leases::add_renewals(&self.db, Table::Outbox, &mut newest, None).await?;
         newest.pop().map(Stored::into_row).transpose()
     }
+
+    /// Logs nothing: [`check_setup`](Self::check_setup) has all checks of MongoDB.
+    async fn warn_of_setup(&self) {}
+
+    /// Returns true, so an idle relay polls with its claims.
+    async fn may_have_due_rows(&self, _: &[EventName], _: Option<Time>) -> Result<bool> {
+        Ok(true)
+    }
 }
 
 #[cfg(feature = "testing")]
+#[async_trait]
 impl outbox_core::testing::Inspect for MongoStore {
     async fn all_rows(&self) -> Result<Vec<OutboxRow>> {
         all_rows(&self.db, Table::Outbox).await

@@ -2,7 +2,7 @@
 
 use super::{CheckResult, Finding, SqlDoctorContext};
 use crate::sql::template::Params;
-use outbox_core::RowId;
+use outbox_core::{OutboxTools, RowId};
 
 /// Maximum number of deliveries that are checked for a deleted original event.
 const MAX_READ: i64 = 200_000;

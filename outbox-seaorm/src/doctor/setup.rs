@@ -2,6 +2,7 @@
 
 use super::{CheckResult, Diagnosis, Finding, SqlDoctorContext};
 use crate::setup::{self, Impact, SetupProblem, SetupResult};
+use outbox_core::OutboxTools;
 use sea_orm::DbBackend;
 
 /// Checks for an untested kind of database server, and for SQLite's temporary folder. Works without the outbox's tables.

@@ -11,9 +11,12 @@ use crate::{
 };
 use chrono::{DateTime, Utc};
 use outbox_core::{
-    StoreError,
-    doctor::{purge_behind, time},
-    spi::{code, prose, shell},
+    OutboxTools, StoreError,
+    spi::{
+        code,
+        doctor::{purge_behind, time},
+        prose, shell,
+    },
 };
 use sea_orm::{ConnectionTrait, QueryResult};
 use std::time::Duration;

@@ -12,6 +12,7 @@ use crate::{
         upkeep::ahead,
     },
 };
+use async_trait::async_trait;
 use chrono::{DateTime, Utc};
 use outbox_core::{
     Archive, ErrorClass, EventName, OutboxTools, RowId, StoreError,
@@ -34,6 +35,7 @@ const EXPIRED: &str = "SELECT id, claimed_by, lease_expires_at
          WHERE lease_expires_at <= :before
          LIMIT :limit";
 
+#[async_trait]
 impl OutboxTools for SeaOrmStore {
     async fn clock(&self) -> Result<DateTime<Utc>, StoreError> {
         clock(self, None).await.map_err(|error| store_error("read the clock", error))

@@ -15,6 +15,7 @@ use crate::{
     },
     sql::{Fault, control_kind::ControlKind, fault, is_stored_already, lists::one_of, template::Params},
 };
+use async_trait::async_trait;
 use outbox_core::{
     Envelope, EventName, StoreError,
     consume::{InboundStore, KnownEvents, PositionChange, Positions},
@@ -37,6 +38,7 @@ const UNFINISHED: &str = "SELECT
 const UNFINISHED_OF: &str = "SELECT COUNT(*) AS n FROM (SELECT id FROM {outbox} {live_index}
      WHERE finished_at IS NULL AND event_type = :event_type AND event_version = :event_version LIMIT :limit) AS events";
 
+#[async_trait]
 impl InboundStore for SeaOrmStore {
     async fn store_received(
         &self,

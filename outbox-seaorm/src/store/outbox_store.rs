@@ -11,6 +11,7 @@ use super::{
     upkeep::{ahead, check, pool_check, purge},
 };
 use crate::sql::{NEWEST, template::Params};
+use async_trait::async_trait;
 use chrono::{DateTime, Utc};
 use outbox_core::{
     EventName, MessageId, OutboxRow, OutboxStore, RowId, StoreError,
@@ -24,6 +25,7 @@ use outbox_core::{
 use sea_orm::DbBackend;
 use std::{collections::BTreeSet, time::Duration};
 
+#[async_trait]
 impl OutboxStore for SeaOrmStore {
     async fn check(&self) -> Result<(), StoreError> {
         pool_check::check_own_pools(self).await;

@@ -19,7 +19,7 @@ use axum::{
 use chrono::{DateTime, SecondsFormat, Utc};
 use maud::{Markup, html};
 use outbox_core::{
-    AnyStore, OutboxOperator,
+    OutboxTools,
     operate::{CatchUp, CatchUpReport, HeaderFilter, OperateError, TIME_HINT, parse_time, parse_until},
 };
 
@@ -53,7 +53,7 @@ impl CatchUpParams {
     /// Resends the selected past events to the handler. Without a `reason`, this is a dry run that only counts them.
     async fn run(
         &self,
-        store: &AnyStore,
+        store: &dyn OutboxTools,
         by: &str,
         reason: Option<&str>,
     ) -> Result<CatchUpReport, OperateError> {
@@ -81,7 +81,7 @@ pub(crate) async fn run(Extension(cx): Cx, Form(fields): Fields) -> Result<Respo
     let until = params.until.map(|until| format!(" until {until}")).unwrap_or_default();
     let target = format!("{handler} with {} since {}{until}", params.header, params.since);
     let report = cx.change(|cx| async move {
-        let report = params.run(&cx.shared.store, cx.operator.name(), Some(&reason)).await?;
+        let report = params.run(&*cx.shared.store, cx.operator.name(), Some(&reason)).await?;
         cx.report("catch-up", &target, Some(&reason));
         Ok(report)
     });
@@ -104,7 +104,7 @@ async fn confirmation_page(
     if let Some(handler) = &params.handler {
         let params = params.clone();
         let by = cx.operator.name().to_owned();
-        let report = cx.shared.query(|store| async move { params.run(&store, &by, None).await });
+        let report = cx.shared.query(|store| async move { params.run(&*store, &by, None).await });
         counted = Some((&**handler, report.await?));
     }
     let header = params.header.as_str();

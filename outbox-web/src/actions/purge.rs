@@ -17,7 +17,6 @@ use axum::{
 };
 use maud::{Markup, html};
 use outbox_core::{
-    OutboxTools,
     operate::{Purge, PurgeTarget, SPAN_HINT, parse_span},
     spi::{PurgeStop, purge_in_batches},
 };
@@ -60,7 +59,7 @@ pub(crate) async fn run(Extension(cx): Cx, Form(fields): Fields) -> Result<Respo
     let limit = u32::try_from(fields.number("count")).unwrap_or(MAX_ROWS).min(MAX_ROWS);
     let deleted = cx.change(|cx| async move {
         let (deleted, stop) =
-            purge_in_batches(&cx.shared.store, Purge { limit, ..purge }, BUSY_TIMEOUT).await;
+            purge_in_batches(&*cx.shared.store, Purge { limit, ..purge }, BUSY_TIMEOUT).await;
         let what = format!("{}, older than {}", plural(deleted, noun), span(purge.older_than));
         if deleted > 0 {
             cx.report("purge", &what, None);

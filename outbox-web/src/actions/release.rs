@@ -7,7 +7,6 @@ use super::{
 use crate::{access::Permission, context::Cx, failure::Failure, params::Params, parts::when};
 use axum::{Extension, Form, response::Response};
 use maud::html;
-use outbox_core::OutboxOperator;
 
 pub(crate) async fn check(Extension(cx): Cx) -> Result<Response, Failure> {
     cx.require(Permission::Act)?;

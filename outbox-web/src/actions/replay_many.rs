@@ -68,7 +68,7 @@ async fn find(
 ) -> Result<ReplayPlan, Failure> {
     let plan = cx.shared.query(|store| async move {
         let now = list.dead_before;
-        ReplayPlan::find_at(&store, after, &list, limit, now).await
+        ReplayPlan::find_at(&*store, after, &list, limit, now).await
     });
     plan.await
 }

@@ -18,7 +18,7 @@ use axum::{
     response::{IntoResponse, Redirect, Response},
 };
 use maud::{Markup, html};
-use outbox_core::{OutboxOperator, operate::PauseEntry};
+use outbox_core::operate::PauseEntry;
 
 pub(crate) async fn check(Extension(cx): Cx) -> Result<Markup, Failure> {
     cx.require(Permission::Act)?;

@@ -16,7 +16,7 @@ use axum::{
     response::{IntoResponse, Redirect, Response},
 };
 use chrono::SecondsFormat;
-use outbox_core::{OutboxOperator, RowId};
+use outbox_core::RowId;
 use std::sync::Arc;
 
 /// Renders the confirmation page for the events that match a filter.

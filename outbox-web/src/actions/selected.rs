@@ -14,7 +14,7 @@ use axum::{
 };
 use maud::{Markup, html};
 use outbox_core::{
-    OutboxOperator, RowId,
+    RowId,
     operate::{ListRequest, ListedRow, RowDetails, as_listed},
 };
 use std::{collections::BTreeSet, sync::Arc};

@@ -13,7 +13,7 @@ use crate::{
 };
 use axum::{Extension, Form, response::Response};
 use maud::{Markup, html};
-use outbox_core::{OutboxOperator, RowId, operate::ListedRow};
+use outbox_core::{RowId, operate::ListedRow};
 use std::sync::Arc;
 
 pub(crate) async fn check(Extension(cx): Cx) -> Result<Response, Failure> {

@@ -23,7 +23,7 @@ pub(super) async fn card(cx: &Context, snapshot: &Snapshot, filter: &Filter) -> 
     let found = cx.shared.query(|store| async move {
         let started = Instant::now();
         let continues = |read| read < EventSignals::MAX_COUNTED.into() && started.elapsed() < READ_TIMEOUT;
-        DeadGroups::find(&store, &list, &handlers, continues).await
+        DeadGroups::find(&*store, &list, &handlers, continues).await
     });
     let found = found.await?;
     let row = |handler: Option<&str>, error: Markup, conditions: &[(&str, &str)], count: Option<u64>| {

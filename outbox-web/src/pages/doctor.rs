@@ -13,10 +13,7 @@ use crate::{
 };
 use axum::Extension;
 use maud::{Markup, html};
-use outbox_core::{
-    OutboxTools,
-    doctor::{Diagnosis, DoctorOptions, Finding, Severity, Subject},
-};
+use outbox_core::doctor::{Diagnosis, DoctorOptions, Finding, Severity, Subject};
 
 /// The most findings that the page shows without grouping them by kind.
 const MAX_UNGROUPED_FINDINGS: usize = 5;

@@ -17,7 +17,7 @@ use axum::{Extension, extract::Path};
 use chrono::{DateTime, Utc};
 use maud::{Markup, html};
 use outbox_core::{
-    OutboxOperator, OutboxTools, RowId, Status,
+    RowId, Status,
     operate::{HandlerHistory, ListedRow, RowDetails, RowState, parse_time},
 };
 
@@ -33,7 +33,7 @@ pub(crate) async fn show(Extension(cx): Cx, Path(id): Path<String>) -> Result<Ma
     }
     let read = cx.shared.query(|store| async move {
         let details = store.show(id, with_payload).await?;
-        HandlerHistory::read(&store, &details).await.map(|histories| (details, histories))
+        HandlerHistory::read(&*store, &details).await.map(|histories| (details, histories))
     });
     let (details, histories) = read.await?;
     let cause = cause(&cx, &details.row).await?;

@@ -15,7 +15,7 @@ use crate::{
 use axum::Extension;
 use maud::{Markup, html};
 use outbox_core::{
-    OutboxOperator, RowId,
+    RowId,
     operate::{BlockCause, BlockedKey, ListFilter, ListRequest, ListedRow, StateFilter},
 };
 

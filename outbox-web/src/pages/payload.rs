@@ -11,7 +11,7 @@ use axum::{
     http::header::{CONTENT_DISPOSITION, CONTENT_TYPE},
     response::IntoResponse,
 };
-use outbox_core::{OutboxOperator, RowId};
+use outbox_core::RowId;
 
 /// Checks the permission to see payloads, and records the view in the audit trail.
 pub(super) fn permit(cx: &Context, id: RowId) -> Result<(), Failure> {

@@ -14,7 +14,7 @@ use crate::{
 use axum::Extension;
 use maud::{Markup, html};
 use outbox_core::{
-    EventName, OutboxTools,
+    EventName,
     operate::{LiveRelay, Pause},
 };
 use std::collections::{BTreeMap, BTreeSet};

@@ -48,96 +48,103 @@ struct ByRole {
     viewer: SeaOrmStore,
 }
 
+/// Implements a trait: the items in braces as they are, and each listed method with the store of its role.
 macro_rules! with_role {
-    ($($role:ident: $name:ident($($value:ident: $kind:ty),*) -> $result:ty;)+) => { $(
-        async fn $name(&self, $($value: $kind),*) -> $result {
-            self.$role.$name($($value),*).await
+    ($trait:ident { $($other:tt)* } $($role:ident: $name:ident($($value:ident: $kind:ty),*) -> $result:ty;)+) => {
+        #[async_trait::async_trait]
+        impl $trait for ByRole {
+            $($other)*
+            $(async fn $name(&self, $($value: $kind),*) -> $result {
+                self.$role.$name($($value),*).await
+            })+
         }
-    )+ };
+    };
 }
 
-#[warn(clippy::missing_trait_methods)]
-impl OutboxStore for ByRole {
-    fn origin(&self) -> Origin {
-        self.relay.origin()
-    }
+with_role! {
+    OutboxStore {
+        fn origin(&self) -> Origin {
+            self.relay.origin()
+        }
 
-    fn outbox_name(&self) -> Option<OutboxName> {
-        self.relay.outbox_name()
-    }
+        fn outbox_name(&self) -> Option<OutboxName> {
+            self.relay.outbox_name()
+        }
 
-    fn claims_at_once(&self) -> bool {
-        self.relay.claims_at_once()
-    }
+        fn claims_at_once(&self) -> bool {
+            self.relay.claims_at_once()
+        }
 
-    fn has_archive(&self) -> bool {
-        self.relay.has_archive()
+        fn has_archive(&self) -> bool {
+            self.relay.has_archive()
+        }
     }
-
-    with_role! {
-        relay: check_setup() -> Result<(), StoreError>;
-        relay: warn_of_setup() -> ();
-        relay: check_states(states: &States) -> Result<(), StoreError>;
-        relay: may_have_due_rows(routes: &[EventName], now: Option<Time>) -> Result<bool, StoreError>;
-        relay: unfinished_rows(message: MessageId) -> Result<Vec<(RowId, EventName)>, StoreError>;
-        relay: check() -> Result<(), StoreError>;
-        relay: claim(request: &ClaimRequest<'_>) -> Result<Claimed, StoreError>;
-        relay: claim_ordered(request: &ClaimRequest<'_>, recovery: Recovery) -> Result<Claimed, StoreError>;
-        relay: recover(request: &ClaimRequest<'_>, recovery: Recovery) -> Result<Claimed, StoreError>;
-        relay: mark(marks: &[Mark], now: Option<Time>) -> Result<MarkReport, StoreError>;
-        relay: renew(renewal: &Renewal<'_>) -> Result<RenewalReport, StoreError>;
-        relay: retry_failing(request: &RetryFailing<'_>) -> Result<RetryReport, StoreError>;
-        relay: purge(purge: &Purge) -> Result<PurgeReport, StoreError>;
-        relay: announce(announcement: &Announcement<'_>) -> Result<(), StoreError>;
-        relay: withdraw(relay: &str) -> Result<(), StoreError>;
-        relay: control(now: Option<Time>) -> Result<Control, StoreError>;
-        relay: update_registry(update: &RegistryUpdate<'_>) -> Result<u64, StoreError>;
-        relay: open_queue_keys(keys: &BTreeSet<String>) -> Result<BTreeSet<String>, StoreError>;
-        relay: take_permits(request: &PermitRequest<'_>) -> Result<Permits, StoreError>;
-        relay: schedule_cursors() -> Result<ScheduleCursors, StoreError>;
-        relay: advance_schedule(advance: &ScheduleAdvance<'_>) -> Result<bool, StoreError>;
-        relay: catch_up_step(step: &mut Step) -> Result<(), StoreError>;
-        relay: change_effect(change: &EffectChange<'_>) -> Result<Option<Effect>, StoreError>;
-        relay: correct_due_times(now: Option<Time>) -> Result<u64, StoreError>;
-        relay: unfinished_events() -> Result<BTreeSet<EventName>, StoreError>;
-        relay: age_of(id: RowId, now: Option<Time>) -> Result<Option<Duration>, StoreError>;
-        relay: find(id: MessageId) -> Result<Option<OutboxRow>, StoreError>;
-    }
+    relay: check_setup() -> Result<(), StoreError>;
+    relay: warn_of_setup() -> ();
+    relay: check_states(states: &States) -> Result<(), StoreError>;
+    relay: may_have_due_rows(routes: &[EventName], now: Option<Time>) -> Result<bool, StoreError>;
+    relay: unfinished_rows(message: MessageId) -> Result<Vec<(RowId, EventName)>, StoreError>;
+    relay: check() -> Result<(), StoreError>;
+    relay: claim(request: &ClaimRequest<'_>) -> Result<Claimed, StoreError>;
+    relay: claim_ordered(request: &ClaimRequest<'_>, recovery: Recovery) -> Result<Claimed, StoreError>;
+    relay: recover(request: &ClaimRequest<'_>, recovery: Recovery) -> Result<Claimed, StoreError>;
+    relay: mark(marks: &[Mark], now: Option<Time>) -> Result<MarkReport, StoreError>;
+    relay: renew(renewal: &Renewal<'_>) -> Result<RenewalReport, StoreError>;
+    relay: retry_failing(request: &RetryFailing<'_>) -> Result<RetryReport, StoreError>;
+    relay: purge(purge: &Purge) -> Result<PurgeReport, StoreError>;
+    relay: announce(announcement: &Announcement<'_>) -> Result<(), StoreError>;
+    relay: withdraw(relay: &str) -> Result<(), StoreError>;
+    relay: control(now: Option<Time>) -> Result<Control, StoreError>;
+    relay: update_registry(update: &RegistryUpdate<'_>) -> Result<u64, StoreError>;
+    relay: open_queue_keys(keys: &BTreeSet<String>) -> Result<BTreeSet<String>, StoreError>;
+    relay: take_permits(request: &PermitRequest<'_>) -> Result<Permits, StoreError>;
+    relay: schedule_cursors() -> Result<ScheduleCursors, StoreError>;
+    relay: advance_schedule(advance: &ScheduleAdvance<'_>) -> Result<bool, StoreError>;
+    relay: catch_up_step(step: &mut Step) -> Result<(), StoreError>;
+    relay: change_effect(change: &EffectChange<'_>) -> Result<Option<Effect>, StoreError>;
+    relay: correct_due_times(now: Option<Time>) -> Result<u64, StoreError>;
+    relay: unfinished_events() -> Result<BTreeSet<EventName>, StoreError>;
+    relay: age_of(id: RowId, now: Option<Time>) -> Result<Option<Duration>, StoreError>;
+    relay: find(id: MessageId) -> Result<Option<OutboxRow>, StoreError>;
 }
 
-impl OutboxOperator for ByRole {
-    with_role! {
-        operator: replay(id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError>;
-        operator: process_again(id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError>;
-        operator: publish_again(request: &PublishAgain<'_>, by: &str, reason: Option<&str>) -> Result<u64, OperateError>;
-        operator: catch_up(request: &CatchUp<'_>, by: &str, reason: Option<&str>) -> Result<CatchUpReport, OperateError>;
-        operator: erase(request: &Erase<'_>) -> Result<EraseReport, OperateError>;
-        operator: retire(handler: &str, event: Option<&str>, by: &str) -> Result<u64, OperateError>;
-        operator: skip_at(id: RowId, by: &str, reason: Option<&str>, now: Option<Time>) -> Result<(), OperateError>;
-        operator: retry_now_at(id: RowId, now: Option<Time>) -> Result<(), OperateError>;
-        operator: release_at(id: RowId, now: Option<Time>) -> Result<(), OperateError>;
-        operator: pause(pause: &Pause, by: &str, reason: Option<&str>) -> Result<(), OperateError>;
-        operator: resume(pause: &Pause) -> Result<bool, OperateError>;
-        viewer: blocked_keys_at(limit: u32, now: Option<Time>) -> Result<Vec<BlockedKey>, StoreError>;
-        viewer: signals_at(now: Option<Time>) -> Result<Signals, StoreError>;
-        viewer: list(request: &ListRequest<'_>) -> Result<ListPage, StoreError>;
-        viewer: show(id: RowId, contents: bool) -> Result<RowDetails, OperateError>;
-    }
+with_role! {
+    OutboxOperator {}
+    operator: replay(id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError>;
+    operator: process_again(id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError>;
+    operator: publish_again(request: &PublishAgain<'_>, by: &str, reason: Option<&str>) -> Result<u64, OperateError>;
+    operator: catch_up(request: &CatchUp<'_>, by: &str, reason: Option<&str>) -> Result<CatchUpReport, OperateError>;
+    operator: erase(request: &Erase<'_>) -> Result<EraseReport, OperateError>;
+    operator: erase_messages(request: &Erase<'_>, messages: &[MessageId]) -> Result<u64, StoreError>;
+    operator: retire(handler: &str, event: Option<&str>, by: &str) -> Result<u64, OperateError>;
+    operator: skip_at(id: RowId, by: &str, reason: Option<&str>, now: Option<Time>) -> Result<(), OperateError>;
+    operator: retry_now_at(id: RowId, now: Option<Time>) -> Result<(), OperateError>;
+    operator: release_at(id: RowId, now: Option<Time>) -> Result<(), OperateError>;
+    operator: pause(pause: &Pause, by: &str, reason: Option<&str>) -> Result<(), OperateError>;
+    operator: resume(pause: &Pause) -> Result<bool, OperateError>;
+    viewer: blocked_keys_at(limit: u32, now: Option<Time>) -> Result<Vec<BlockedKey>, StoreError>;
+    viewer: signals_at(now: Option<Time>) -> Result<Signals, StoreError>;
+    viewer: list(request: &ListRequest<'_>) -> Result<ListPage, StoreError>;
+    viewer: show(id: RowId, contents: bool) -> Result<RowDetails, OperateError>;
 }
 
-impl InboundStore for ByRole {
-    with_role! {
-        relay: store_received(subscription: &str, events: &[Envelope], positions: &PositionChange) -> Result<Option<u64>, StoreError>;
-        relay: positions(subscription: &str) -> Result<Positions, StoreError>;
-        relay: unfinished(limit: u32) -> Result<u32, StoreError>;
+with_role! {
+    InboundStore {
+        fn keep_records(&self) {
+            self.relay.keep_records();
+        }
     }
+    relay: max_payload_bytes() -> Result<usize, StoreError>;
+    relay: unfinished_of(stored: &EventName, limit: u32) -> Result<u32, StoreError>;
+    relay: store_received(subscription: &str, events: &[Envelope], positions: &PositionChange) -> Result<Option<u64>, StoreError>;
+    relay: positions(subscription: &str) -> Result<Positions, StoreError>;
+    relay: unfinished(limit: u32) -> Result<u32, StoreError>;
 }
 
-impl Inspect for ByRole {
-    with_role! {
-        viewer: all_rows() -> Result<Vec<OutboxRow>, StoreError>;
-        viewer: all_deliveries() -> Result<Vec<OutboxRow>, StoreError>;
-    }
+with_role! {
+    Inspect {}
+    viewer: all_rows() -> Result<Vec<OutboxRow>, StoreError>;
+    viewer: all_deliveries() -> Result<Vec<OutboxRow>, StoreError>;
 }
 
 struct LeastRights {

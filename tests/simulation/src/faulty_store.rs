@@ -7,12 +7,13 @@ use crate::{
     scenario::{Fault, Handler, StoreCall},
     tables::{Answer, Now, Operated, Tables},
 };
+use async_trait::async_trait;
 use chrono::{DateTime, Utc};
 use outbox_core::{
     Envelope, EventName, HandlerError, MessageId, OutboxOperator, OutboxRow, OutboxStore, RowId, StoreError,
     StoreErrorKind,
     consume::{InboundStore, PositionChange, Positions},
-    operate::{BlockedKey, ListPage, ListRequest, Pause, PublishAgain, RowDetails, Signals},
+    operate::{BlockedKey, Erase, ListPage, ListRequest, Pause, RowDetails, Signals},
     spi::{
         Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, HandledRow, Mark, MarkReport,
         Origin, OutboxName, PermitRequest, Permits, Purge, PurgeReport, Recovery, RegistryUpdate, Renewal,
@@ -212,7 +213,7 @@ fn describe(mark: &Mark) -> String {
     }
 }
 
-#[warn(clippy::missing_trait_methods)]
+#[async_trait]
 impl<D: Database> OutboxStore for FaultyStore<D> {
     async fn check(&self) -> Answer<()> {
         self.call(StoreCall::Other, self.tables.check()).await
@@ -394,6 +395,7 @@ impl<D: Database> OutboxStore for FaultyStore<D> {
     }
 }
 
+#[async_trait]
 impl<D: Database> InboundStore for FaultyStore<D> {
     async fn store_received(
         &self,
@@ -416,9 +418,22 @@ impl<D: Database> InboundStore for FaultyStore<D> {
     async fn unfinished(&self, limit: u32) -> Answer<u32> {
         self.call(StoreCall::Other, self.tables.unfinished(limit)).await
     }
+
+    fn keep_records(&self) {
+        self.tables.keep_records();
+    }
+
+    async fn max_payload_bytes(&self) -> Answer<usize> {
+        self.tables.max_payload_bytes().await
+    }
+
+    async fn unfinished_of(&self, stored: &EventName, limit: u32) -> Answer<u32> {
+        self.call(StoreCall::Other, self.tables.unfinished_of(stored, limit)).await
+    }
 }
 
 /// `StartOptions` needs it for monitors, which no seed runs.
+#[async_trait]
 impl<D: Database> OutboxOperator for FaultyStore<D> {
     async fn replay(&self, id: RowId, by: &str, reason: Option<&str>) -> Operated<RowId> {
         self.tables.replay(id, by, reason).await
@@ -428,13 +443,8 @@ impl<D: Database> OutboxOperator for FaultyStore<D> {
         self.tables.process_again(id, by, reason).await
     }
 
-    async fn publish_again(
-        &self,
-        request: &PublishAgain<'_>,
-        by: &str,
-        reason: Option<&str>,
-    ) -> Operated<u64> {
-        self.tables.publish_again(request, by, reason).await
+    async fn erase_messages(&self, request: &Erase<'_>, messages: &[MessageId]) -> Answer<u64> {
+        self.tables.erase_messages(request, messages).await
     }
 
     async fn skip_at(&self, id: RowId, by: &str, reason: Option<&str>, now: Now) -> Operated<()> {

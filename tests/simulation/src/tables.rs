@@ -7,11 +7,12 @@ use crate::{
     scenario::{Event, Side},
     stage::Stage,
 };
+use async_trait::async_trait;
 use chrono::{DateTime, Utc};
 use outbox_core::{
     DueTime, Envelope, EventName, MessageId, OutboxOperator, OutboxRow, OutboxStore, RowId, StoreError,
     consume::{InboundStore, PositionChange, Positions},
-    operate::{BlockedKey, ListPage, ListRequest, OperateError, Pause, PublishAgain, RowDetails, Signals},
+    operate::{BlockedKey, Erase, ListPage, ListRequest, OperateError, Pause, RowDetails, Signals},
     spi::{
         Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, LeaseToken, Mark, MarkReport,
         Origin, OutboxName, PermitRequest, Permits, Purge, PurgeReport, Recovery, RegistryUpdate, Renewal,
@@ -74,7 +75,7 @@ macro_rules! forward {
     };
 }
 
-#[warn(clippy::missing_trait_methods)]
+#[async_trait]
 impl<D: Database> OutboxStore for Tables<D> {
     async fn check(&self) -> Answer<()> {
         forward!(self.check())
@@ -236,6 +237,7 @@ impl<D: Database> OutboxStore for Tables<D> {
     }
 }
 
+#[async_trait]
 impl<D: Database> InboundStore for Tables<D> {
     async fn store_received(
         &self,
@@ -253,9 +255,22 @@ impl<D: Database> InboundStore for Tables<D> {
     async fn unfinished(&self, limit: u32) -> Answer<u32> {
         forward!(self.unfinished(limit))
     }
+
+    fn keep_records(&self) {
+        self.database.store(self.side).keep_records();
+    }
+
+    async fn max_payload_bytes(&self) -> Answer<usize> {
+        forward!(self.max_payload_bytes())
+    }
+
+    async fn unfinished_of(&self, stored: &EventName, limit: u32) -> Answer<u32> {
+        forward!(self.unfinished_of(stored, limit))
+    }
 }
 
 /// Commands with several steps aren't forwarded as a whole, so relays work between their steps.
+#[async_trait]
 impl<D: Database> OutboxOperator for Tables<D> {
     async fn replay(&self, id: RowId, by: &str, reason: Option<&str>) -> Operated<RowId> {
         forward!(self.replay(id, by, reason))
@@ -265,13 +280,8 @@ impl<D: Database> OutboxOperator for Tables<D> {
         forward!(self.process_again(id, by, reason))
     }
 
-    async fn publish_again(
-        &self,
-        request: &PublishAgain<'_>,
-        by: &str,
-        reason: Option<&str>,
-    ) -> Operated<u64> {
-        request.catch_up(self, by, reason).await
+    async fn erase_messages(&self, request: &Erase<'_>, messages: &[MessageId]) -> Answer<u64> {
+        forward!(self.erase_messages(request, messages))
     }
 
     async fn skip_at(&self, id: RowId, by: &str, reason: Option<&str>, _: Now) -> Operated<()> {

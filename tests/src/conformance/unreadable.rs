@@ -19,7 +19,11 @@ fn events(numbers: Range<u32>) -> Vec<Envelope> {
 }
 
 /// Starts a build that can't read the events with these numbers.
-fn start(service: &Service<impl InboundStore>, source: impl Source, unreadable: Range<u32>) -> Running {
+fn start(
+    service: &Service<impl InboundStore + Clone>,
+    source: impl Source,
+    unreadable: Range<u32>,
+) -> Running {
     let unreadable = events(unreadable);
     Running::consume(service.consumer(source).max_unfinished(5).read_with(move |message| {
         let event = message.event()?;
@@ -39,7 +43,7 @@ async fn rows(store: &impl OutboxOperator, state: StateFilter, event: Option<&st
 
 /// Waits until so many events are handled and so many are dead letters, and returns the latter.
 async fn settled(
-    service: &Service<impl InboundStore + OutboxOperator>,
+    service: &Service<impl InboundStore + Clone + OutboxOperator>,
     handled: usize,
     dead: usize,
 ) -> Vec<RowId> {
@@ -66,7 +70,7 @@ pub async fn unreadable_messages_of_a_key_are_replayed_in_order<B: Broker>(_: &B
 }
 
 /// Another consumer passes the first messages on, and their own consumer gets the later ones first.
-pub async fn two_consumers_keep_the_order(store: impl InboundStore + OutboxOperator) {
+pub async fn two_consumers_keep_the_order(store: impl InboundStore + Clone + OutboxOperator) {
     let (service, broker) = (Service::on(store), MemoryBroker::default());
     let own = |unreadable| start(&service, broker.subscribe("own", "orders"), unreadable);
     let send = async |numbers, readable| {

@@ -23,7 +23,7 @@ use super::{
 use crate::{
     origin::Origin,
     row::Transition,
-    store::{OutboxStore, delivery::Table},
+    store::delivery::Table,
     tuning::{MARK_DELAY, MAX_FIRST_TRY_ROUNDS, MAX_FIRST_TRY_TIMEOUT, MAX_HELD_BATCHES},
 };
 use round::{Candidate, FirstTryOutcome, FirstTryResult, Round};

@@ -14,7 +14,7 @@ use crate::{
         shared::RelayShared,
     },
     row::ErrorClass,
-    store::{OutboxStore, delivery::queue_key},
+    store::delivery::queue_key,
     tuning::{MAX_FIRST_TRY_TIME, ROLLBACK_TIMEOUT, SLOW_CALL_THRESHOLD},
 };
 use parking_lot::Mutex;

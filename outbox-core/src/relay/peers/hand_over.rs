@@ -23,7 +23,7 @@ use crate::{
     router::Router,
     row::{ClaimedRow, HandlerState},
     store::{
-        OutboxStore, STORE_TIMEOUT,
+        STORE_TIMEOUT,
         delivery::{Table, queue_key},
         with_time_limit,
     },

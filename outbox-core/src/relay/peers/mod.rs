@@ -16,8 +16,8 @@ use crate::{
     event::UNREADABLE_MESSAGE,
     origin::log,
     store::{
-        Announcement, Control, HandlerSets, LiveRelay, OutboxStore, Pause, RegistryUpdate, STORE_TIMEOUT,
-        StoreError, with_time_limit,
+        Announcement, Control, HandlerSets, LiveRelay, Pause, RegistryUpdate, STORE_TIMEOUT, StoreError,
+        with_time_limit,
     },
     tuning::{HEARTBEAT_EXPIRY, HEARTBEAT_INTERVAL, MAX_CONTROL_AGE, REGISTRATION_INTERVAL},
 };

@@ -3,7 +3,7 @@
 use crate::{
     origin::log,
     relay::shared::RelayShared,
-    store::{OutboxStore, STORE_TIMEOUT, StoreError, with_time_limit},
+    store::{STORE_TIMEOUT, StoreError, with_time_limit},
 };
 use tokio::sync::watch;
 

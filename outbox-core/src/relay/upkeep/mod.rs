@@ -21,8 +21,8 @@ use crate::{
     operate::{OperateError, finish_catch_up},
     origin::log,
     store::{
-        LOCK_TIMEOUT, OutboxStore, Purge, PurgeTarget, Renewal, RenewalReport, RetryFailing, STORE_TIMEOUT,
-        StoreError, StoreErrorKind,
+        LOCK_TIMEOUT, Purge, PurgeTarget, Renewal, RenewalReport, RetryFailing, STORE_TIMEOUT, StoreError,
+        StoreErrorKind,
         delivery::{Table, event_type_of},
         with_time_limit,
     },
@@ -238,7 +238,7 @@ impl Upkeep {
     async fn finish_abandoned(&self) -> Result<(), StoreError> {
         let control = self.peers.control().await?;
         for job in control.abandoned_catch_ups() {
-            match finish_catch_up(&self.shared.store, job.clone(), &control, self.shared.now).await {
+            match finish_catch_up(&*self.shared.store, job.clone(), &control, self.shared.now).await {
                 Ok(()) => {}
                 Err(OperateError::Store(error)) => return Err(error),
                 Err(refusal) => return Err(StoreError::new(StoreErrorKind::Other, refusal.to_string())),

@@ -11,10 +11,7 @@ use crate::{
     raise::Envelope,
     relay::{peers::Peers, shared::RelayShared},
     router::recurring::Recurring,
-    store::{
-        Control, Cursor, OutboxStore, STORE_TIMEOUT, ScheduleAdvance, StoreError, StoreErrorKind,
-        with_time_limit,
-    },
+    store::{Control, Cursor, STORE_TIMEOUT, ScheduleAdvance, StoreError, StoreErrorKind, with_time_limit},
     tuning::{HEARTBEAT_INTERVAL, LOG_REPEAT_INTERVAL},
     wake::wake_local_relays_of,
 };
@@ -132,7 +129,7 @@ impl Schedules {
                 if let Some(stored) = stored.filter(|_| follows.is_some()) {
                     let overdue = overdue_schedules(&[(schedule.name.clone(), stored)].into(), now);
                     self.log_blocked(
-                        with_time_limit(STORE_TIMEOUT, blocked_schedules(&shared.store, overdue, control))
+                        with_time_limit(STORE_TIMEOUT, blocked_schedules(&*shared.store, overdue, control))
                             .await?,
                     );
                 }

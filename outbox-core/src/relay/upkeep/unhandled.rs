@@ -7,8 +7,7 @@ use crate::{
     relay::peers::Peers,
     row::RowId,
     store::{
-        Control, OutboxStore, RegisteredHandler, STORE_TIMEOUT, StoreError, delivery::split_queue_name,
-        with_time_limit,
+        Control, RegisteredHandler, STORE_TIMEOUT, StoreError, delivery::split_queue_name, with_time_limit,
     },
     tuning::{HEARTBEAT_EXPIRY, LOG_REPEAT_INTERVAL},
 };
@@ -34,12 +33,12 @@ impl Unhandled {
 
     async fn report_schedules(&mut self, peers: &Peers) -> Result<(), StoreError> {
         let shared = peers.shared();
-        let mut cursors = stored_cursors(&shared.store).await?;
+        let mut cursors = stored_cursors(&*shared.store).await?;
         cursors.retain(|name, _| shared.router.recurring().iter().all(|own| own.name != *name));
         if cursors.is_empty() {
             return Ok(());
         }
-        let found = undeclared_occurrences(&shared.store, cursors, &peers.control().await?).await?;
+        let found = undeclared_occurrences(&*shared.store, cursors, &peers.control().await?).await?;
         for UndeclaredOccurrence { schedule, row, due } in &found {
             if self.occurrences.insert(*row) {
                 log!(

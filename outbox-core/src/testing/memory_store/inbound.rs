@@ -8,8 +8,10 @@ use crate::{
     store::{StoreError, StoreErrorKind, delivery::Table},
     whole_rows::new_row,
 };
+use async_trait::async_trait;
 use std::collections::BTreeSet;
 
+#[async_trait]
 impl InboundStore for MemoryStore {
     async fn store_received(
         &self,
@@ -69,5 +71,9 @@ impl InboundStore for MemoryStore {
         let count = |table| self.table(table).rows.values().filter(|row| row.finished_at.is_none()).count();
         let unfinished: usize = Table::ALL.into_iter().map(count).sum();
         Ok(u32::try_from(unfinished).unwrap_or(limit).min(limit))
+    }
+
+    async fn max_payload_bytes(&self) -> Result<usize, StoreError> {
+        Ok(usize::MAX)
     }
 }

@@ -16,6 +16,8 @@ mod signals;
 use crate::{
     consume::Positions,
     event::{EventName, MessageId},
+    handler::States,
+    origin::Origin,
     row::{ClaimedRow, ErrorClass, Lease, OutboxRow, Recovery, RowId, Status},
     store::{
         Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, HandlerSets, LiveRelay, Mark,
@@ -25,11 +27,13 @@ use crate::{
         catch_up::{Job, Step},
         delivery::Table,
     },
+    wake::OutboxName,
     whole_rows::{
         HistoryEntry, after, age, before, claimed, is_ahead, is_expired, is_open, lose_attempt, make_due,
         new_row, reset, retry_early,
     },
 };
+use async_trait::async_trait;
 use chrono::{DateTime, Utc};
 use parking_lot::{Mutex, MutexGuard};
 use std::{
@@ -119,6 +123,7 @@ impl MemoryStore {
     }
 }
 
+#[async_trait]
 impl OutboxStore for MemoryStore {
     async fn check(&self) -> Result<(), StoreError> {
         Ok(())
@@ -363,6 +368,32 @@ impl OutboxStore for MemoryStore {
 
     async fn find(&self, id: MessageId) -> Result<Option<OutboxRow>, StoreError> {
         Ok(self.lock().rows.values().rfind(|row| row.envelope.message_id == id).cloned())
+    }
+
+    async fn check_setup(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    async fn warn_of_setup(&self) {}
+
+    async fn check_states(&self, _: &States) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    fn origin(&self) -> Origin {
+        Origin::default()
+    }
+
+    fn outbox_name(&self) -> Option<OutboxName> {
+        None
+    }
+
+    fn claims_at_once(&self) -> bool {
+        false
+    }
+
+    fn has_archive(&self) -> bool {
+        false
     }
 }
 

@@ -14,6 +14,7 @@ use crate::{
         resolve_if_earlier, skip, uncertain_handlers,
     },
 };
+use async_trait::async_trait;
 use chrono::{DateTime, Utc};
 
 impl MemoryStore {
@@ -28,6 +29,7 @@ impl MemoryStore {
     }
 }
 
+#[async_trait]
 impl OutboxOperator for MemoryStore {
     async fn replay(&self, id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError> {
         OperateError::check_texts(by, reason)?;

@@ -14,6 +14,7 @@ use crate::{
     rows::date,
     setup::{RESTORE_MAJORITY, missing_majority},
 };
+use async_trait::async_trait;
 use mongodb::bson::doc;
 use outbox_core::{
     MessageId, OutboxOperator, OutboxStore, RowId, StoreError, StoreErrorKind,
@@ -47,6 +48,7 @@ impl MongoStore {
     }
 }
 
+#[async_trait]
 impl OutboxOperator for MongoStore {
     async fn replay(&self, id: RowId, by: &str, reason: Option<&str>) -> Operated<RowId> {
         actions::replay(&self.db, id, by, reason).await

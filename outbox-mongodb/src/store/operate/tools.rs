@@ -6,6 +6,7 @@ use crate::{
     setup::{RESTORE_MAJORITY, counters_behind, missing_majority},
     store::{MongoStore, control, purge, retry},
 };
+use async_trait::async_trait;
 use futures_util::TryStreamExt;
 use mongodb::{
     bson::{Document, doc},
@@ -14,7 +15,7 @@ use mongodb::{
 use outbox_core::{
     Archive, OutboxStore, OutboxTools, RowId, StoreErrorKind,
     doctor::{self, CheckFailed, CheckResult, Context, Diagnosis, DoctorOptions, Finding},
-    operate::{EventSignals, Purge, PurgeTarget, Signals},
+    operate::{BackfillRun, EventSignals, OperateError, Purge, PurgeTarget, Signals},
     spi::{command_line, delivery::Table, forget_handlers, whole_rows::before},
 };
 use std::{collections::BTreeSet, time::Duration};
@@ -23,6 +24,7 @@ use std::{collections::BTreeSet, time::Duration};
 /// minute or a little more.
 const LONG_TRANSACTION: Duration = Duration::from_secs(10);
 
+#[async_trait]
 impl OutboxTools for MongoStore {
     async fn clock(&self) -> Result<Time> {
         self.db.clock(None).await
@@ -105,6 +107,14 @@ impl OutboxTools for MongoStore {
             );
         }
         Ok(rows)
+    }
+
+    async fn start_backfill(&self, name: &str, _: &str) -> Result<BackfillRun, OperateError> {
+        Err(OperateError::Backfill { name: name.to_owned(), nearest: None })
+    }
+
+    async fn cancel_backfill(&self, name: &str, _: &str) -> Result<BackfillRun, OperateError> {
+        Err(OperateError::BackfillNotRunning { name: name.to_owned() })
     }
 }
 

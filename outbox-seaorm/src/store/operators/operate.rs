@@ -13,6 +13,7 @@ use crate::{
         history::record,
     },
 };
+use async_trait::async_trait;
 use chrono::{DateTime, Utc};
 use outbox_core::{
     ErrorClass, MessageId, OutboxOperator, OutboxStore, RowId, Status, StoreError,
@@ -122,6 +123,7 @@ impl SeaOrmStore {
     }
 }
 
+#[async_trait]
 impl OutboxOperator for SeaOrmStore {
     async fn replay(&self, id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError> {
         OperateError::check_texts(by, reason)?;

@@ -7,7 +7,7 @@ use crate::{
     store::{SeaOrmStore, convert::store_error},
 };
 use outbox_core::{
-    StoreError,
+    OutboxTools, StoreError,
     spi::{StoreErrorKind, log},
 };
 use sea_orm::{ConnectionTrait, DbErr, Statement};
