@@ -9,7 +9,8 @@ use crate::{
 };
 use outbox_core::{
     EventName, OutboxStore,
-    spi::{ClaimRequest, ClaimedRow, LeaseToken, Recovery},
+    observe::ClaimedRow,
+    spi::{ClaimRequest, LeaseToken, Recovery},
 };
 use outbox_seaorm::SeaOrmStore;
 use sea_orm::{ConnectionTrait, DatabaseConnection, TransactionTrait};

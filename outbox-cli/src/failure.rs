@@ -1,6 +1,6 @@
 //! Errors and exit codes.
 
-use outbox_core::{StoreError, operate::OperateError, spi::StoreErrorKind};
+use outbox_core::{StoreError, StoreErrorKind, operate::OperateError};
 use std::{fmt, process::ExitCode};
 
 /// Exit codes of a command. They are stable.

@@ -7,7 +7,7 @@ use clap::{
 };
 use outbox_core::{
     ErrorClass, Status,
-    operate::{SPAN_HINT, TIME_HINT, parse_event, parse_span, parse_time, parse_until, stored_word},
+    spi::{SPAN_HINT, TIME_HINT, parse_event, parse_span, parse_time, parse_until, stored_word},
 };
 use sea_orm::DbBackend;
 use std::{ffi::OsStr, str::FromStr, time::Duration};

@@ -14,9 +14,9 @@ use crate::{events::OrderPlaced, subject::Subject};
 use chrono::DateTime;
 use outbox_core::{
     EventName, OutboxEvent, OutboxOperator, OutboxStore, RowId,
-    operate::{CatchUp, CatchUpReport, Omission},
+    operate::{CatchUp, CatchUpReport, HandlerState, Omission, PurgeTarget},
     spi::{
-        Announcement, ClaimRequest, HandlerState, PurgeTarget, Transition,
+        Announcement, ClaimRequest, Transition,
         catch_up::{Job, Reached, Step},
     },
     testing::Inspect,

@@ -8,7 +8,8 @@ use crate::{
 };
 use outbox_core::{
     HandlerError, OutboxOperator, OutboxStore, Relay, RelayConfig, Router,
-    spi::{Announcement, HandlerSets, Pause},
+    operate::{HandlerSets, Pause},
+    spi::Announcement,
 };
 use std::time::Duration;
 

@@ -8,11 +8,14 @@ use crate::{
 };
 use outbox_core::{
     Envelope, ErrorClass, EventName, OutboxEvent, OutboxOperator, OutboxStore, RowId, Status,
-    operate::{BlockCause, EventSignals, HandlerSignals, ListFilter, ListRequest, OperateError, StateFilter},
+    observe::ClaimedRow,
+    operate::{
+        BlockCause, Effect, EffectState, EventSignals, HandlerSignals, HandlerState, ListFilter, ListRequest,
+        OperateError, Progress, Purge, PurgeReport, PurgeTarget, StateFilter,
+    },
     spi::{
-        AttemptOutcome, ClaimRequest, ClaimedRow, Control, Effect, EffectChange, EffectState, FailedAttempt,
-        HandlerState, LeaseToken, Progress, Purge, PurgeReport, PurgeTarget, RegistryUpdate, Renewal,
-        Transition,
+        AttemptOutcome, ClaimRequest, Control, EffectChange, FailedAttempt, LeaseToken, RegistryUpdate,
+        Renewal, Transition,
         delivery::{queue_key, queue_name},
     },
     testing::Inspect,

@@ -12,7 +12,8 @@ use crate::{
 };
 use outbox_core::{
     DueTime, EventName, OutboxStore,
-    spi::{AttemptOutcome, ClaimRequest, ClaimedRow, LeaseToken, Transition},
+    observe::ClaimedRow,
+    spi::{AttemptOutcome, ClaimRequest, LeaseToken, Transition},
 };
 use std::time::Duration;
 

@@ -9,8 +9,8 @@ use super::{
 use crate::subject::Subject;
 use outbox_core::{
     OutboxOperator, OutboxStore,
-    operate::Erase,
-    spi::{Effect, EffectChange, Transition},
+    operate::{Effect, Erase},
+    spi::{EffectChange, Transition},
     testing::Inspect,
 };
 

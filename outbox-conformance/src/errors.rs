@@ -10,8 +10,8 @@ use crate::{events::placed_many, subject::Subject};
 use outbox_core::{
     ErrorClass::{self, Terminal, Timeout, Transient, Unavailable, Uncertain},
     MessageId, OutboxOperator, OutboxStore, RowId,
-    operate::{DeadGroups, ListFilter, ListRequest, ListedRow, ReplayPlan, StateFilter, search},
-    spi::{AttemptOutcome, FailedAttempt, HandlerState, Mark, Transition},
+    operate::{HandlerState, ListFilter, ListRequest, ListedRow, ReplayPlan, StateFilter},
+    spi::{AttemptOutcome, DeadGroups, FailedAttempt, Mark, Transition, search},
 };
 use std::{collections::BTreeMap, time::Duration};
 

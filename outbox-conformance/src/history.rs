@@ -14,8 +14,11 @@ use crate::{
 };
 use outbox_core::{
     Envelope, ErrorClass, OutboxOperator, OutboxStore, RowId, Scheduled,
-    operate::{CatchUp, Erase, HandlerHistory, HandlerOutcome, ListFilter, ListRequest, StateFilter},
-    spi::{AttemptOutcome, ClaimRequest, FailedAttempt, HandlerState, Progress, PurgeTarget, Transition},
+    operate::{
+        CatchUp, Erase, HandlerHistory, HandlerOutcome, HandlerState, ListFilter, ListRequest, Progress,
+        PurgeTarget, StateFilter,
+    },
+    spi::{AttemptOutcome, ClaimRequest, FailedAttempt, Transition},
 };
 use std::time::Duration;
 
@@ -101,7 +104,7 @@ pub async fn a_scheduled_event_keeps_its_due_time_through_retries_and_hand_overs
     let moved = scheduled().with_header(Envelope::DUE_HEADER, "0").with_header("note", "a\0\"}");
     let events = [scheduled(), placed(2), moved];
     subject.append(&events).await;
-    let check = |rows: &[outbox_core::spi::ClaimedRow], knows_of_move: bool| {
+    let check = |rows: &[outbox_core::observe::ClaimedRow], knows_of_move: bool| {
         assert_eq!(rows.len(), 3);
         let times = [due, events[1].occurred_at].into_iter().chain(knows_of_move.then_some(due));
         for (event, due) in events.iter().zip(times) {

@@ -62,9 +62,8 @@ use crate::{
 use chrono::{DateTime, TimeDelta, Utc};
 use outbox_core::{
     EventName, OutboxStore,
-    spi::{
-        Announcement, ClaimRequest, Claimed, ClaimedRow, LeaseToken, Mark, MarkReport, Recovery, Transition,
-    },
+    observe::ClaimedRow,
+    spi::{Announcement, ClaimRequest, Claimed, LeaseToken, Mark, MarkReport, Recovery, Transition},
 };
 use std::{sync::LazyLock, time::Duration};
 

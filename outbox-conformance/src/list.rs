@@ -8,8 +8,8 @@ use crate::{
 };
 use outbox_core::{
     Envelope, ErrorClass, MessageId, OutboxOperator, OutboxStore, RowId, Status,
-    operate::{ListFilter, ListRequest, OperateError, ReplayPlan, StateFilter},
-    spi::{AttemptOutcome, FailedAttempt, Progress, Purge, PurgeTarget, Transition},
+    operate::{ListFilter, ListRequest, OperateError, Progress, Purge, PurgeTarget, ReplayPlan, StateFilter},
+    spi::{AttemptOutcome, FailedAttempt, Transition},
 };
 use std::time::Duration;
 

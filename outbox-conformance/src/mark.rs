@@ -9,9 +9,10 @@ use crate::{
 use chrono::TimeDelta;
 use outbox_core::{
     Envelope, ErrorClass, OutboxOperator, OutboxStore, Scheduled, Status,
+    operate::{HandlerState, Progress},
     spi::{
-        AttemptOutcome, ClaimRequest, Claimed, FailedAttempt, HandlerState, MAX_ERROR_CHARS, Mark,
-        MarkReport, Progress, TOO_LATE, Transition,
+        AttemptOutcome, ClaimRequest, Claimed, FailedAttempt, MAX_ERROR_CHARS, Mark, MarkReport, TOO_LATE,
+        Transition,
     },
 };
 use std::time::Duration;

@@ -5,8 +5,8 @@ use super::{BESIDE, at, claim, mark, recover};
 use crate::{events::placed, subject::Subject};
 use outbox_core::{
     Envelope, ErrorClass, OutboxOperator, OutboxRow, OutboxStore, RowId, Status,
-    operate::{OperateError, RowState},
-    spi::{AttemptOutcome, FailedAttempt, HandlerState, OperatorAction, Progress, SKIPPED, Transition},
+    operate::{HandlerState, OperateError, OperatorAction, Progress},
+    spi::{AttemptOutcome, FailedAttempt, RowState, SKIPPED, Transition},
 };
 use std::time::Duration;
 

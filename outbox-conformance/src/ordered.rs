@@ -5,10 +5,10 @@ use super::{BESIDE, at, ids, mark, request};
 use crate::{events::placed, subject::Subject};
 use outbox_core::{
     Envelope, ErrorClass, MessageId, OutboxOperator, OutboxStore, RowId, Status,
-    operate::{BlockCause, BlockedKey, ListFilter, ListRequest, StateFilter},
+    observe::ClaimedRow,
+    operate::{BlockCause, BlockedKey, ListFilter, ListRequest, Progress, StateFilter},
     spi::{
-        Announcement, AttemptOutcome, ClaimRequest, Claimed, ClaimedRow, FailedAttempt, LeaseToken, Progress,
-        Recovery, Transition,
+        Announcement, AttemptOutcome, ClaimRequest, Claimed, FailedAttempt, LeaseToken, Recovery, Transition,
     },
 };
 use std::{collections::BTreeSet, time::Duration};

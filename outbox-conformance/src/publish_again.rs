@@ -12,8 +12,9 @@ use crate::{
 };
 use outbox_core::{
     Envelope, ErrorClass, OutboxOperator, OutboxStore, Status,
-    operate::{OperateError, PublishAgain},
-    spi::{Announcement, AttemptOutcome, ClaimedRow, FailedAttempt, HandlerSets, Progress, Transition},
+    observe::ClaimedRow,
+    operate::{HandlerSets, OperateError, Progress, PublishAgain},
+    spi::{Announcement, AttemptOutcome, FailedAttempt, Transition},
     testing::Inspect,
 };
 use std::time::Duration;

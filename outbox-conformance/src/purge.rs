@@ -8,7 +8,8 @@ use crate::{
 };
 use outbox_core::{
     DueTime, Envelope, ErrorClass, EventName, OutboxOperator, OutboxStore,
-    spi::{AttemptOutcome, ClaimRequest, FailedAttempt, Progress, Purge, PurgeTarget, Transition},
+    operate::{Progress, Purge, PurgeTarget},
+    spi::{AttemptOutcome, ClaimRequest, FailedAttempt, Transition},
 };
 use std::time::Duration;
 

@@ -8,7 +8,8 @@ use crate::{
 };
 use outbox_core::{
     Envelope, ErrorClass, OutboxOperator, OutboxStore, RowId, Status,
-    spi::{AttemptOutcome, FailedAttempt, HandlerState, Progress, RetryFailing, RetryReport, Transition},
+    operate::{HandlerState, Progress},
+    spi::{AttemptOutcome, FailedAttempt, RetryFailing, RetryReport, Transition},
 };
 use std::time::Duration;
 

@@ -10,8 +10,9 @@ use crate::{
 use outbox_core::{
     Envelope, ErrorClass, EventName, HandlerError, MessageId, OutboxEvent, OutboxOperator, OutboxStore,
     Relay, RelayConfig, Router, Scheduled,
-    operate::{EventSignals, HandlerFailures, ListRequest, Signals, Throughput},
-    spi::{Announcement, AttemptOutcome, ClaimedRow, FailedAttempt, LeaseToken, Progress, Transition},
+    observe::ClaimedRow,
+    operate::{EventSignals, HandlerFailures, ListRequest, Progress, Signals, Throughput},
+    spi::{Announcement, AttemptOutcome, FailedAttempt, LeaseToken, Transition},
 };
 use std::{collections::BTreeSet, time::Duration};
 

@@ -35,29 +35,26 @@
 #[macro_use]
 mod docs;
 
-// The hidden modules are public for programs of earlier releases; see `compat`. Clippy still checks their documentation.
-#[cfg_attr(not(clippy), doc(hidden))]
-pub mod event;
+mod event;
 mod raise;
-#[cfg_attr(not(clippy), doc(hidden))]
-pub mod row;
+mod row;
 
-#[cfg_attr(not(clippy), doc(hidden))]
-pub mod store;
+mod store;
 
 pub mod operate;
 
-#[cfg_attr(not(clippy), doc(hidden))]
-pub mod handler;
+mod handler;
 pub mod publish;
-#[cfg_attr(not(clippy), doc(hidden))]
-pub mod router;
+mod router;
 
-#[cfg_attr(not(clippy), doc(hidden))]
-pub mod relay;
+mod relay;
 
 pub mod consume;
 pub mod observe;
+/// The report of [`OutboxTools::examine`], which finds problems of an outbox, with the command that fixes each.
+pub mod doctor {
+    pub use crate::tools::doctor::{Diagnosis, DoctorOptions, Finding, Severity, SkippedCheck, Subject};
+}
 
 #[cfg(feature = "testing")]
 pub mod testing;
@@ -76,8 +73,7 @@ mod stop_signal;
 mod time_span;
 mod tools;
 mod tuning;
-#[cfg_attr(not(clippy), doc(hidden))]
-pub mod wake;
+mod wake;
 mod whole_rows;
 
 #[doc(hidden)]
@@ -111,7 +107,7 @@ pub use router::{
 pub use row::{DeadLetter, ErrorClass, OutboxRow, RetryPolicy, RowId, Status, UnknownValue};
 pub use stop_signal::stop_signal;
 pub use store::{OutboxStore, StoreError, StoreErrorKind};
-pub use tools::{OutboxTools, doctor};
+pub use tools::OutboxTools;
 pub use wake::wake_relays;
 
 /// Makes a struct or an enum an event: with a stable name and version, an ordering policy, payload schemas and an entry

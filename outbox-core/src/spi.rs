@@ -18,7 +18,18 @@ pub use crate::{
         gauges::{Gauge, GaugeValue, gauges},
         written_events,
     },
-    operate::purge::{PurgeStop, purge_in_batches},
+    operate::{
+        allowed::{Refusal, RowState},
+        both_tables::{list_both, only_for_events},
+        cause::{MaskValues, cause_of},
+        dead_groups::{DeadGroup, DeadGroups},
+        errors::{ErrorFilter, ErrorScope, LastFailure, RowErrors},
+        handlers::update_fully,
+        outages::FailingRows,
+        parse::{SPAN_HINT, TIME_HINT, parse_event, parse_span, parse_time, parse_until, stored_word},
+        purge::{PurgeStop, purge_in_batches},
+        search::{as_listed, search},
+    },
     origin::{Origin, command_line, log},
     panics::catch_panic,
     printed::{code, code_parts, one_line, prose, shell, visible},
@@ -26,19 +37,16 @@ pub use crate::{
     raise::{buffer::LastSave, transaction_outcome::*},
     router::HandlerDescriptor,
     row::{
-        AttemptOutcome, ClaimedRow, DeadLetter, ErrorClass, FailedAttempt, Failure, HandlerReport,
-        HandlerState, Isolation, Lease, LeaseToken, MAX_ERROR_CHARS, NOT_CALLED, OperatorAction, OutboxRow,
-        Progress, Recovered, Recovery, RetryPolicy, RowId, SKIPPED, Status, TOO_LATE, Transition,
-        UnknownValue, UnreadableRow, decide, decide_unreadable, isolation, key_order, last_error,
+        AttemptOutcome, FailedAttempt, Failure, HandlerReport, Isolation, LeaseToken, MAX_ERROR_CHARS,
+        NOT_CALLED, Recovered, Recovery, SKIPPED, TOO_LATE, Transition, decide, decide_unreadable, isolation,
+        key_order, last_error,
     },
     start::{Assembled, Startup, Stores},
     store::{
-        Announcement, BLOCKED, Behind, CLOCK_TOLERANCE, ClaimRequest, Claimed, Control, Effect, EffectChange,
-        EffectState, Ended, HandlerSets, JUST_CLAIMED, LiveRelay, LockedRow, Mark, MarkReport, MarksHeldUp,
-        OutboxStore, Pause, PauseEntry, PermitRequest, Permits, Purge, PurgeReport, PurgeTarget, Queue,
-        QueuedRow, Rate, Registry, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
-        ScheduleAdvance, ScheduleCursors, Selection, StoreError, StoreErrorKind, WITHOUT_TURN, catch_up,
-        delivery, shown_as_uncertain, with_time_limit,
+        Announcement, BLOCKED, Behind, CLOCK_TOLERANCE, ClaimRequest, Claimed, Control, EffectChange, Ended,
+        JUST_CLAIMED, LockedRow, Mark, MarkReport, MarksHeldUp, PermitRequest, Permits, Queue, QueuedRow,
+        Rate, Registry, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport, ScheduleAdvance,
+        ScheduleCursors, Selection, WITHOUT_TURN, catch_up, delivery, shown_as_uncertain, with_time_limit,
     },
     time_span::{exact_span, span},
     tools::forget_handlers,
@@ -54,4 +62,12 @@ pub use crate::testing::side_work::{SideStep, SideWork};
 /// Pure row operations for stores that read a whole row, change it and write it back.
 pub mod whole_rows {
     pub use crate::whole_rows::*;
+}
+
+/// The doctor's checks that work with each store, and the types of a store's own checks.
+pub mod doctor {
+    pub use crate::tools::doctor::{
+        AffectedRows, CheckFailed, CheckResult, Context, DeliveryProblems, ExpiredLease, LateRows,
+        check_backfills, check_catch_ups, check_delivery, check_received, purge_behind, time,
+    };
 }

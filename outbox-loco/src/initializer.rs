@@ -10,9 +10,10 @@ use loco_rs::{
     doctor::{Check, CheckStatus},
 };
 use outbox_seaorm::{
-    OutboxStore, Relay, RelayConfig, RelayHandle, RouterBuilder, SeaOrmStore, StartError, StartOptions,
-    StoreErrorKind,
+    Relay, RelayConfig, RelayHandle, RouterBuilder, SeaOrmStore, StartError, StartOptions,
     doctor::{DoctorOptions, Severity, examine},
+    errors::StoreErrorKind,
+    extend::OutboxStore,
 };
 use outbox_web::{Console, Operator};
 use std::{convert::Infallible, fmt, sync::Arc};

@@ -8,7 +8,10 @@ pub use initializer::{OutboxInitializer, deliver, shutdown};
 pub use outbox_web::Operator;
 
 use loco_rs::app::AppContext;
-use outbox_seaorm::{BatchArgument, Call, FromMessage, HandlerError, Requirement, State};
+use outbox_seaorm::{
+    Call, FromMessage, HandlerError, State,
+    extend::{BatchArgument, Requirement},
+};
 
 /// The imports for a file with events and handlers. None of them conflicts with Loco's prelude.
 pub mod prelude {

@@ -9,7 +9,7 @@ use axum::{
     routing::get,
 };
 use loco_rs::{Result, app::AppContext};
-use outbox_seaorm::{HealthStatus, RelayHandle};
+use outbox_seaorm::{RelayHandle, relay::HealthStatus};
 use outbox_web::Operator;
 use serde_json::json;
 

@@ -9,7 +9,8 @@ use crate::{
 use mongodb::bson::doc;
 use outbox_core::{
     BatchArgument, Call, FromMessage, HandlerError, Requirement, RowId, StoreError,
-    spi::{Dispatch, Finish, HandledRow, HandlerFuture, HandlerState, Verdicts, delivery::Table},
+    operate::HandlerState,
+    spi::{Dispatch, Finish, HandledRow, HandlerFuture, Verdicts, delivery::Table},
 };
 use std::{fmt, pin::Pin, sync::Arc};
 use tokio::sync::OnceCell;

@@ -2,8 +2,8 @@
 
 pub use crate::{
     save::{
-        Aggregate, Change, CloneableAggregate, Operation, OutboxConnection, OutboxEntity, SaveError,
-        Settings, WithoutEntity,
+        Aggregate, Change, CloneableAggregate, IsActiveModel, Operation, OutboxConnection, OutboxEntity,
+        SaveError, Settings, WithoutEntity,
         on_save::{self, OwnHooks},
         require_deleted, save, version_number,
     },

@@ -171,8 +171,6 @@ pub use outbox_core::{
     publish::{self, Publication},
     sensitive, stop_signal, trace, wake_relays,
 };
-#[doc(hidden)]
-pub use save::IsActiveModel;
 pub use save::{
     Aggregate, Change, OutboxConnection, OutboxEntity, OutboxTransaction, Raise, SaveError, WithEvents,
     append, hooks, without_events,
@@ -180,21 +178,20 @@ pub use save::{
 pub use sql::names::TableNames;
 pub use start::{StartOptions, start, start_with};
 
-// The documentation shows these names only in their modules.
-#[doc(hidden)]
-pub use errors::*;
-#[doc(hidden)]
-pub use extend::*;
-#[doc(hidden)]
-pub use inbox::{Inbox, InboxError, Once};
-#[doc(hidden)]
-pub use migration::{MigrationState, migration_sql, migration_states, migrations};
-#[doc(hidden)]
-pub use outbox_core::{Lag, Monitor, OutboxOperator};
-#[doc(hidden)]
-pub use relay::*;
-#[doc(hidden)]
-pub use saving::*;
+// The guides import these names from here, and the API reference describes them in their modules.
+#[doc(no_inline)]
+pub use {
+    errors::StartError,
+    extend::{Call, EventName, FromMessage},
+    inbox::{Inbox, Once},
+    migration::migrations,
+    observe::{Lag, Monitor},
+    operate::OutboxOperator,
+    relay::{
+        CircuitPolicy, ErrorClass, HandlerPool, Relay, Retention, Router, SeaOrmStore, Status, start_for,
+    },
+    saving::{Envelope, EventMetadata, Outbox, ScheduleChange, UnitOfWork, dropped_events},
+};
 
 /// Makes a struct or an enum an event that can be stored in the outbox.
 ///

@@ -10,7 +10,8 @@ use chrono::{DateTime, Utc};
 use maud::{Markup, html};
 use outbox_core::{
     ErrorClass, Status,
-    operate::{ListFilter, ListedRow, Signals, StateFilter, TIME_HINT, parse_time, stored_word},
+    operate::{ListFilter, ListedRow, Signals, StateFilter},
+    spi::{TIME_HINT, parse_time, stored_word},
 };
 
 /// A handler's id, with the name of the event header that identifies the tenant (customer) for that handler.

@@ -3,7 +3,8 @@
 use chrono::{DateTime, Utc};
 use outbox_core::{
     EventName, OutboxTools,
-    operate::{DeadGroup, DeadGroups, ListFilter, Signals, StateFilter},
+    operate::{ListFilter, Signals, StateFilter},
+    spi::{DeadGroup, DeadGroups},
 };
 use std::{
     cmp::Reverse,

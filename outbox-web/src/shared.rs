@@ -11,8 +11,9 @@ use outbox_core::{
     MessageId, OutboxTools,
     operate::{
         BlockedKey, EventSignals, HandlerSignals, ListFilter, ListPage, ListRequest, ListedRow, Pause,
-        Signals, search,
+        Signals,
     },
+    spi::search,
 };
 use parking_lot::Mutex;
 use std::{

@@ -5,7 +5,7 @@ use super::{
     looks::{assert_usable, size},
     shop,
 };
-use outbox_core::{Envelope, HandlerError, MessageId, OutboxOperator, Router, spi::Pause};
+use outbox_core::{Envelope, HandlerError, MessageId, OutboxOperator, Router, operate::Pause};
 use outbox_tests::{
     database::TestDatabase,
     events::{OrderPlaced, placed, placed_many},

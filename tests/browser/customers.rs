@@ -2,7 +2,8 @@ use super::{Service, ann, browser::Browser, console, database};
 use chrono::{TimeDelta, Utc};
 use outbox_core::{
     ErrorClass, HandlerError, OutboxStore, Router,
-    spi::{AttemptOutcome, FailedAttempt, Progress, Transition},
+    operate::Progress,
+    spi::{AttemptOutcome, FailedAttempt, Transition},
 };
 use outbox_tests::{
     conformance::{claim, mark},

@@ -43,9 +43,10 @@ use axum::{
 };
 use outbox_core::{
     Envelope, ErrorClass, EventName, MessageId, OutboxOperator, OutboxStore, RowId,
+    observe::ClaimedRow,
+    operate::{HandlerSets, Pause, Progress},
     spi::{
-        Announcement, AttemptOutcome, ClaimRequest, ClaimedRow, FailedAttempt, HandlerSets, LeaseToken, Mark,
-        Pause, Progress, Recovery, Transition,
+        Announcement, AttemptOutcome, ClaimRequest, FailedAttempt, LeaseToken, Mark, Recovery, Transition,
     },
 };
 use outbox_seaorm::SeaOrmStore;

@@ -1,5 +1,5 @@
 use super::{HANDLER, INVOICE, Service, ann, browser::Browser, console, database, shop};
-use outbox_core::{OutboxOperator, spi::Pause};
+use outbox_core::{OutboxOperator, operate::Pause};
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
     database::{Backend, TestDatabase},

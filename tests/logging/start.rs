@@ -1,5 +1,5 @@
 use outbox_seaorm::{
-    HandlerError, OutboxStore, OutboxTransaction, Scheduled, SeaOrmStore, State, append, start_with,
+    HandlerError, OutboxTransaction, Scheduled, SeaOrmStore, State, append, extend::OutboxStore, start_with,
 };
 use outbox_tests::{
     database::{TestDatabase, connect},

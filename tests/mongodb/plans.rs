@@ -8,11 +8,8 @@ use outbox_conformance::{
 };
 use outbox_core::{
     DueTime, ErrorClass, OutboxOperator,
-    operate::{ListFilter, ListRequest, StateFilter, search},
-    spi::{
-        AttemptOutcome, ClaimRequest, FailedAttempt, HandlerState, Purge, PurgeTarget, RetryFailing,
-        Transition,
-    },
+    operate::{HandlerState, ListFilter, ListRequest, Purge, PurgeTarget, StateFilter},
+    spi::{AttemptOutcome, ClaimRequest, FailedAttempt, RetryFailing, Transition, search},
 };
 use outbox_mongodb::{OutboxStore, mongodb::bson::doc};
 use std::time::Duration;

@@ -2,7 +2,10 @@
 
 use crate::harness::{Mongo, shared_url};
 use outbox_conformance::{BESIDE, at, events::placed, ids, mark, request, run_program, subject::Subject};
-use outbox_core::spi::{AttemptOutcome, ClaimRequest, ClaimedRow, Transition};
+use outbox_core::{
+    observe::ClaimedRow,
+    spi::{AttemptOutcome, ClaimRequest, Transition},
+};
 use outbox_mongodb::{
     MongoStore, OutboxOperator, OutboxStore, RowId, Status,
     mongodb::{

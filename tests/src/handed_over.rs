@@ -7,8 +7,8 @@ use crate::{
     wait::until,
 };
 use outbox_core::{
-    HandlerError, OutboxStore, Relay, RelayConfig, Router, RouterBuilder,
-    spi::{Announcement, HandlerSets},
+    HandlerError, OutboxStore, Relay, RelayConfig, Router, RouterBuilder, operate::HandlerSets,
+    spi::Announcement,
 };
 use outbox_seaorm::SeaOrmStore;
 use sea_orm::ConnectionTrait;

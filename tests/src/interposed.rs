@@ -3,11 +3,12 @@
 use crate::conformance::Time;
 use async_trait::async_trait;
 use outbox_core::{
-    EventName, MessageId, OutboxRow, OutboxStore, RowId, StoreError,
+    EventName, MessageId, OutboxRow, OutboxStore, RowId, StoreError, StoreErrorKind,
+    operate::{Purge, PurgeReport},
     spi::{
         Announcement, ClaimRequest, Claimed, Control, Mark, MarkReport, Origin, OutboxName, PermitRequest,
-        Permits, Purge, PurgeReport, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
-        RetryReport, ScheduleAdvance, ScheduleCursors, States, StoreErrorKind,
+        Permits, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
+        ScheduleAdvance, ScheduleCursors, States,
     },
 };
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
@@ -218,7 +219,7 @@ impl<S: OutboxStore> OutboxStore for Interposed<S> {
     async fn change_effect(
         &self,
         change: &outbox_core::spi::EffectChange<'_>,
-    ) -> Result<Option<outbox_core::spi::Effect>, StoreError> {
+    ) -> Result<Option<outbox_core::operate::Effect>, StoreError> {
         self.store.change_effect(change).await
     }
 

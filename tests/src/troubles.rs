@@ -9,7 +9,7 @@ use crate::{
 use chrono::{TimeDelta, Utc};
 use outbox_core::{
     Envelope, EventName, HandlerError, MessageContext, MessageId, OutboxStore, Relay, RelayConfig, Router,
-    spi::{Announcement, HandlerSets},
+    operate::HandlerSets, spi::Announcement,
 };
 use sea_orm::ConnectionTrait;
 use std::time::Duration;

@@ -12,7 +12,8 @@ use crate::{
 };
 use outbox_core::{
     ErrorClass, HandlerError, MessageContext, MessageId, OutboxStore,
-    spi::{Pause, PauseEntry, PermitRequest, Rate, STORE_TIMEOUT, with_time_limit},
+    operate::{Pause, PauseEntry},
+    spi::{PermitRequest, Rate, STORE_TIMEOUT, with_time_limit},
 };
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};

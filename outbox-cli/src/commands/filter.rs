@@ -9,8 +9,8 @@ use crate::{
 };
 use outbox_core::{
     Status,
-    operate::{ListFilter, ListedRow, MaskValues, TIME_HINT, cause_of},
-    spi::shell,
+    operate::{ListFilter, ListedRow},
+    spi::{MaskValues, TIME_HINT, cause_of, shell},
 };
 
 pub(super) fn parse(args: &Filter) -> Result<ListFilter, Failure> {

@@ -9,7 +9,8 @@ use crate::{
 };
 use outbox_core::{
     RowId,
-    operate::{ListPage, ListRequest, ListedRow, StateFilter, search},
+    operate::{ListPage, ListRequest, ListedRow, StateFilter},
+    spi::search,
 };
 
 /// Maximum number of rows that one call searches without an index.

@@ -8,7 +8,10 @@ use crate::{
     failure::{Exit, Failure},
     table::{Table, optional},
 };
-use outbox_seaorm::{TableNames, migration::migration_sql_from, migration_states};
+use outbox_seaorm::{
+    TableNames,
+    migration::{migration_sql_from, migration_states},
+};
 use sea_orm::{DatabaseConnection, DbBackend, DbErr};
 use serde_json::json;
 

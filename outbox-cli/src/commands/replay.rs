@@ -11,7 +11,10 @@ use crate::{
     json,
     table::count,
 };
-use outbox_core::operate::{ListFilter, OperateError, ReplayPlan, RowState};
+use outbox_core::{
+    operate::{ListFilter, OperateError, ReplayPlan},
+    spi::RowState,
+};
 use serde_json::json;
 
 const ACTION: &str = "the replay";

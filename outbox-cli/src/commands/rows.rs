@@ -13,10 +13,9 @@ use crate::{
 use outbox_core::{
     EventName, RowId, Status,
     operate::{
-        BlockCause, BlockedKey, ListFilter, ListRequest, ListedRow, OperateError, RowDetails, RowState,
-        StateFilter, as_listed,
+        BlockCause, BlockedKey, ListFilter, ListRequest, ListedRow, OperateError, RowDetails, StateFilter,
     },
-    spi::{delivery::queue_name, shell},
+    spi::{RowState, as_listed, delivery::queue_name, shell},
 };
 use serde_json::json;
 

@@ -8,7 +8,8 @@ use crate::{
 };
 use outbox_core::{
     RowId,
-    operate::{ListFilter, ListRequest, ListedRow, OperateError, Refusal, RowState, as_listed, search},
+    operate::{ListFilter, ListRequest, ListedRow, OperateError},
+    spi::{Refusal, RowState, as_listed, search},
 };
 use serde_json::json;
 

@@ -9,9 +9,8 @@ use crate::{
 };
 use outbox_core::{
     MessageId, RowId, Status,
-    operate::{
-        HandlerHistory, ListFilter, ListPage, ListRequest, ListedAttempt, ListedRow, RowDetails, as_listed,
-    },
+    operate::{HandlerHistory, ListFilter, ListPage, ListRequest, ListedAttempt, ListedRow, RowDetails},
+    spi::as_listed,
 };
 
 pub(super) async fn run(context: &mut Context<'_>, args: &Show) -> Result<Exit, Failure> {

@@ -2,7 +2,10 @@
 
 use super::{Context, selection};
 use crate::{failure::Failure, table::count};
-use outbox_core::operate::{ListFilter, ListedRow, RowState};
+use outbox_core::{
+    operate::{ListFilter, ListedRow},
+    spi::RowState,
+};
 use std::collections::BTreeMap;
 
 /// Names each uncertain handler that `action`, such as "the replay", calls again for these rows.

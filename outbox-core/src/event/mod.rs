@@ -24,7 +24,6 @@ pub use registry::{EventDescriptor, registered_events};
 pub use schema::PayloadSchemas;
 pub use upcast::{PayloadReader, Upcast};
 
-#[doc(hidden)]
 pub use upcast::{Chain, JsonUpcast, upcast_json};
 
 pub(crate) use decode::safe_message;

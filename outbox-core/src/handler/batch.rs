@@ -72,7 +72,6 @@ pub trait BatchArgument: FromMessage {}
 impl<T: Clone + Send + Sync + 'static> BatchArgument for State<T> {}
 
 /// A tuple of [`BatchArgument`]s.
-#[doc(hidden)]
 pub trait BatchArguments {}
 
 /// Builds an argument of a function with `#[handler(batch = …)]`.

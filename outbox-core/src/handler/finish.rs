@@ -50,7 +50,6 @@ pub struct HandledRow {
 
 /// Permission for a handler's transaction to mark its rows as dispatched (finished for all handlers). A relay grants it
 /// if the rows need no other call, and the results of all earlier rows of their ordering keys are stored.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct Dispatch(Arc<AtomicBool>);
 

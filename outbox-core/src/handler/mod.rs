@@ -11,9 +11,9 @@ mod once;
 mod set;
 mod verdict;
 
+pub(crate) use batch::FromBatch;
+pub use batch::batch_argument;
 pub use batch::{Batch, BatchArgument, BatchArguments};
-#[doc(hidden)]
-pub use batch::{FromBatch, batch_argument};
 pub use context::MessageContext;
 pub use deadline::{Deadline, DeadlinePause};
 pub use error::{HandlerError, ResultExt};
@@ -87,7 +87,6 @@ pub trait HandlerFn<First, Args>: Send + Sync + 'static {
 
 /// The return type of a function with `#[handler]`. The expansions share this trait, which compiles faster than a bound
 /// in each of them.
-#[doc(hidden)]
 #[diagnostic::on_unimplemented(
     message = "a handler returns `Result<(), E>`, and this one returns `{Self}`",
     label = "not the result of a handler",

@@ -6,7 +6,6 @@ use chrono::{DateTime, Utc};
 
 /// The state of a row, as far as operator actions depend on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct RowState {
     /// The row's status.
     pub status: Status,
@@ -20,7 +19,6 @@ pub struct RowState {
 }
 
 /// Why an action is not allowed, and what to do instead; completes the sentence "row 7 is claimed, …".
-#[doc(hidden)]
 pub type Refusal = &'static str;
 
 const RESOLVED: Refusal = "and already resolved; there is nothing left to do";

@@ -2,8 +2,10 @@
 //! same filter and the group's conditions.
 
 use super::{
-    ErrorFilter, ErrorScope, HandlerSignals, ListFilter, ListRequest, ListedRow, MaskValues, OutboxOperator,
-    RowErrors, cause_of, search::LastFailures,
+    HandlerSignals, ListFilter, ListRequest, ListedRow, OutboxOperator,
+    cause::{MaskValues, cause_of},
+    errors::{ErrorFilter, ErrorScope, RowErrors},
+    search::LastFailures,
 };
 use crate::{row::HandlerState, store::StoreError};
 use std::{cmp::Reverse, collections::BTreeMap};

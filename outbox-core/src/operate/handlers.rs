@@ -234,7 +234,6 @@ pub(super) async fn retire<S: OutboxStore + ?Sized>(
 /// # Errors
 ///
 /// The store's error.
-#[doc(hidden)]
 pub async fn update_fully<S: OutboxStore + ?Sized>(
     store: &S,
     change: &(dyn Fn(&mut Control) + Sync),

@@ -1,6 +1,6 @@
 //! The filters and results of row listings. Values that only a newer version defines are returned as stored.
 
-use super::{ErrorFilter, ErrorScope, LastFailure, RowErrors};
+use super::errors::{ErrorFilter, ErrorScope, LastFailure, RowErrors};
 use crate::{
     event::{EventName, MessageId},
     row::{ErrorClass, Progress, RowId, Status, UnreadableRow},

@@ -2,29 +2,29 @@
 //! nothing and returns the reason.
 
 mod absence;
-mod allowed;
+pub(crate) mod allowed;
 mod blocked;
 mod blocked_schedules;
-mod both_tables;
+pub(crate) mod both_tables;
 mod catch_up;
-mod cause;
-mod dead_groups;
+pub(crate) mod cause;
+pub(crate) mod dead_groups;
 mod erase;
 mod error;
-mod errors;
+pub(crate) mod errors;
 mod event_signals;
 mod failures;
-mod handlers;
+pub(crate) mod handlers;
 mod history;
 mod left_out;
 mod list;
 mod outage;
-mod outages;
-mod parse;
+pub(crate) mod outages;
+pub(crate) mod parse;
 mod publish_again;
 pub(crate) mod purge;
 mod replay_plan;
-mod search;
+pub(crate) mod search;
 mod signals;
 mod undeclared;
 
@@ -37,12 +37,9 @@ pub use crate::{
     },
 };
 pub use absence::Absence;
-pub use allowed::{Refusal, RowState};
 pub use blocked::{BlockCause, BlockedKey};
 pub use blocked_schedules::BlockedSchedule;
 pub(crate) use blocked_schedules::{blocked_schedules, overdue_schedules};
-#[doc(hidden)]
-pub use both_tables::{list_both, only_for_events};
 pub(crate) use catch_up::finish as finish_catch_up;
 pub use catch_up::{CatchUp, CatchUpReport};
 pub use erase::{Erase, EraseReport};
@@ -50,8 +47,6 @@ pub use error::OperateError;
 pub use event_signals::EventSignals;
 pub use failures::HandlerFailures;
 pub use handlers::HandlerSignals;
-#[doc(hidden)]
-pub use handlers::update_fully;
 pub use history::{HandlerHistory, HandlerOutcome};
 pub use left_out::LeftOut;
 pub use list::{
@@ -59,25 +54,16 @@ pub use list::{
     WaitsFor,
 };
 pub use outage::Outage;
-#[doc(hidden)]
-pub use outages::FailingRows;
-pub use parse::{SPAN_HINT, TIME_HINT, parse_event, parse_span, parse_time, parse_until, stored_word};
 pub use publish_again::PublishAgain;
 pub use replay_plan::{ReplayPlan, ReplayReport};
 pub use signals::{BlockedSignals, Signals, Throughput};
 pub(crate) use undeclared::{UndeclaredOccurrence, stored_cursors, undeclared_occurrences};
-#[doc(hidden)]
-pub use {
-    cause::{MaskValues, cause_of},
-    dead_groups::{DeadGroup, DeadGroups},
-    errors::{ErrorFilter, ErrorScope, LastFailure, RowErrors},
-    search::{as_listed, search},
-};
 
 use crate::store::{OutboxStore, StoreError};
 use crate::{event::MessageId, row::RowId};
 use async_trait::async_trait;
 use chrono::{DateTime, Utc};
+use errors::LastFailure;
 
 /// Operator actions on an outbox.
 ///

@@ -14,7 +14,6 @@ use std::{cmp::Reverse, collections::BTreeMap};
 /// A group of failing rows whose errors name the same handler and tenant. The handler was called either for all of the
 /// rows or for none. For stores.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct FailingRows {
     /// The number of rows in the group.
     pub rows: u64,

@@ -10,11 +10,9 @@ use uuid::Uuid;
 const MAX_SPAN: Duration = Duration::from_hours(24 * 365 * 1_000);
 
 /// The error message for an invalid time span. It completes a sentence that begins with the name of the argument.
-#[doc(hidden)]
 pub const SPAN_HINT: &str = "must be a number and a unit, such as 90s, 15 min, 1h30m or 7d";
 
 /// The error message for an invalid time. It completes a sentence that begins with the name of the argument.
-#[doc(hidden)]
 pub const TIME_HINT: &str = "must be a time such as 2026-12-01, 2026-12-01 08:00 (both UTC), 2026-12-01T08:00:00+01:00, or 2h for two hours \
      ago; a date that doesn't begin with a year of four digits is ambiguous, and so is the name of a zone";
 
@@ -25,7 +23,6 @@ fn normalize(text: &str) -> String {
 }
 
 /// Parses numbers with units: `90s`, `3 min`, `1h30m` or `7 days`. Returns `None` for more than 1,000 years.
-#[doc(hidden)]
 pub fn parse_span(text: &str) -> Option<Duration> {
     let text = normalize(text);
     // humantime would read `15M` as months, and `1 2h` as 12 hours.
@@ -38,7 +35,6 @@ pub fn parse_span(text: &str) -> Option<Duration> {
 
 /// Parses a year-first date with an optional time and UTC offset, or a time span before `now`. A time without a date,
 /// as the console shows it, means its most recent occurrence in UTC.
-#[doc(hidden)]
 pub fn parse_time(text: &str, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
     let text = normalize(text);
     // A bare number could be a timestamp, and `+2h` looks like the future.
@@ -85,14 +81,12 @@ pub fn parse_until(text: &str, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
 }
 
 /// Converts a keyword, such as an error class, to its stored form: `Lease expired` becomes `lease-expired`.
-#[doc(hidden)]
 pub fn stored_word(text: &str) -> String {
     normalize(text).to_lowercase().replace([' ', '_'], "-")
 }
 
 /// Parses an event name with an optional version: `orders.order-placed.v2`, or `orders.order-placed v2` as in the
 /// console.
-#[doc(hidden)]
 pub fn parse_event(text: &str) -> (String, Option<u16>) {
     let spaced = || text.trim().rsplit_once(" v").map(|(name, version)| format!("{name}.v{version}"));
     match text.trim().parse::<EventName>().or_else(|_| spaced().unwrap_or_default().parse()) {

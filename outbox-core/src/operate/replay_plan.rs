@@ -1,6 +1,6 @@
 //! Replays many dead letters in two steps: find, then execute.
 
-use super::{ListFilter, ListRequest, ListedRow, OperateError, OutboxOperator, StateFilter, search};
+use super::{ListFilter, ListRequest, ListedRow, OperateError, OutboxOperator, StateFilter, search::search};
 use crate::row::{ErrorClass, RowId};
 use chrono::{DateTime, Utc};
 

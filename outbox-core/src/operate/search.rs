@@ -1,8 +1,8 @@
 //! Lists rows by their errors as operators see them, on any store.
 
 use super::{
-    ErrorScope, LastFailure, ListPage, ListRequest, ListedAttempt, ListedRow, OperateError, OutboxOperator,
-    RowDetails, RowErrors,
+    ListPage, ListRequest, ListedAttempt, ListedRow, OperateError, OutboxOperator, RowDetails,
+    errors::{ErrorScope, LastFailure, RowErrors},
 };
 use crate::{
     row::{ErrorClass, HandlerState, RowId},

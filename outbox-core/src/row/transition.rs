@@ -21,7 +21,7 @@ use xxhash_rust::xxh3::xxh3_64;
 pub const MAX_ERROR_CHARS: usize = 2_000;
 
 /// The error text of an attempt whose relay stopped without reporting.
-pub const LEASE_EXPIRED: &str =
+const LEASE_EXPIRED: &str =
     "the lease expired before the relay reported: it crashed, was stopped, or was cut off from the database";
 
 /// The error text of a pending row that an operator skipped.

@@ -1,13 +1,13 @@
 //! What the console and the command line need from a store.
 
-pub mod doctor;
+pub(crate) mod doctor;
 
 use crate::{
     archive::Archive,
     event::EventName,
     operate::{
         BackfillRun, ListFilter, ListRequest, OperateError, OutboxOperator, Signals, StateFilter,
-        update_fully,
+        handlers::update_fully,
     },
     row::{ErrorClass, RowId},
     store::{

@@ -3,7 +3,10 @@
 use super::{NO_ID, changes::finish, is_expired, is_unresolved};
 use crate::{
     event::MessageId,
-    operate::{OperateError, Refusal, RowState},
+    operate::{
+        OperateError,
+        allowed::{Refusal, RowState},
+    },
     row::{ErrorClass, HandlerState, OperatorAction, OutboxRow, SKIPPED, Status},
     store::{Effect, EffectState, shown_as_uncertain},
 };

@@ -3,7 +3,7 @@
 use super::{HistoryEntry, is_unresolved};
 use crate::{
     event::EventName,
-    operate::{BlockCause, BlockedKey, EventSignals, FailingRows, HandlerFailures},
+    operate::{BlockCause, BlockedKey, EventSignals, HandlerFailures, outages::FailingRows},
     row::{ErrorClass, OutboxRow, RowId},
     store::{
         Control,

@@ -16,7 +16,8 @@ use chrono::DateTime;
 use mongodb::bson::{Bson, Document, doc, oid::ObjectId};
 use outbox_core::{
     Envelope, EventName, OutboxRow, RowId, Status, StoreError, StoreErrorKind,
-    spi::{HandlerState, Lease, LeaseToken, OperatorAction, UnreadableRow, whole_rows::is_unresolved},
+    operate::{HandlerState, Lease, OperatorAction, UnreadableRow},
+    spi::{LeaseToken, whole_rows::is_unresolved},
 };
 
 const HANDLER_STATES: [(HandlerState, &str); 3] =

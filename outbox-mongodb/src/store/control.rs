@@ -8,10 +8,8 @@ use crate::{
 use mongodb::bson::{Bson, Document, doc};
 use outbox_core::{
     StoreError, StoreErrorKind,
-    spi::{
-        Announcement, Control, LiveRelay, Pause, PauseEntry, PermitRequest, Permits, catch_up::Job,
-        whole_rows::after,
-    },
+    operate::{LiveRelay, Pause, PauseEntry},
+    spi::{Announcement, Control, PermitRequest, Permits, catch_up::Job, whole_rows::after},
 };
 use serde::{Serialize, de::DeserializeOwned};
 use std::collections::BTreeSet;

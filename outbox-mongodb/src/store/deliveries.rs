@@ -8,8 +8,8 @@ use crate::{
 use mongodb::bson::doc;
 use outbox_core::{
     MessageId, OutboxRow,
+    operate::HandlerState,
     spi::{
-        HandlerState,
         delivery::{Table, split_queue_name},
         whole_rows::{is_replaceable, set_uncertain},
     },

@@ -9,7 +9,8 @@ use chrono::DateTime;
 use mongodb::bson::{Bson, Document, doc};
 use outbox_core::{
     MessageId,
-    spi::{Effect, EffectChange, EffectState, LeaseToken, whole_rows::forbidden_call},
+    operate::{Effect, EffectState},
+    spi::{EffectChange, LeaseToken, whole_rows::forbidden_call},
 };
 
 fn effect_id(message: MessageId, handler: &str) -> Bson {

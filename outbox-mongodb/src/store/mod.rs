@@ -30,11 +30,11 @@ use async_trait::async_trait;
 use mongodb::{Database, bson::doc, options::ClientOptions};
 use outbox_core::{
     Archive, EventName, MessageId, OutboxRow, OutboxStore, RowId, StoreError, StoreErrorKind,
+    operate::{Effect, Purge, PurgeReport},
     spi::{
-        Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, Mark, MarkReport, Origin,
-        OutboxName, PermitRequest, Permits, Purge, PurgeReport, Recovery, RegistryUpdate, Renewal,
-        RenewalReport, RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, States, catch_up::Step,
-        delivery::Table, whole_rows::age,
+        Announcement, ClaimRequest, Claimed, Control, EffectChange, Mark, MarkReport, Origin, OutboxName,
+        PermitRequest, Permits, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
+        ScheduleAdvance, ScheduleCursors, States, catch_up::Step, delivery::Table, whole_rows::age,
     },
 };
 use std::{

@@ -9,9 +9,9 @@ use crate::{
 use mongodb::bson::{Bson, Document, doc};
 use outbox_core::{
     Archive, ErrorClass, RowId, Status,
-    operate::ListedRow,
+    operate::{ListedRow, Purge, PurgeReport, PurgeTarget},
     spi::{
-        Mark, Purge, PurgeReport, PurgeTarget, Transition,
+        Mark, Transition,
         delivery::Table,
         whole_rows::{after, before, listed},
     },

@@ -26,12 +26,13 @@ pub use outbox_core::doctor::{Diagnosis, DoctorOptions, Finding, Severity, Skipp
 
 use crate::store::{SeaOrmStore, clock::clock, convert::store_error};
 use outbox_core::{
-    OutboxStore, StoreError,
-    doctor::{CheckFailed, CheckResult, check_backfills, check_catch_ups, check_delivery, check_received},
-    spi::StoreErrorKind,
+    OutboxStore, StoreError, StoreErrorKind,
+    spi::doctor::{
+        CheckFailed, CheckResult, check_backfills, check_catch_ups, check_delivery, check_received,
+    },
 };
 
-type SqlDoctorContext<'a> = outbox_core::doctor::Context<'a, SeaOrmStore>;
+type SqlDoctorContext<'a> = outbox_core::spi::doctor::Context<'a, SeaOrmStore>;
 
 /// Checks an outbox for all known problems.
 ///

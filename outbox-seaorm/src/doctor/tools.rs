@@ -16,9 +16,8 @@ use async_trait::async_trait;
 use chrono::{DateTime, Utc};
 use outbox_core::{
     Archive, ErrorClass, EventName, OutboxTools, RowId, StoreError,
-    doctor::ExpiredLease,
     operate::{BackfillRun, EventSignals, ListRequest, OperateError, Purge, Signals},
-    spi::delivery::Table,
+    spi::{delivery::Table, doctor::ExpiredLease},
 };
 use sea_orm::{DbErr, QueryResult};
 

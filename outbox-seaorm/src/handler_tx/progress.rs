@@ -13,7 +13,8 @@ use crate::{
 };
 use outbox_core::{
     HandlerError,
-    spi::{HandledRow, HandlerState, delivery::Table},
+    operate::HandlerState,
+    spi::{HandledRow, delivery::Table},
 };
 use sea_orm::{ConnectionTrait, DbBackend, DbErr, Statement};
 use serde_json::json;

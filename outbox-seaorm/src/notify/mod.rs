@@ -35,8 +35,8 @@ use crate::{
 };
 use listener::Listener;
 use outbox_core::{
-    StoreError,
-    spi::{LocalCommits, OutboxName, StoreErrorKind, log, wake_local_relays, wake_local_relays_of},
+    StoreError, StoreErrorKind,
+    spi::{LocalCommits, OutboxName, log, wake_local_relays, wake_local_relays_of},
 };
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr};
 use std::{convert::Infallible, time::Duration};

@@ -10,7 +10,7 @@ use std::future::Future;
 /// with `#[derive(Aggregate)]`.
 ///
 /// Use it as a bound in code that works with any aggregate, as [`UnitOfWork`](crate::UnitOfWork) and
-/// [`save_all`](crate::save_all) do.
+/// [`save_all`](crate::saving::save_all) do.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not an aggregate",
     label = "not an aggregate",

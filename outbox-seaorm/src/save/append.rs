@@ -153,7 +153,7 @@ impl Outbox {
     /// Appends several events in one call, or events with an aggregate, headers, a correlation id and so on.
     ///
     /// Locks the ordering keys of the events until the transaction ends. A save of an aggregate locks the aggregate's own row
-    /// instead. So for an aggregate that is also saved, use [`append_for`](crate::append_for), or change or lock its row in this
+    /// instead. So for an aggregate that is also saved, use [`append_for`](crate::saving::append_for), or change or lock its row in this
     /// transaction before you append.
     ///
     /// # Errors

@@ -2,7 +2,7 @@
 //!
 //! Templates write `{kind relay}` for the literal `'relay'`. Only the released migrations have literals of their own.
 
-use outbox_core::spi::Pause;
+use outbox_core::operate::Pause;
 
 macro_rules! kinds {
     ($($(#[$doc:meta])+ $kind:ident = $text:literal,)+) => {

@@ -1,10 +1,6 @@
 //! Retries deadlocks, serialization failures and busy databases.
 
-use outbox_core::{
-    StoreError,
-    operate::OperateError,
-    spi::{StoreErrorKind, log},
-};
+use outbox_core::{StoreError, StoreErrorKind, operate::OperateError, spi::log};
 use std::{fmt::Display, future::Future, time::Duration};
 
 const MAX_ATTEMPTS: u32 = 5;

@@ -6,8 +6,10 @@ use crate::sql::{
 };
 use chrono::{DateTime, Utc};
 use outbox_core::{
-    Envelope, EventName, MessageId, OutboxRow, RowId, StoreError,
-    spi::{Claimed, ClaimedRow, Lease, LeaseToken, OperatorAction, Progress, StoreErrorKind, UnreadableRow},
+    Envelope, EventName, MessageId, OutboxRow, RowId, StoreError, StoreErrorKind,
+    observe::ClaimedRow,
+    operate::{Lease, OperatorAction, Progress, UnreadableRow},
+    spi::{Claimed, LeaseToken},
 };
 use sea_orm::{DbErr, QueryResult, TryGetable};
 use std::time::Duration;

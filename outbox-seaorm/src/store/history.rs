@@ -2,7 +2,10 @@
 
 use super::SeaOrmStore;
 use crate::{connection::GuardedTransaction, sql::template::Params};
-use outbox_core::{RowId, operate::LastFailure, spi::FailedAttempt};
+use outbox_core::{
+    RowId,
+    spi::{FailedAttempt, LastFailure},
+};
 use sea_orm::{DbErr, QueryResult};
 use serde_json::{Value, json};
 

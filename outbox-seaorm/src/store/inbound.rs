@@ -17,9 +17,9 @@ use crate::{
 };
 use async_trait::async_trait;
 use outbox_core::{
-    Envelope, EventName, StoreError,
+    Envelope, EventName, StoreError, StoreErrorKind,
     consume::{InboundStore, KnownEvents, PositionChange, Positions},
-    spi::{StoreErrorKind, delivery::Table},
+    spi::delivery::Table,
 };
 use sea_orm::{ConnectionTrait, DbErr, QueryResult};
 use std::{borrow::Cow, sync::atomic::Ordering::Relaxed};

@@ -15,11 +15,11 @@ use async_trait::async_trait;
 use chrono::{DateTime, Utc};
 use outbox_core::{
     EventName, MessageId, OutboxRow, OutboxStore, RowId, StoreError,
+    operate::{Effect, Purge, PurgeReport},
     spi::{
-        Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, Mark, MarkReport, Origin,
-        OutboxName, PermitRequest, Permits, Purge, PurgeReport, Recovery, RegistryUpdate, Renewal,
-        RenewalReport, RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, catch_up::Step,
-        delivery::Table,
+        Announcement, ClaimRequest, Claimed, Control, EffectChange, Mark, MarkReport, Origin, OutboxName,
+        PermitRequest, Permits, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
+        ScheduleAdvance, ScheduleCursors, catch_up::Step, delivery::Table,
     },
 };
 use sea_orm::DbBackend;

@@ -9,7 +9,7 @@ use crate::{
         template::{Param, Params},
     },
 };
-use outbox_core::{Envelope, MessageId, consume::Records, spi::Purge};
+use outbox_core::{Envelope, MessageId, consume::Records, operate::Purge};
 use sea_orm::{ConnectionTrait, DbErr, QueryResult};
 use uuid::Uuid;
 

@@ -4,7 +4,8 @@ use crate::{context::Context, failure::Failure, text::number};
 use chrono::{DateTime, Utc};
 use outbox_core::{
     Status,
-    operate::{ErrorFilter, ListFilter, ListRequest, ListedRow, StateFilter},
+    operate::{ListFilter, ListRequest, ListedRow, StateFilter},
+    spi::ErrorFilter,
 };
 use std::{
     collections::{BTreeMap, HashMap},

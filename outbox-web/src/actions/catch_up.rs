@@ -20,7 +20,8 @@ use chrono::{DateTime, SecondsFormat, Utc};
 use maud::{Markup, html};
 use outbox_core::{
     OutboxTools,
-    operate::{CatchUp, CatchUpReport, HeaderFilter, OperateError, TIME_HINT, parse_time, parse_until},
+    operate::{CatchUp, CatchUpReport, HeaderFilter, OperateError},
+    spi::{TIME_HINT, parse_time, parse_until},
 };
 
 /// The parameters of a catch-up (resending past events to a handler), parsed from a query string or a form.

@@ -17,7 +17,10 @@ use axum::{
     response::{IntoResponse, Redirect, Response},
 };
 use maud::html;
-use outbox_core::operate::{EventSignals, HeaderFilter, OperateError, Pause, PauseEntry, parse_event};
+use outbox_core::{
+    operate::{EventSignals, HeaderFilter, OperateError, Pause, PauseEntry},
+    spi::parse_event,
+};
 
 /// Parses what to pause from a query string or a form. Also returns the field's name and value, for the next form.
 pub(super) fn target(fields: &Params) -> Result<(Pause, (&'static str, String)), Failure> {

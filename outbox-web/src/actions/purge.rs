@@ -17,8 +17,8 @@ use axum::{
 };
 use maud::{Markup, html};
 use outbox_core::{
-    operate::{Purge, PurgeTarget, SPAN_HINT, parse_span},
-    spi::{PurgeStop, purge_in_batches},
+    operate::{Purge, PurgeTarget},
+    spi::{PurgeStop, SPAN_HINT, parse_span, purge_in_batches},
 };
 use std::time::Duration;
 

@@ -22,7 +22,8 @@ use chrono::{DateTime, SecondsFormat, Utc};
 use maud::{Markup, html};
 use outbox_core::{
     ErrorClass, RowId,
-    operate::{ListFilter, ListedRow, ReplayPlan, StateFilter, parse_time},
+    operate::{ListFilter, ListedRow, ReplayPlan, StateFilter},
+    spi::parse_time,
 };
 use std::{
     collections::BTreeMap,

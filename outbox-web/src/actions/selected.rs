@@ -15,7 +15,8 @@ use axum::{
 use maud::{Markup, html};
 use outbox_core::{
     RowId,
-    operate::{ListRequest, ListedRow, RowDetails, as_listed},
+    operate::{ListRequest, ListedRow, RowDetails},
+    spi::as_listed,
 };
 use std::{collections::BTreeSet, sync::Arc};
 

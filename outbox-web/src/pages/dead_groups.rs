@@ -9,7 +9,10 @@ use crate::{
     text::{at_least, number},
 };
 use maud::{Markup, html};
-use outbox_core::operate::{DeadGroup, DeadGroups, EventSignals};
+use outbox_core::{
+    operate::EventSignals,
+    spi::{DeadGroup, DeadGroups},
+};
 use std::time::{Duration, Instant};
 
 /// The most causes that the page shows for one handler.

@@ -18,7 +18,8 @@ use chrono::{DateTime, Utc};
 use maud::{Markup, html};
 use outbox_core::{
     RowId, Status,
-    operate::{HandlerHistory, ListedRow, RowDetails, RowState, parse_time},
+    operate::{HandlerHistory, ListedRow, RowDetails},
+    spi::{RowState, parse_time},
 };
 
 /// The most bytes of a payload that the page shows. The download has the whole payload.

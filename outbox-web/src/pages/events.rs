@@ -21,7 +21,8 @@ use chrono::{DateTime, SecondsFormat, Utc};
 use maud::{Markup, html};
 use outbox_core::{
     RowId,
-    operate::{EventSignals, ListPage, ListRequest, parse_time},
+    operate::{EventSignals, ListPage, ListRequest},
+    spi::parse_time,
 };
 use std::collections::{BTreeMap, BTreeSet};
 

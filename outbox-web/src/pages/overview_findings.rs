@@ -14,9 +14,11 @@ use crate::{
 use outbox_core::{
     EventName,
     consume::Jump,
-    doctor::{AffectedRows, DeliveryProblems, DoctorOptions, LateRows},
-    operate::{
-        Absence, BlockCause, DeadGroup, EventSignals, ListFilter, Outage, Pause, PauseEntry, StateFilter,
+    doctor::DoctorOptions,
+    operate::{Absence, BlockCause, EventSignals, ListFilter, Outage, Pause, PauseEntry, StateFilter},
+    spi::{
+        DeadGroup,
+        doctor::{AffectedRows, DeliveryProblems, LateRows},
     },
 };
 use std::cmp::Reverse;

@@ -1,7 +1,7 @@
 //! Commits one event and rolls back another with each driver, and checks what is stored.
 
 use diesel::Connection;
-use outbox_seaorm::{Appendable, SeaOrmStore, prelude::*, testing::Stored};
+use outbox_seaorm::{extend::Appendable, SeaOrmStore, prelude::*, testing::Stored};
 use std::error::Error;
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]

@@ -1,6 +1,6 @@
 use outbox_core::{
     Envelope, ErrorClass, HandlerError, OutboxOperator, Relay, RelayConfig, Router, Status,
-    spi::Pause,
+    operate::Pause,
     testing::{MemoryStore, TestRelay},
 };
 use outbox_tests::{

@@ -1,7 +1,7 @@
 use outbox_core::{
     Envelope, ErrorClass, HandlerError, MessageContext, OutboxStore, Relay, RelayConfig, RetryPolicy, Router,
-    State, Status,
-    spi::{ClaimRequest, Claimed, StoreErrorKind},
+    State, Status, StoreErrorKind,
+    spi::{ClaimRequest, Claimed},
     testing::MemoryStore,
 };
 use outbox_seaorm::SeaOrmStore;

@@ -3,7 +3,8 @@ use outbox_core::{
     Batch, BatchArgument, Call, ErrorClass, FromMessage, HandlerError, MessageContext, OutboxOperator,
     OutboxStore, RelayConfig, Requirement, Retention, Router, RouterBuilder, State, Status,
     observe::{AttemptResult, Observed},
-    spi::{ClaimRequest, Dispatch, Finish, HandledRow, HandlerFuture, Mark, Pause, Transition},
+    operate::Pause,
+    spi::{ClaimRequest, Dispatch, Finish, HandledRow, HandlerFuture, Mark, Transition},
     testing::MemoryStore,
 };
 use outbox_tests::{

@@ -1,6 +1,6 @@
 use outbox_core::{
-    HandlerError, OutboxEvent, OutboxOperator, OutboxStore, Relay, RelayConfig, Router, Status, spi::Pause,
-    testing::MemoryStore, wake_relays,
+    HandlerError, OutboxEvent, OutboxOperator, OutboxStore, Relay, RelayConfig, Router, Status,
+    operate::Pause, testing::MemoryStore, wake_relays,
 };
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{

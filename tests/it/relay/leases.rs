@@ -1,7 +1,8 @@
 use outbox_core::{
     Envelope, ErrorClass, HandlerError, MessageContext, OutboxOperator, OutboxStore, Relay, RelayConfig,
-    Retention, Router, RouterBuilder, Status,
-    spi::{AttemptOutcome, Pause, Purge, PurgeTarget, StoreErrorKind, Transition},
+    Retention, Router, RouterBuilder, Status, StoreErrorKind,
+    operate::{Pause, Purge, PurgeTarget},
+    spi::{AttemptOutcome, Transition},
     testing::MemoryStore,
 };
 use outbox_seaorm::SeaOrmStore;
@@ -281,7 +282,7 @@ async fn the_history_of_a_row_stays_until_it_is_dispatched_or_resolved(database:
     let failed = || {
         let class = ErrorClass::Terminal;
         let failed = outbox_core::spi::FailedAttempt { handler: None, class, error: "no".into() };
-        AttemptOutcome::new(outbox_core::spi::Progress::new(), vec![failed])
+        AttemptOutcome::new(outbox_core::operate::Progress::new(), vec![failed])
     };
     let retry = || Transition::Retry { delay: Duration::ZERO, outcome: failed() };
     // In backoff, dead, dispatched after a failure, resolved.
@@ -326,7 +327,7 @@ async fn resolved_dead_letters_have_their_own_purge(database: &TestDatabase) {
     let (token, rows) = claim(&subject, 2, at(0)).await;
     let failed =
         outbox_core::spi::FailedAttempt { handler: None, class: ErrorClass::Terminal, error: "no".into() };
-    let dead = Transition::Dead(AttemptOutcome::new(outbox_core::spi::Progress::new(), vec![failed]));
+    let dead = Transition::Dead(AttemptOutcome::new(outbox_core::operate::Progress::new(), vec![failed]));
     mark(&subject, token, &rows, &dead, at(0)).await;
     subject.store().skip_at(ids[0], "ann", None, at(50)).await.unwrap();
     let purge = |target, now| Purge { target, older_than: Duration::from_secs(10), limit: 99, now: at(now) };

@@ -1,7 +1,6 @@
 use outbox_core::{
-    HandlerError, HealthStatus, OutboxOperator, Relay, RelayConfig, Router, Status,
-    spi::{Pause, StoreErrorKind},
-    testing::MemoryStore,
+    HandlerError, HealthStatus, OutboxOperator, Relay, RelayConfig, Router, Status, StoreErrorKind,
+    operate::Pause, testing::MemoryStore,
 };
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{

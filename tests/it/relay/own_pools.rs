@@ -1,6 +1,7 @@
 use outbox_core::{
     OutboxStore, RelayConfig, RelayError,
-    spi::{Purge, PurgeTarget, Renewal},
+    operate::{Purge, PurgeTarget},
+    spi::Renewal,
 };
 use outbox_seaorm::{SeaOrmStore, StartError, StartOptions, State, TableNames, prelude::*, start_with};
 use outbox_tests::{

@@ -1,6 +1,6 @@
 use outbox_core::{
     Envelope, HandlerError, MessageContext, MessageId, Relay, RelayConfig, RelayError, RetryPolicy, Router,
-    State, Status, spi::StoreErrorKind, testing::MemoryStore,
+    State, Status, StoreErrorKind, testing::MemoryStore,
 };
 use outbox_seaorm::{SeaOrmStore, append};
 use outbox_tests::{

@@ -1,7 +1,8 @@
 use outbox_core::{
     HandlerError, OutboxOperator, OutboxStore, Relay, Router, RowId, State, Status,
     observe::Observed,
-    spi::{AttemptOutcome, Purge, PurgeTarget, Transition},
+    operate::{Purge, PurgeTarget},
+    spi::{AttemptOutcome, Transition},
 };
 use outbox_seaorm::{Outbox, SeaOrmStore};
 use outbox_tests::{
@@ -202,7 +203,7 @@ async fn every_operation_works(subject: &Sql, first: i64) {
     let (token, rows) = claim(subject, 5, at(0)).await;
     assert_eq!(rows.iter().map(|row| row.id).collect::<Vec<_>>(), ids);
     let dead = Transition::Dead(AttemptOutcome::new(
-        outbox_core::spi::Progress::new(),
+        outbox_core::operate::Progress::new(),
         vec![outbox_core::spi::FailedAttempt {
             handler: None,
             class: outbox_core::ErrorClass::Terminal,

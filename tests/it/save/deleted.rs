@@ -1,6 +1,6 @@
 use outbox_core::{
     HandlerError, OutboxStore, Relay, RelayConfig, Retention, Router,
-    spi::{Purge, PurgeTarget},
+    operate::{Purge, PurgeTarget},
 };
 use outbox_seaorm::{SaveError, SeaOrmStore};
 use outbox_tests::{

@@ -1,5 +1,8 @@
 use outbox_core::{Envelope, EventBuffer, Scheduled};
-use outbox_seaorm::{Aggregate, OutboxEntity, Raise, append_for, save_all};
+use outbox_seaorm::{
+    Aggregate, OutboxEntity, Raise,
+    saving::{append_for, save_all},
+};
 use outbox_tests::{
     database::TestDatabase,
     entities::Order,

@@ -1,6 +1,6 @@
 use outbox_seaorm::{
     Aggregate, Change, EventBuffer, Outbox, OutboxEntity, OutboxEvent, OutboxTransaction, Raise, SaveError,
-    append_for, on_save,
+    on_save, saving::append_for,
 };
 use outbox_tests::{
     database::{Backend, TestDatabase},
@@ -134,7 +134,7 @@ async fn ann(database: &TestDatabase) -> members::Model {
 
 /// Each stored event as `key version payload`.
 async fn events(database: &TestDatabase) -> Vec<String> {
-    let describe = |row: outbox_seaorm::OutboxRow| {
+    let describe = |row: outbox_seaorm::relay::OutboxRow| {
         let outbox_seaorm::Envelope { ordering_key, aggregate_version, payload, .. } = row.envelope;
         format!("{} {} {}", ordering_key.unwrap(), aggregate_version.unwrap_or(0), payload.trim_matches('"'))
     };

@@ -1,10 +1,11 @@
 use chrono::{DateTime, TimeDelta, Utc};
 use outbox_core::{
     OutboxOperator, OutboxStore,
-    spi::{ClaimRequest, Purge, PurgeTarget},
+    operate::{Purge, PurgeTarget},
+    spi::ClaimRequest,
 };
 use outbox_seaorm::{
-    DueTime, MessageId, Outbox, OutboxEvent, OutboxTransaction, SaveError, ScheduleChange, Scheduled,
+    MessageId, Outbox, OutboxEvent, OutboxTransaction, SaveError, ScheduleChange, Scheduled, saving::DueTime,
 };
 use outbox_tests::{
     conformance::request,

@@ -1,7 +1,7 @@
 use outbox_core::{Envelope, HandlerError, Relay, RelayConfig, Router, spi::LastSave};
 use outbox_seaorm::{
     Aggregate, EventBuffer, Outbox, OutboxTransaction, SaveError, SeaOrmStore, TableNames, UnitOfWork,
-    save_all,
+    saving::save_all,
 };
 use outbox_tests::{
     database::{TestDatabase, connect},

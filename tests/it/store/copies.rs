@@ -1,7 +1,7 @@
 use outbox_core::{
     ErrorClass, OutboxOperator, OutboxStore, RowId,
-    operate::CatchUp,
-    spi::{AttemptOutcome, FailedAttempt, Progress, Transition},
+    operate::{CatchUp, Progress},
+    spi::{AttemptOutcome, FailedAttempt, Transition},
 };
 use outbox_tests::{
     conformance::{BESIDE, at, mark, request, run_program},

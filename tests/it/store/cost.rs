@@ -1,7 +1,7 @@
 use outbox_core::{
     Envelope, ErrorClass, MessageId, OutboxOperator, OutboxStore, Relay, Router, Status,
-    operate::{EventSignals, ListFilter, ListRequest, StateFilter},
-    spi::{AttemptOutcome, FailedAttempt, Progress, Transition},
+    operate::{EventSignals, ListFilter, ListRequest, Progress, StateFilter},
+    spi::{AttemptOutcome, FailedAttempt, Transition},
 };
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{

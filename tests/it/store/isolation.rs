@@ -1,6 +1,7 @@
 use outbox_core::{
     HandlerError, OutboxOperator, OutboxStore, Relay, RelayConfig, Router,
-    spi::{AttemptOutcome, Mark, MarksHeldUp, Purge, PurgeTarget, Transition},
+    operate::{Purge, PurgeTarget},
+    spi::{AttemptOutcome, Mark, MarksHeldUp, Transition},
 };
 use outbox_seaorm::{Outbox, SeaOrmStore};
 use outbox_tests::{
@@ -14,8 +15,8 @@ use outbox_tests::{
     wait::until,
 };
 use sea_orm::{ConnectionTrait, Statement, TransactionTrait};
-use std::error::Error;
 use std::{
+    error::Error,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::SeqCst},

@@ -2,10 +2,11 @@ use chrono::{DateTime, Utc};
 use outbox_core::{
     Envelope, ErrorClass, EventName, MessageId, OutboxOperator, OutboxRow, OutboxStore, RetryPolicy, RowId,
     Status,
-    operate::OperateError,
+    observe::ClaimedRow,
+    operate::{OperateError, Purge, PurgeTarget},
     spi::{
-        ClaimRequest, Claimed, ClaimedRow, Failure, HandlerReport, LeaseToken, Mark, Purge, PurgeTarget,
-        Recovery, Renewal, Transition, decide,
+        ClaimRequest, Claimed, Failure, HandlerReport, LeaseToken, Mark, Recovery, Renewal, Transition,
+        decide,
     },
     testing::MemoryStore,
 };
@@ -121,7 +122,7 @@ struct Seen {
     twin: usize,
     attempts: u32,
     claims: i64,
-    progress: outbox_core::spi::Progress,
+    progress: outbox_core::operate::Progress,
     replay: u32,
 }
 
@@ -132,12 +133,12 @@ struct Shape {
     status: Status,
     attempts: u32,
     claims: i64,
-    lease: Option<outbox_core::spi::Lease>,
+    lease: Option<outbox_core::operate::Lease>,
     finished_at: Option<DateTime<Utc>>,
     due: Option<DateTime<Utc>>,
-    progress: outbox_core::spi::Progress,
+    progress: outbox_core::operate::Progress,
     last_error: Option<(ErrorClass, String)>,
-    operated: Option<outbox_core::spi::OperatorAction>,
+    operated: Option<outbox_core::operate::OperatorAction>,
     resolved_at: Option<DateTime<Utc>>,
     replay: u32,
 }

@@ -1,6 +1,6 @@
 use outbox_core::{
     HandlerError, MessageId, OutboxOperator, OutboxStore, Relay, RelayConfig, RetryPolicy, Router, Status,
-    spi::{Purge, PurgeTarget},
+    operate::{Purge, PurgeTarget},
 };
 use outbox_seaorm::{Aggregate, EventBuffer, Outbox, SeaOrmStore, TableNames};
 use outbox_tests::{

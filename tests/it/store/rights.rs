@@ -1,17 +1,16 @@
 use super::{conformance, plans::empty};
 use outbox_core::{
     Envelope, EventName, HandlerError, MessageId, OutboxOperator, OutboxRow, OutboxStore, Relay, Router,
-    RowId, StoreError,
+    RowId, StoreError, StoreErrorKind,
     consume::{InboundStore, PositionChange, Positions},
     operate::{
-        BlockedKey, CatchUp, CatchUpReport, Erase, EraseReport, ListPage, ListRequest, OperateError,
-        PublishAgain, RowDetails, Signals,
+        BlockedKey, CatchUp, CatchUpReport, Effect, Erase, EraseReport, ListPage, ListRequest, OperateError,
+        Pause, PublishAgain, Purge, PurgeReport, PurgeTarget, RowDetails, Signals,
     },
     spi::{
-        Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, Mark, MarkReport, Origin,
-        OutboxName, Pause, PermitRequest, Permits, Purge, PurgeReport, PurgeTarget, Recovery, RegistryUpdate,
-        Renewal, RenewalReport, RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, States,
-        StoreErrorKind, catch_up::Step,
+        Announcement, ClaimRequest, Claimed, Control, EffectChange, Mark, MarkReport, Origin, OutboxName,
+        PermitRequest, Permits, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
+        ScheduleAdvance, ScheduleCursors, States, catch_up::Step,
     },
     testing::{HistoryEntry, Inspect},
 };

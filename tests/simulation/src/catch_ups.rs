@@ -9,11 +9,8 @@ use crate::{
 };
 use outbox_core::{
     OutboxStore, Status,
-    operate::{ListedRow, StateFilter},
-    spi::{
-        Purge, PurgeTarget,
-        catch_up::{Reached, Step},
-    },
+    operate::{ListedRow, Purge, PurgeTarget, StateFilter},
+    spi::catch_up::{Reached, Step},
 };
 
 /// A catch-up that has begun.

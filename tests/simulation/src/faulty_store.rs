@@ -13,12 +13,14 @@ use outbox_core::{
     Envelope, EventName, HandlerError, MessageId, OutboxOperator, OutboxRow, OutboxStore, RowId, StoreError,
     StoreErrorKind,
     consume::{InboundStore, PositionChange, Positions},
-    operate::{BlockedKey, Erase, ListPage, ListRequest, Pause, RowDetails, Signals},
+    operate::{
+        BlockedKey, Effect, Erase, ListPage, ListRequest, Pause, Purge, PurgeReport, RowDetails, Signals,
+    },
     spi::{
-        Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, HandledRow, Mark, MarkReport,
-        Origin, OutboxName, PermitRequest, Permits, Purge, PurgeReport, Recovery, RegistryUpdate, Renewal,
-        RenewalReport, RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, States, Transition,
-        catch_up::Step, delivery::split_queue_name,
+        Announcement, ClaimRequest, Claimed, Control, EffectChange, HandledRow, Mark, MarkReport, Origin,
+        OutboxName, PermitRequest, Permits, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
+        RetryReport, ScheduleAdvance, ScheduleCursors, States, Transition, catch_up::Step,
+        delivery::split_queue_name,
     },
 };
 use std::{collections::BTreeSet, time::Duration};

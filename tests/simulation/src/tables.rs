@@ -11,13 +11,16 @@ use async_trait::async_trait;
 use chrono::{DateTime, Utc};
 use outbox_core::{
     DueTime, Envelope, EventName, MessageId, OutboxOperator, OutboxRow, OutboxStore, RowId, StoreError,
+    StoreErrorKind,
     consume::{InboundStore, PositionChange, Positions},
-    operate::{BlockedKey, Erase, ListPage, ListRequest, OperateError, Pause, RowDetails, Signals},
+    operate::{
+        BlockedKey, Effect, Erase, ListPage, ListRequest, OperateError, Pause, Purge, PurgeReport,
+        RowDetails, Signals,
+    },
     spi::{
-        Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, LeaseToken, Mark, MarkReport,
-        Origin, OutboxName, PermitRequest, Permits, Purge, PurgeReport, Recovery, RegistryUpdate, Renewal,
-        RenewalReport, RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, States, StoreErrorKind,
-        catch_up::Step,
+        Announcement, ClaimRequest, Claimed, Control, EffectChange, LeaseToken, Mark, MarkReport, Origin,
+        OutboxName, PermitRequest, Permits, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
+        RetryReport, ScheduleAdvance, ScheduleCursors, States, catch_up::Step,
     },
 };
 use std::{collections::BTreeSet, sync::Arc, time::Duration};

@@ -2,15 +2,14 @@ use super::{execute, keyed, mixed};
 use outbox_core::{
     MessageId, OutboxOperator, OutboxStore, RowId,
     consume::{InboundStore, PositionChange},
-    operate::{ListFilter, ListRequest},
-    spi::{Mark, Pause, Purge, PurgeTarget, Recovery, Renewal, Transition},
+    operate::{ListFilter, ListRequest, Pause, Purge, PurgeTarget},
+    spi::{Mark, Recovery, Renewal, Transition},
 };
 use outbox_seaorm::{
     Inbox, Outbox, OutboxTransaction, SaveError, SeaOrmStore, TableNames, UnitOfWork, append,
     doctor::{DoctorOptions, examine},
     migrate,
-    migration::exclusively,
-    migration_states,
+    migration::{exclusively, migration_states},
 };
 use outbox_tests::{
     conformance::request,

@@ -87,7 +87,8 @@ async fn the_function_claims_the_same_rows_as_the_statements() {
         let (requests, claimed) =
             requests_of(&wire, &db, at_once.store().claim_ordered(&request, BESIDE)).await;
         let claimed = claimed.unwrap();
-        let ids = |rows: &[outbox_core::spi::ClaimedRow]| rows.iter().map(|row| row.id).collect::<Vec<_>>();
+        let ids =
+            |rows: &[outbox_core::observe::ClaimedRow]| rows.iter().map(|row| row.id).collect::<Vec<_>>();
         assert_eq!(
             (ids(&claimed.rows), claimed.oldest),
             (ids(&expected.rows), expected.oldest),

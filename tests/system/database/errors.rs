@@ -1,6 +1,6 @@
 use super::execute;
 use outbox_core::{RelayError, StoreError, StoreErrorKind};
-use outbox_seaorm::{InboxError, SaveError, StartError};
+use outbox_seaorm::{SaveError, StartError, inbox::InboxError};
 use outbox_tests::{
     database::{Backend, TestDatabase},
     entities::Order,

@@ -4,7 +4,8 @@ use super::{
 };
 use outbox_core::{
     HandlerError, OutboxStore, Relay, RelayConfig, Retention, Router,
-    spi::{AttemptOutcome, Mark, MarksHeldUp, Purge, PurgeTarget, Transition},
+    operate::{Purge, PurgeTarget},
+    spi::{AttemptOutcome, Mark, MarksHeldUp, Transition},
 };
 use outbox_seaorm::{Outbox, SeaOrmStore};
 use outbox_tests::{

@@ -51,7 +51,8 @@ mod writers;
 use chrono::{DateTime, Utc};
 use outbox_core::{
     Envelope, HandlerError, OutboxStore, Relay, RelayConfig, Router,
-    spi::{ClaimedRow, LeaseToken, Recovery},
+    observe::ClaimedRow,
+    spi::{LeaseToken, Recovery},
 };
 use outbox_seaorm::{
     HandlerPool, SeaOrmStore, Tx,

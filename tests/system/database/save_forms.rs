@@ -1,5 +1,7 @@
 use super::execute;
-use outbox_seaorm::{Envelope, MessageId, Outbox, OutboxTransaction, UnitOfWork, append_for, prelude::*};
+use outbox_seaorm::{
+    Envelope, MessageId, Outbox, OutboxTransaction, UnitOfWork, prelude::*, saving::append_for,
+};
 use outbox_tests::{
     database::count,
     entities::{FullOrder, Order, orders},

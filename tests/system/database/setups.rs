@@ -5,8 +5,8 @@ use super::{
 use outbox_core::{
     ErrorClass, HandlerError, HealthStatus, MessageId, OutboxOperator, OutboxStore, Relay, RelayConfig,
     Router,
-    operate::{ListFilter, ListRequest},
-    spi::{AttemptOutcome, FailedAttempt, Pause, Transition},
+    operate::{ListFilter, ListRequest, Pause},
+    spi::{AttemptOutcome, FailedAttempt, Transition},
 };
 use outbox_seaorm::{Outbox, SeaOrmStore, entity, migrate};
 use outbox_tests::{

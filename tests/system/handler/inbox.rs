@@ -1,5 +1,5 @@
 use outbox_core::MessageId;
-use outbox_seaorm::{Inbox, InboxError, Once, OutboxTransaction, SaveError, TableNames};
+use outbox_seaorm::{Inbox, Once, OutboxTransaction, SaveError, TableNames, inbox::InboxError};
 use outbox_tests::{
     database::{Backend, SESSIONS, TestDatabase, begin_immediate},
     entities::{Order, notes},

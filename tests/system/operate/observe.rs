@@ -1,9 +1,9 @@
 use outbox_core::{
     DeadLetter, ErrorClass, HandlerError, Lag, Monitor, OutboxOperator, OutboxStore, Relay, RelayConfig,
-    Router, State,
+    Router, State, StoreErrorKind,
     observe::{AttemptResult, Observed},
     operate::EventSignals,
-    spi::{StoreErrorKind, Transition, written_events},
+    spi::{Transition, written_events},
     testing::MemoryStore,
 };
 use outbox_seaorm::append;

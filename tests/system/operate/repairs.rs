@@ -4,11 +4,8 @@ use chrono::DateTime;
 use outbox_core::{
     AtMostOnce, ErrorClass, HandlerError, OutboxOperator, OutboxStore, Relay, RelayConfig, Router,
     RouterBuilder, RowId,
-    operate::{CatchUp, Omission},
-    spi::{
-        EffectState,
-        catch_up::{Job, Step},
-    },
+    operate::{CatchUp, EffectState, Omission},
+    spi::catch_up::{Job, Step},
     testing::MemoryStore,
 };
 use outbox_seaorm::{

@@ -93,7 +93,7 @@ async fn run(steps: Vec<Step>) {
                     Some(_) => Transition::Release,
                     None => Transition::Dispatched,
                 };
-                let mark = |(n, row): (usize, &outbox_core::spi::ClaimedRow)| Mark {
+                let mark = |(n, row): (usize, &outbox_core::observe::ClaimedRow)| Mark {
                     id: row.id,
                     token: request.token,
                     transition: transition(n),

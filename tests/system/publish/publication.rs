@@ -1,9 +1,8 @@
 use outbox_core::{
     Envelope, ErrorClass, EventName, HandlerError, HealthStatus, MessageContext, OutboxEvent, OutboxOperator,
-    Relay, RelayConfig, RelayError, Router, RouterError, Status,
+    OutboxRow, Relay, RelayConfig, RelayError, Router, RouterError, Status,
     operate::PublishAgain,
     publish::{DestinationProblem, Outgoing, Publication, PublishError, Publisher},
-    spi::OutboxRow,
     testing::{MemoryBroker, MemoryStore, TestRelay},
 };
 use outbox_tests::{

@@ -8,9 +8,9 @@ use outbox_core::{
     RelayConfig, RelayHandle, Router, Upcast,
     consume::InboundStore,
     doctor::{DoctorOptions, Finding},
+    operate::{Purge, PurgeTarget},
     otel::Prometheus,
     publish::Publication,
-    spi::{Purge, PurgeTarget},
     testing::{MemoryBroker, MemoryStore},
 };
 use outbox_tests::{

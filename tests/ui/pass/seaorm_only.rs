@@ -4,8 +4,6 @@
 #[allow(unused_extern_crates)]
 extern crate core as outbox_core;
 
-mod root_paths;
-
 use chrono::{DateTime, Utc};
 use outbox_seaorm::{
     Aggregate, EventBuffer, HandlerError, MessageContext, OutboxEvent, Router, SaveError, State, handler,

@@ -1,7 +1,7 @@
 #![allow(unused)]
 
 use outbox_core::MessageId;
-use outbox_seaorm::{Inbox, InboxError};
+use outbox_seaorm::{Inbox, inbox::InboxError};
 use sea_orm::DatabaseConnection;
 
 fn twice(db: &DatabaseConnection, id: MessageId) {

@@ -4,7 +4,7 @@
 //! rejects null, which YAML has for an empty value and for a section whose lines are all commented out.
 
 use super::{RelayConfig, Retention};
-use crate::{operate::parse_span, router::CircuitPolicy, row::RetryPolicy, time_span::FOREVER};
+use crate::{operate::parse::parse_span, router::CircuitPolicy, row::RetryPolicy, time_span::FOREVER};
 use serde::{
     Deserialize, Deserializer,
     de::{Error, MapAccess, Visitor},

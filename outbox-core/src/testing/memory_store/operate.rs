@@ -5,7 +5,9 @@ use crate::{
     event::MessageId,
     operate::{
         BlockedKey, BlockedSchedule, Erase, ListPage, ListRequest, OperateError, OutboxOperator, RowDetails,
-        RowState, Signals, list_both, only_for_events,
+        Signals,
+        allowed::RowState,
+        both_tables::{list_both, only_for_events},
     },
     row::{OutboxRow, RowId},
     store::{EffectState, OutboxStore, Pause, PauseEntry, StoreError, delivery::Table},

@@ -2,7 +2,9 @@
 
 use super::{MemoryStore, Tables};
 use crate::{
-    operate::{BlockedKey, BlockedSignals, EventSignals, FailingRows, HandlerFailures, Signals, Throughput},
+    operate::{
+        BlockedKey, BlockedSignals, EventSignals, HandlerFailures, Signals, Throughput, outages::FailingRows,
+    },
     row::{ErrorClass, OutboxRow, Status},
     store::{Control, delivery::Table},
     whole_rows::{count_dead, count_failing, failing_row, is_expired, is_unresolved, recent_failures},

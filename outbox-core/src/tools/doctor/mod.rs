@@ -18,11 +18,8 @@ mod text;
 
 pub use finding::{Diagnosis, DoctorOptions, Finding, Severity, SkippedCheck, Subject};
 pub use leases::ExpiredLease;
-#[doc(hidden)]
 pub use problems::{AffectedRows, DeliveryProblems, LateRows};
-#[doc(hidden)]
 pub use received::check_received;
-#[doc(hidden)]
 pub use text::{purge_behind, time};
 
 use super::OutboxTools;
@@ -30,7 +27,7 @@ use crate::store::StoreError;
 use chrono::{DateTime, Utc};
 use std::{any::Any, error::Error};
 
-/// The reason why a check didn't run. For stores.
+/// The reason why a check didn't run.
 #[derive(Debug)]
 pub struct CheckFailed(pub String);
 
@@ -45,10 +42,10 @@ impl<E: Error + 'static> From<E> for CheckFailed {
     }
 }
 
-/// The result of one check. For stores.
+/// The result of one check.
 pub type CheckResult = Result<Vec<Finding>, CheckFailed>;
 
-/// The input of every check. For stores.
+/// The input of every check.
 #[derive(Debug)]
 pub struct Context<'a, S> {
     /// The store to examine.
@@ -59,7 +56,7 @@ pub struct Context<'a, S> {
     pub at: DateTime<Utc>,
 }
 
-/// Checks the relays, the pauses, and the rows that aren't delivered. For stores.
+/// Checks the relays, the pauses, and the rows that aren't delivered.
 pub async fn check_delivery(cx: &Context<'_, impl OutboxTools>, diagnosis: &mut Diagnosis) {
     relays::check(cx, diagnosis).await;
     delivery::check(cx, diagnosis).await;
@@ -67,12 +64,12 @@ pub async fn check_delivery(cx: &Context<'_, impl OutboxTools>, diagnosis: &mut 
 }
 
 /// Reports catch-ups (jobs that deliver past events to one handler) that are stalled, or that wait for ordering keys
-/// which relays are handling. For stores.
+/// which relays are handling.
 pub async fn check_catch_ups(cx: &Context<'_, impl OutboxTools>, diagnosis: &mut Diagnosis) {
     diagnosis.add("catch-ups", catch_ups::unfinished(cx).await);
 }
 
-/// Reports backfills that have left out rows, are blocked, or have no process. For stores.
+/// Reports backfills that have left out rows, are blocked, or have no process.
 pub async fn check_backfills(cx: &Context<'_, impl OutboxTools>, diagnosis: &mut Diagnosis) {
     let control = cx.store.control(cx.options.now).await;
     let findings = control

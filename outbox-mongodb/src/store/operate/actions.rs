@@ -9,9 +9,11 @@ use crate::{
 use mongodb::bson::doc;
 use outbox_core::{
     OutboxRow, RowId,
-    operate::{OperateError, RowState, only_for_events},
+    operate::OperateError,
     spi::{
+        RowState,
         delivery::Table,
+        only_for_events,
         whole_rows::{self, Rule, is_replayed, is_unresolved, operated, permit, uncertain_handlers},
     },
 };

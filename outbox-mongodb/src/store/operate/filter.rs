@@ -8,9 +8,9 @@ use crate::{
 use mongodb::bson::{Bson, Document, doc};
 use outbox_core::{
     EventName, Status,
-    operate::{ErrorScope, HandlerState, ListFilter, ListRequest, StateFilter},
+    operate::{HandlerState, ListFilter, ListRequest, StateFilter},
     spi::{
-        MAX_ERROR_CHARS,
+        ErrorScope, MAX_ERROR_CHARS,
         delivery::{Table, event_type_of, queue_name, split_queue_name},
         whole_rows::before,
     },

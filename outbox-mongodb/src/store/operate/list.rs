@@ -10,9 +10,9 @@ use crate::{
 use mongodb::bson::{Document, doc};
 use outbox_core::{
     RowId,
-    operate::{ErrorScope, LastFailure, ListPage, ListRequest, RowDetails},
+    operate::{ListPage, ListRequest, RowDetails},
     spi::{
-        FailedAttempt,
+        ErrorScope, FailedAttempt, LastFailure,
         delivery::Table,
         whole_rows::{HistoryEntry, fits, is_replayed, listed},
     },

@@ -19,10 +19,10 @@ use mongodb::bson::doc;
 use outbox_core::{
     MessageId, OutboxOperator, OutboxStore, RowId, StoreError, StoreErrorKind,
     operate::{
-        BlockedKey, BlockedSchedule, Erase, EventSignals, LastFailure, ListPage, ListRequest, OperateError,
-        Pause, RowDetails, Signals, list_both,
+        BlockedKey, BlockedSchedule, Erase, EventSignals, ListPage, ListRequest, OperateError, Pause,
+        RowDetails, Signals,
     },
-    spi::delivery::Table,
+    spi::{LastFailure, delivery::Table, list_both},
 };
 
 type Operated<T> = Result<T, OperateError>;

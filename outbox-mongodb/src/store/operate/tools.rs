@@ -14,9 +14,15 @@ use mongodb::{
 };
 use outbox_core::{
     Archive, OutboxStore, OutboxTools, RowId, StoreErrorKind,
-    doctor::{self, CheckFailed, CheckResult, Context, Diagnosis, DoctorOptions, Finding},
+    doctor::{Diagnosis, DoctorOptions, Finding},
     operate::{BackfillRun, EventSignals, OperateError, Purge, PurgeTarget, Signals},
-    spi::{command_line, delivery::Table, forget_handlers, whole_rows::before},
+    spi::{
+        command_line,
+        delivery::Table,
+        doctor::{self, CheckFailed, CheckResult, Context},
+        forget_handlers,
+        whole_rows::before,
+    },
 };
 use std::{collections::BTreeSet, time::Duration};
 

@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// and reads all rows of the entities.
 ///
 /// It misses a write that is rolled back, a row that is inserted and deleted again, a value that is changed and restored
-/// between two saves, and a new order within a JSON column. An [`append_for`](crate::append_for) accounts for any write of its row
+/// between two saves, and a new order within a JSON column. An [`append_for`](crate::saving::append_for) accounts for any write of its row
 /// before it, and for a delete after it. It also misses rows that row-level security hides from `db`.
 ///
 /// # Errors

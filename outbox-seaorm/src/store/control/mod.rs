@@ -26,7 +26,8 @@ use crate::{
 use control_rows::{ControlRow, read_cached};
 use outbox_core::{
     MessageId, StoreError,
-    spi::{Announcement, Control, HandlerSets, LiveRelay, Pause, PauseEntry, catch_up::Job, delivery::Table},
+    operate::{HandlerSets, LiveRelay, Pause, PauseEntry},
+    spi::{Announcement, Control, catch_up::Job, delivery::Table},
 };
 use sea_orm::{ConnectionTrait, DbErr, Statement};
 use serde::Deserialize;

@@ -19,10 +19,8 @@ use crate::{
 };
 use outbox_core::{
     MessageId, RowId,
-    spi::{
-        HandlerState,
-        delivery::{Table, queue_key, queue_name, split_queue_name},
-    },
+    operate::HandlerState,
+    spi::delivery::{Table, queue_key, queue_name, split_queue_name},
 };
 use sea_orm::{ConnectionTrait, DbErr};
 use serde_json::json;

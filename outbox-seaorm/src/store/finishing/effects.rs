@@ -9,7 +9,8 @@ use crate::{
 };
 use outbox_core::{
     MessageId,
-    spi::{Effect, EffectChange, EffectState, LeaseToken, Purge},
+    operate::{Effect, EffectState, Purge},
+    spi::{EffectChange, LeaseToken},
 };
 use sea_orm::{ConnectionTrait, DbErr, QueryResult};
 use uuid::Uuid;

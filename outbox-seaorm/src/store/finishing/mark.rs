@@ -21,10 +21,10 @@ use crate::{
     },
 };
 use outbox_core::{
-    RowId, Status, StoreError,
+    RowId, Status, StoreError, StoreErrorKind,
+    operate::{HandlerState, Progress},
     spi::{
-        FailedAttempt, HandlerState, LeaseToken, MAX_ERROR_CHARS, Mark, MarkReport, MarksHeldUp, Progress,
-        StoreErrorKind, TOO_LATE, Transition,
+        FailedAttempt, LeaseToken, MAX_ERROR_CHARS, Mark, MarkReport, MarksHeldUp, TOO_LATE, Transition,
         delivery::{MarkedRow, Table, writable_marks},
     },
 };

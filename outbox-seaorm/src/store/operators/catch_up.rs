@@ -15,9 +15,8 @@ use crate::{
     },
 };
 use outbox_core::{
-    ErrorClass, RowId, StoreError,
+    ErrorClass, RowId, StoreError, StoreErrorKind,
     spi::{
-        StoreErrorKind,
         catch_up::{Past, PastRow, Reached, Step},
         delivery::{Table, queue_key, queue_name},
     },

@@ -10,8 +10,8 @@ use crate::{
 use chrono::{DateTime, Utc};
 use outbox_core::{
     EventName,
-    operate::{ErrorFilter, ErrorScope, HeaderFilter, ListFilter, StateFilter, WaitsFor},
-    spi::{Ended, delivery::Table},
+    operate::{HeaderFilter, ListFilter, StateFilter, WaitsFor},
+    spi::{Ended, ErrorFilter, ErrorScope, delivery::Table},
 };
 use sea_orm::Value;
 use std::collections::BTreeMap;

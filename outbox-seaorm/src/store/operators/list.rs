@@ -14,9 +14,9 @@ use outbox_core::{
     MessageId, RowId, Status, StoreError,
     operate::{
         ListFilter, ListPage, ListRequest, ListedAttempt, ListedRow, OperateError, RowContents, RowDetails,
-        StateFilter,
+        StateFilter, UnreadableRow,
     },
-    spi::{UnreadableRow, delivery::Table},
+    spi::delivery::Table,
 };
 use sea_orm::{DbErr, QueryResult};
 use uuid::Uuid;

@@ -16,14 +16,14 @@ use crate::{
 use async_trait::async_trait;
 use chrono::{DateTime, Utc};
 use outbox_core::{
-    ErrorClass, MessageId, OutboxOperator, OutboxStore, RowId, Status, StoreError,
+    ErrorClass, MessageId, OutboxOperator, OutboxStore, RowId, Status, StoreError, StoreErrorKind,
     operate::{
-        BlockedKey, Erase, LastFailure, ListPage, ListRequest, OperateError, Refusal, RowDetails, RowState,
-        Signals, list_both, only_for_events,
+        BlockedKey, Erase, HandlerState, ListPage, ListRequest, OperateError, OperatorAction, Pause,
+        Progress, RowDetails, Signals,
     },
     spi::{
-        FailedAttempt, HandlerState, OperatorAction, Pause, Progress, SKIPPED, StoreErrorKind,
-        delivery::Table, shown_as_uncertain,
+        FailedAttempt, LastFailure, Refusal, RowState, SKIPPED, delivery::Table, list_both, only_for_events,
+        shown_as_uncertain,
     },
 };
 use sea_orm::{ConnectionTrait, DbErr};

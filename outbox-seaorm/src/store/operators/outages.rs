@@ -6,8 +6,8 @@ use crate::{
 };
 use outbox_core::{
     ErrorClass, RowId,
-    operate::{BlockCause, BlockedKey, FailingRows, Outage},
-    spi::{NOT_CALLED, delivery::Table, last_error},
+    operate::{BlockCause, BlockedKey, Outage},
+    spi::{FailingRows, NOT_CALLED, delivery::Table, last_error},
 };
 use sea_orm::{DbErr, QueryResult};
 use std::collections::HashMap;

@@ -6,10 +6,7 @@ use crate::{
     sql::{Fault, fault},
     store::{SeaOrmStore, convert::store_error},
 };
-use outbox_core::{
-    OutboxTools, StoreError,
-    spi::{StoreErrorKind, log},
-};
+use outbox_core::{OutboxTools, StoreError, StoreErrorKind, spi::log};
 use sea_orm::{ConnectionTrait, DbErr, Statement};
 use std::sync::atomic::{AtomicBool, Ordering};
 

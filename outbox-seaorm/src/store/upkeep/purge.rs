@@ -18,7 +18,8 @@ use crate::{
 };
 use outbox_core::{
     Archive, StoreError,
-    spi::{Purge, PurgeReport, PurgeTarget, STORE_TIMEOUT, delivery::Table, with_time_limit},
+    operate::{Purge, PurgeReport, PurgeTarget},
+    spi::{STORE_TIMEOUT, delivery::Table, with_time_limit},
 };
 use sea_orm::{ConnectionTrait, DbErr, QueryResult, TryGetable};
 use std::sync::atomic::Ordering::Relaxed;

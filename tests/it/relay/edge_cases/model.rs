@@ -1,6 +1,7 @@
 use outbox_core::{
     Envelope, HandlerError, OutboxOperator, OutboxStore, Relay, RelayConfig, RetryPolicy, Router, Status,
-    spi::{ClaimRequest, LeaseToken, StoreErrorKind},
+    StoreErrorKind,
+    spi::{ClaimRequest, LeaseToken},
     testing::MemoryStore,
 };
 use outbox_tests::{

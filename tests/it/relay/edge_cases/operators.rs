@@ -1,7 +1,7 @@
 use outbox_core::{
     ErrorClass, EventName, MessageId, OutboxEvent, OutboxOperator, OutboxStore, RowId,
-    operate::{ListFilter, ListRequest, OperateError, StateFilter},
-    spi::{AttemptOutcome, FailedAttempt, Pause, Progress, Purge, PurgeTarget, Transition},
+    operate::{ListFilter, ListRequest, OperateError, Pause, Progress, Purge, PurgeTarget, StateFilter},
+    spi::{AttemptOutcome, FailedAttempt, Transition},
 };
 use outbox_seaorm::{
     Inbox, SeaOrmStore,

@@ -1,5 +1,5 @@
 use outbox_core::{Appendable, Envelope, MessageId, OutboxEvent, Raisable};
-use outbox_seaorm::{Appended, Outbox, SaveError, sqlx_tx};
+use outbox_seaorm::{Outbox, SaveError, saving::Appended, sqlx_tx};
 use outbox_tests::database::begin_immediate;
 use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbBackend, sqlx};
 

@@ -145,7 +145,7 @@ async fn open_session(database: &TestDatabase, is_strict: bool) -> DatabaseConne
 
 /// Each stored event as `key payload`, or `key version payload`.
 async fn events(database: &TestDatabase) -> Vec<String> {
-    let describe = |row: outbox_seaorm::OutboxRow| {
+    let describe = |row: outbox_seaorm::relay::OutboxRow| {
         let outbox_seaorm::Envelope { ordering_key, aggregate_version, payload, .. } = row.envelope;
         let version = aggregate_version.map(|version| format!(" {version}")).unwrap_or_default();
         format!("{}{version} {}", ordering_key.unwrap(), payload.trim_matches('"'))

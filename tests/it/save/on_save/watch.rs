@@ -1,7 +1,8 @@
 use super::{Changed, create_tables, invoice, ticket};
 use futures_util::FutureExt;
 use outbox_seaorm::{
-    Change, EventBuffer, OutboxTransaction, Raise, WithEvents, append_for, on_save,
+    Change, EventBuffer, OutboxTransaction, Raise, WithEvents, on_save,
+    saving::append_for,
     testing::{WriteWatch, watch_writes},
     without_events,
 };
@@ -73,7 +74,7 @@ fn status(text: &str) -> ticket::ActiveModel {
     ticket::ActiveModel { id: Set(1), status: Set(text.into()), ..Default::default() }
 }
 
-async fn append_for_invoice(tx: &impl outbox_seaorm::Transaction, id: i32) {
+async fn append_for_invoice(tx: &impl outbox_seaorm::extend::Transaction, id: i32) {
     append_for(tx, &invoice::Model { id, status: String::new() }, Changed("by hand".into())).await.unwrap();
 }
 

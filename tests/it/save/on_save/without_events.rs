@@ -1,5 +1,7 @@
 use super::{Changed, create_tables, events, invoice, ticket};
-use outbox_seaorm::{MessageId, Outbox, Raise, WithEvents, append, append_for, hooks, without_events};
+use outbox_seaorm::{
+    MessageId, Outbox, Raise, WithEvents, append, hooks, saving::append_for, without_events,
+};
 use outbox_tests::{
     database::TestDatabase,
     entities::Order,

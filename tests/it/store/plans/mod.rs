@@ -10,8 +10,9 @@ use super::{
 };
 use outbox_core::{
     Envelope, HandlerError, OutboxStore, Relay, Router,
+    observe::ClaimedRow,
     operate::{ListFilter, ReplayPlan},
-    spi::{ClaimedRow, Mark, Transition},
+    spi::{Mark, Transition},
 };
 use outbox_seaorm::{Outbox, ScheduleChange, SeaOrmStore, doctor};
 use outbox_tests::{

@@ -3,7 +3,7 @@ use chrono::TimeDelta;
 use outbox_core::{
     Envelope, ErrorClass, HandlerError, MessageContext, MessageId, RelayConfig, ResultExt, RetryPolicy,
     Router, State, Status,
-    spi::{HandlerState, Progress},
+    operate::{HandlerState, Progress},
 };
 use outbox_tests::{conformance::at, events::OrderPlaced};
 use std::{fmt, future, num::ParseIntError, time::Duration};

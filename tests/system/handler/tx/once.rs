@@ -41,7 +41,7 @@ async fn effect_and_progress_are_committed_together(database: &TestDatabase) {
     // The mark fails, so only the handler's own commit stores its progress.
     let store = SeaOrmStore::new(database.db.clone());
     let refused = Interposed::new(store.clone(), |asked| {
-        (asked.name() == "mark").then_some(outbox_core::spi::StoreErrorKind::Unavailable)
+        (asked.name() == "mark").then_some(outbox_core::StoreErrorKind::Unavailable)
     });
     let router = effects.router().state(store).on("tests.effect", look).build().unwrap();
     assert!(Relay::new(refused, router).pass().await.is_err());
@@ -72,7 +72,7 @@ async fn a_finished_handler_does_not_run_again_after_a_crash(database: &TestData
     let (effects, order) = Effects::of_one(database).await;
     let store = SeaOrmStore::new(database.db.clone());
     let refused = Interposed::new(store, |asked| {
-        (asked.name() == "mark").then_some(outbox_core::spi::StoreErrorKind::Unavailable)
+        (asked.name() == "mark").then_some(outbox_core::StoreErrorKind::Unavailable)
     });
     let router = effects.router().on("tests.effect", count).build().unwrap();
     assert!(Relay::new(refused, router).with_config(impatient()).pass().await.is_err());

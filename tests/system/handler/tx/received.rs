@@ -2,8 +2,8 @@ use super::*;
 use outbox_core::{
     MessageId, OutboxStore, Retention,
     consume::{Consumer, InboundStore},
+    operate::{Purge, PurgeTarget},
     publish::{Outgoing, Publisher},
-    spi::{Purge, PurgeTarget},
     testing::{MemoryBroker, MemoryStore},
 };
 use outbox_tests::{for_each_database, wait::until};

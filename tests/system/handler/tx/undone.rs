@@ -44,7 +44,7 @@ async fn every_failure_rolls_back_the_effect(database: &TestDatabase) {
             .await
             .progress
             .values()
-            .all(|state| *state != outbox_core::spi::HandlerState::Done)
+            .all(|state| *state != outbox_core::operate::HandlerState::Done)
     );
 }
 

@@ -2,7 +2,8 @@ use super::{backdate, dead_order, delivered_order, execute, expire_leases};
 use outbox_cli::{Console, Exit};
 use outbox_core::{
     ErrorClass, OutboxStore,
-    spi::{AttemptOutcome, Pause, Transition},
+    operate::Pause,
+    spi::{AttemptOutcome, Transition},
 };
 use outbox_tests::{
     command::{command, finish, outbox},

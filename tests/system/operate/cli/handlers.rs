@@ -1,4 +1,4 @@
-use outbox_core::{OutboxStore, spi::Pause};
+use outbox_core::{OutboxStore, operate::Pause};
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
     command::outbox,

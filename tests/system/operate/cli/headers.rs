@@ -1,6 +1,7 @@
 use outbox_core::{
     ErrorClass, OutboxStore,
-    spi::{AttemptOutcome, FailedAttempt, Progress, Transition},
+    operate::Progress,
+    spi::{AttemptOutcome, FailedAttempt, Transition},
 };
 use outbox_tests::{
     command::outbox,

@@ -1,8 +1,5 @@
 use super::{dead_order, execute};
-use outbox_core::{
-    Envelope, ErrorClass, OutboxStore,
-    spi::{Announcement, HandlerSets},
-};
+use outbox_core::{Envelope, ErrorClass, OutboxStore, operate::HandlerSets, spi::Announcement};
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
     command::outbox,

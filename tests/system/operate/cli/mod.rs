@@ -18,7 +18,8 @@ mod uncertain;
 
 use outbox_core::{
     Envelope, ErrorClass, OutboxStore, RowId,
-    spi::{Announcement, AttemptOutcome, FailedAttempt, HandlerSets, Progress, Transition},
+    operate::{HandlerSets, Progress},
+    spi::{Announcement, AttemptOutcome, FailedAttempt, Transition},
 };
 use outbox_tests::{
     conformance::{claim, mark},

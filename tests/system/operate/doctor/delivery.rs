@@ -1,7 +1,8 @@
 use super::{announce, codes, look, of_code, only, pinned};
 use outbox_core::{
     Envelope, ErrorClass, MessageId, OutboxEvent, OutboxOperator, OutboxStore, RowId, Scheduled,
-    spi::{AttemptOutcome, FailedAttempt, Pause, Progress, Transition},
+    operate::{Pause, Progress},
+    spi::{AttemptOutcome, FailedAttempt, Transition},
 };
 use outbox_seaorm::doctor::{DoctorOptions, Severity};
 use outbox_tests::{

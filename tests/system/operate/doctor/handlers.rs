@@ -1,6 +1,6 @@
 use super::{codes, execute, look, of_code};
 use chrono::{TimeDelta, Utc};
-use outbox_core::{OutboxOperator, RowId, spi::Pause};
+use outbox_core::{OutboxOperator, RowId, operate::Pause};
 use outbox_seaorm::{
     SeaOrmStore,
     doctor::{Diagnosis, DoctorOptions, Severity},

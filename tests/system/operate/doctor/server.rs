@@ -1,5 +1,5 @@
 use super::{announce, codes, execute, look, of_code, only, pinned};
-use outbox_core::spi::StoreErrorKind;
+use outbox_core::StoreErrorKind;
 use outbox_seaorm::{
     SeaOrmStore,
     doctor::{DoctorOptions, examine},

@@ -160,8 +160,8 @@ async fn rows_beyond_the_retention_are_reported(database: &TestDatabase) {
     let mut longer = pinned(8 * DAY + 1);
     longer.retention = Duration::from_hours(24 * 30);
     assert_eq!(look(database, &longer).await.findings, []);
-    let purge = outbox_core::spi::Purge {
-        target: outbox_core::spi::PurgeTarget::Dispatched,
+    let purge = outbox_core::operate::Purge {
+        target: outbox_core::operate::PurgeTarget::Dispatched,
         older_than: Duration::from_hours(24 * 7),
         limit: 10,
         now: at(8 * DAY + 1),

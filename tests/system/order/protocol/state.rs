@@ -1,7 +1,7 @@
 //! The state of the model.
 
 use super::World;
-use outbox_core::{Status, operate::RowState};
+use outbox_core::{Status, spi::RowState};
 
 /// A row in the database. Instead of times, it has flags for what is due or expired.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -6,8 +6,9 @@ use super::{
 };
 use outbox_core::{
     Envelope, ErrorClass, MessageId, RetryPolicy, RowId, Status,
-    operate::RowState,
-    spi::{ClaimedRow, Failure, HandlerReport, Progress, Transition, decide, isolation},
+    observe::ClaimedRow,
+    operate::Progress,
+    spi::{Failure, HandlerReport, RowState, Transition, decide, isolation},
 };
 use std::{sync::LazyLock, time::Duration};
 

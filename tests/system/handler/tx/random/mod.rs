@@ -9,7 +9,7 @@ mod run;
 
 use super::{Effects, Fine, impatient};
 use outbox_core::{
-    Batch, Envelope, HandlerError, Relay, RelayConfig, RetryPolicy, Router, State, router::CircuitPolicy,
+    Batch, CircuitPolicy, Envelope, HandlerError, Relay, RelayConfig, RetryPolicy, Router, State,
 };
 use outbox_seaorm::{HandlerPool, SeaOrmStore, Tx};
 use outbox_tests::{
