@@ -14,34 +14,27 @@
 //! Nothing here changes the stored row. Results are recorded in the [`Row`], from which the module `run` decides its next
 //! state. The parent module lists the steps before and after this one.
 
+mod batch;
+
 use super::{
     gate::{Gate, Slot, Slots, Ticket},
     once::{AtMostOnceCall, uncertain},
     rate_limit::take_permit,
     row::{OwnedRow, Row},
     shared::RelayShared,
-    span::{batch_span, call_span, end_span},
+    span::{call_span, end_span},
 };
 use crate::{
-    handler::{Call, MessageContext, catch_panic, run_handler},
+    handler::{Call, catch_panic, run_handler},
     observe::Observed,
-    origin::log,
     router::{Entry, age_limit::AgeBudget},
     row::last_error::mark_tenant,
     row::{ErrorClass, Failure},
     tuning::SLOW_CALL_THRESHOLD,
 };
-use std::{
-    collections::HashSet,
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 use tokio::{sync::SemaphorePermit, time::Instant};
 use tracing::Instrument;
-
-const BATCH_FAILED: &str = "a batch with this event has failed; the relay's log has the error";
-const IN_A_BATCH: &str =
-    "the batch can also have had later events of this key. They wait, and run again unless you skip them";
 
 /// Calls the handlers of a row one after the other, or the one handler of a batch. If one fails, the others still run.
 ///
@@ -253,7 +246,7 @@ async fn invoke<'a>(
     let entry = shared.router.entry(handler);
     let gate = shared.gates.get(handler);
     if is_batch(rows) {
-        return Box::pin(invoke_batch(shared, handler, ticket, rows)).await;
+        return Box::pin(batch::invoke(shared, handler, ticket, rows)).await;
     }
 
     let owned = &rows[0];
@@ -283,136 +276,6 @@ async fn invoke<'a>(
         result = result.map_err(|failure| uncertain(&failure));
     }
     vec![(owned, result)]
-}
-
-/// Calls a handler with several rows, and records the result in its circuit breaker. Rows that are missing from the
-/// returned outcomes are handled individually later, unless an earlier row of their ordering key has failed.
-async fn invoke_batch<'a>(
-    shared: &RelayShared,
-    handler: usize,
-    ticket: &mut Ticket,
-    rows: &'a mut [OwnedRow],
-) -> Outcomes<'a> {
-    let entry = shared.router.entry(handler);
-    let gate = shared.gates.get(handler);
-    let call = batch_call(shared, entry, rows);
-
-    let span = batch_span(entry, rows.iter().map(|owned| &*owned.row.task.claimed));
-    first_rows_per_key(rows, &[]).for_each(|owned| owned.row.results().is_calling = true);
-    let confirmed = Arc::new(OnceLock::new());
-    let verdicts = call.verdicts().clone();
-    let started = Instant::now();
-    let mut result = if let Some(publication) = entry.publication.clone() {
-        let confirmed = confirmed.clone();
-        let publish =
-            move |call: &Call| Ok(publication.clone().publish_run(call.messages(), confirmed.clone()));
-        run_handler(&publish, call).instrument(span.clone()).await
-    } else {
-        run_handler(&*entry.run, call).instrument(span.clone()).await
-    };
-    end_span(span, &result);
-    for owned in rows.iter_mut() {
-        owned.row.results().is_calling = false;
-        // Extend the deadline, or the rows of a batch that timed out would never be called individually.
-        owned.begin_by = in_half_a_lease(shared);
-    }
-
-    // A publication succeeds for the rows that its destination has confirmed, even if a later one failed.
-    let mut with_result = &rows[..];
-    if entry.publication.is_some() {
-        with_result = &rows[..confirmed.get().copied().unwrap_or(0)];
-        result = Ok(());
-        // Emit a span for each event, so that its trace shows the publication.
-        for owned in with_result {
-            drop(call_span(entry, &owned.row.task.claimed).entered());
-        }
-    }
-
-    // Most failures are discarded, because the handler gets these events again.
-    if let Err(failure) = &result
-        && record_batch_failure(shared, handler, rows, failure)
-    {
-        let took = started.elapsed();
-        for owned in &*rows {
-            observe(shared, &entry.id, owned, took, &result);
-        }
-        return Vec::new();
-    }
-
-    let Some(first) = with_result.first() else { return Vec::new() };
-    gate.record(ticket, &first.row.task.claimed, &mut result);
-    let Err(mut failure) = result else { return with_result.iter().map(|owned| (owned, Ok(()))).collect() };
-
-    // The handler's error can quote any event of the batch.
-    if !share_aggregate(rows) {
-        verdicts.uncertainty().unwrap_or(BATCH_FAILED).clone_into(&mut failure.error);
-    }
-    fail_batch(shared, rows, failure)
-}
-
-/// Builds the arguments of a batch's call. Its messages share one deadline.
-fn batch_call(shared: &RelayShared, entry: &Entry, rows: &[OwnedRow]) -> Call {
-    let deadline = rows[0].deadline(shared, entry);
-    let messages: Arc<[MessageContext]> =
-        rows.iter().map(|owned| owned.message_until(deadline.clone(), shared, entry)).collect();
-    Call::new(entry.id.clone(), messages[0].clone(), Some(messages), shared.router.states().clone())
-        .with_dispatch(rows[0].row.results().dispatch.clone())
-}
-
-/// Gives the failure of a batch to the first row of each ordering key.
-fn fail_batch<'a>(shared: &RelayShared, rows: &'a [OwnedRow], mut failure: Failure) -> Outcomes<'a> {
-    let is_uncertain = failure.class == ErrorClass::Uncertain;
-    let failed: Vec<_> =
-        first_rows_per_key(rows, if is_uncertain { shared.router.proceed() } else { &[] }).collect();
-    if is_uncertain && failed.len() < rows.len() {
-        failure.error = Failure::new(failure.class, &format!("{} ({IN_A_BATCH})", failure.error)).error;
-    }
-    failed.into_iter().map(|owned| (owned, Err(failure.clone()))).collect()
-}
-
-/// Records and logs a failed batch. Returns whether the failure is discarded, because the handler gets the events
-/// again, either individually or from its own queue.
-fn record_batch_failure(shared: &RelayShared, handler: usize, rows: &[OwnedRow], failure: &Failure) -> bool {
-    let gate = shared.gates.get(handler);
-    let handler = &*shared.router.entry(handler).id;
-    let is_first_try = rows[0].row.task.is_first_try;
-    if !is_first_try {
-        gate.record_failed_batch(rows.iter().map(|owned| owned.row.task.claimed.id));
-    }
-    let (is_repeated, message) = match failure.class {
-        ErrorClass::Uncertain => (false, "a batch may have had its effect, so it isn't repeated"),
-        _ if is_first_try => (true, "the first try of a batch has failed, so its events are handed over"),
-        // During an outage, single calls would fail too.
-        ErrorClass::Unavailable => (false, "a batch has failed, so its events wait"),
-        _ => (true, "a batch has failed, so its events are handled one by one"),
-    };
-    log!(warn, handler, events = rows.len(), error = failure.error, "{message}");
-    is_repeated
-}
-
-/// Whether all rows belong to the same aggregate, so that `outbox erase` deletes either all of them or none.
-fn share_aggregate(rows: &[OwnedRow]) -> bool {
-    let first = &rows[0].row.task.claimed.envelope;
-    rows[1..].iter().map(|owned| &owned.row.task.claimed.envelope).all(|other| {
-        first.aggregate_id.is_some()
-            && first.aggregate_id == other.aggregate_id
-            && first.aggregate_type == other.aggregate_type
-    })
-}
-
-/// Returns the rows to which the failure of a batch is attributed: the first row of each ordering key. Later rows are
-/// released, because claims and replays rely on a key having one dead letter. Event types in `proceed` don't block
-/// their key, so the row after such an event is returned too.
-fn first_rows_per_key<'a>(rows: &'a [OwnedRow], proceed: &[&str]) -> impl Iterator<Item = &'a OwnedRow> {
-    let mut blocked_runs = HashSet::new();
-    rows.iter().filter(move |owned| {
-        let Row { run, task, .. } = &*owned.row;
-        if proceed.contains(&&*task.claimed.envelope.event_type) {
-            !blocked_runs.contains(run)
-        } else {
-            blocked_runs.insert(*run)
-        }
-    })
 }
 
 /// Records in a row the result of a handler call, or the reason why a pause or an open circuit prevented the call.
