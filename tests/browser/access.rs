@@ -1,7 +1,7 @@
 use super::{HTML, INVOICE, Service, ann, browser::Browser, console, database, shop};
 use axum::{Router, response::Html, routing::get};
 use fantoccini::Locator;
-use outbox_seaorm::{SeaOrmStore, TableNames};
+use outbox_seaorm::TableNames;
 use outbox_web::Operator;
 use sea_orm::ConnectionTrait;
 use std::sync::{Arc, Mutex};

@@ -6,10 +6,7 @@ use super::{
     history::releases_from,
     service::{CURRENT, Site, last_release},
 };
-use outbox_core::{
-    OutboxStore,
-    spi::{Announcement, HandlerSets},
-};
+use outbox_core::{OutboxStore, operate::HandlerSets, spi::Announcement};
 use outbox_tests::{database::TestDatabase, for_each_empty_database};
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 
 use outbox_core::{Envelope, RelayConfig, RelayHandle};
 use outbox_seaorm::{
-    Outbox, StartOptions, State, TableNames,
+    StartOptions, State, TableNames,
     doctor::{DoctorOptions, Finding, examine},
     prelude::*,
 };

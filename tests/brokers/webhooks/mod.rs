@@ -111,11 +111,11 @@ fn status(code: u16) -> Option<Response> {
     Some(StatusCode::from_u16(code).unwrap().into_response())
 }
 
-fn local<S: InboundStore>(store: &S, table: Table) -> Webhooks<S, Table> {
+fn local<S: InboundStore + Clone>(store: &S, table: Table) -> Webhooks<S, Table> {
     Webhooks::new(store.clone(), table).events("*").allow(|address| address.is_loopback())
 }
 
-fn relay<S: InboundStore>(store: &S, webhooks: Webhooks<S, Table>) -> Relay<S> {
+fn relay<S: InboundStore + Clone>(store: &S, webhooks: Webhooks<S, Table>) -> Relay<S> {
     let (pause, mut config): (_, RelayConfig) = (Duration::from_millis(10), fast());
     (config.circuit.base, config.circuit.cap, config.retry.base) = (pause, pause, pause);
     Relay::new(store.clone(), webhooks.add_to(Router::builder().discover_only([])).unwrap().build().unwrap())

@@ -251,10 +251,7 @@ impl Drop for Creator {
     }
 }
 
-async fn panics(
-    _: OrderPlaced,
-    outbox_core::State(list): outbox_core::State<Created>,
-) -> Result<(), HandlerError> {
+async fn panics(_: OrderPlaced, State(list): State<Created>) -> Result<(), HandlerError> {
     list.lock().unwrap().push(note("called"));
     panic!("the next handler on this thread must not inherit the cause");
 }

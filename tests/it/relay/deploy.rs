@@ -1,7 +1,6 @@
 use super::builds::{Behaviour, Log, run, steps, steps_v2};
 use outbox_core::{
-    HandlerError, OutboxOperator, OutboxStore, Relay, RelayConfig, Router, RouterBuilder, State, Status,
-    testing::MemoryStore,
+    HandlerError, OutboxStore, Relay, RelayConfig, Router, RouterBuilder, State, Status, testing::MemoryStore,
 };
 use outbox_tests::{
     database::TestDatabase,
@@ -134,7 +133,7 @@ async fn a_handler_that_is_rolled_back_gets_its_events_when_it_returns() {
     log.assert_in_order("search.index", 0..12, 2);
     log.assert_in_order("mail.send", 0..12, 2);
     sleep(Duration::from_mins(11)).await;
-    assert!(!store.signals().await.unwrap().has_queues, "the relay stops asking for deliveries");
+    assert!(store.control(None).await.unwrap().queues.is_empty(), "the relay stops asking for deliveries");
     second.stop().await;
 }
 

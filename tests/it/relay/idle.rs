@@ -1,5 +1,5 @@
 use outbox_core::{
-    HandlerError, OutboxEvent, OutboxOperator, OutboxStore, Relay, RelayConfig, Router, Status,
+    HandlerError, OutboxEvent, OutboxOperator, OutboxStore, OutboxTools, Relay, RelayConfig, Router, Status,
     operate::Pause, testing::MemoryStore, wake_relays,
 };
 use outbox_seaorm::SeaOrmStore;

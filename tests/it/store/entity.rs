@@ -1,5 +1,5 @@
 use outbox_core::{HandlerError, Relay, Router};
-use outbox_seaorm::{Outbox, SeaOrmStore, TableNames, entity};
+use outbox_seaorm::{SeaOrmStore, TableNames, entity};
 use outbox_tests::{
     database::TestDatabase,
     entities::Order,

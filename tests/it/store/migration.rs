@@ -1,5 +1,5 @@
 use outbox_core::{Relay, Router};
-use outbox_seaorm::{Outbox, SeaOrmStore, TableNames, migrate, migration::exclusively, migrations};
+use outbox_seaorm::{SeaOrmStore, TableNames, migrate, migration::exclusively, migrations};
 use outbox_tests::{
     database::{Backend, TestDatabase, connect, count},
     events::{OrderPlaced, placed},

@@ -2,7 +2,7 @@ use outbox_core::{
     HandlerError, MessageId, OutboxOperator, OutboxStore, Relay, RelayConfig, RetryPolicy, Router, Status,
     operate::{Purge, PurgeTarget},
 };
-use outbox_seaorm::{Aggregate, EventBuffer, Outbox, SeaOrmStore, TableNames};
+use outbox_seaorm::{Aggregate, EventBuffer, SeaOrmStore, TableNames};
 use outbox_tests::{
     conformance::at,
     database::{Backend, TestDatabase, connect},

@@ -26,7 +26,7 @@ async fn ignore<E: OutboxEvent>(_: E) -> Result<(), HandlerError> {
     Ok(())
 }
 
-fn publications<S: InboundStore>(local: LocalPublisher<S>) -> Router {
+fn publications<S: InboundStore + Clone>(local: LocalPublisher<S>) -> Router {
     let local = Publication::new("local.handlers", local);
     let local = local.event::<OrderPlaced>().event::<NoteTaken>().event::<CodeRequested>();
     Router::builder().publish(local).build().unwrap()
@@ -138,7 +138,7 @@ async fn a_copy_in_memory_is_given_up_when_its_event_would_be() {
 }
 
 /// The event has 15 minutes. It is copied after ten, and the handler's relay comes six minutes later.
-async fn given_up_copy<S: InboundStore + Inspect>(outbox: S, copies: S) {
+async fn given_up_copy<S: InboundStore + Clone + Inspect>(outbox: S, copies: S) {
     let mut publishing =
         TestRelay::new(outbox, publications(LocalPublisher::new(copies.clone()).keep_unhandled()));
     publishing.advance(Duration::from_mins(10));

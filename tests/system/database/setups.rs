@@ -3,8 +3,8 @@ use super::{
     until_unfinished,
 };
 use outbox_core::{
-    ErrorClass, HandlerError, HealthStatus, MessageId, OutboxOperator, OutboxStore, Relay, RelayConfig,
-    Router,
+    ErrorClass, HandlerError, HealthStatus, MessageId, OutboxOperator, OutboxStore, OutboxTools, Relay,
+    RelayConfig, Router,
     operate::{ListFilter, ListRequest, Pause},
     spi::{AttemptOutcome, FailedAttempt, Transition},
 };

@@ -1,6 +1,6 @@
 use outbox_core::{
-    AtMostOnce, ErrorClass, HandlerError, MessageContext, OutboxOperator, OutboxRow, OutboxStore, Relay,
-    RelayConfig, Router, RouterBuilder, State, Status,
+    AtMostOnce, ErrorClass, HandlerError, MessageContext, OutboxOperator, OutboxRow, OutboxStore,
+    OutboxTools, Relay, RelayConfig, Router, RouterBuilder, State, Status,
     operate::{EffectState, Purge, PurgeTarget},
     testing::{MemoryStore, TestRelay},
 };

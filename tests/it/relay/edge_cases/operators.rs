@@ -1,5 +1,5 @@
 use outbox_core::{
-    ErrorClass, EventName, MessageId, OutboxEvent, OutboxOperator, OutboxStore, RowId,
+    ErrorClass, EventName, MessageId, OutboxEvent, OutboxOperator, OutboxStore, OutboxTools, RowId,
     operate::{ListFilter, ListRequest, OperateError, Pause, Progress, Purge, PurgeTarget, StateFilter},
     spi::{AttemptOutcome, FailedAttempt, Transition},
 };

@@ -18,7 +18,12 @@ fn deleting() -> RelayConfig {
 }
 
 /// Sends a message, and waits until its row is gone.
-async fn send(broker: &MemoryBroker, store: &impl InboundStore, id: MessageId, source: Option<&str>) {
+async fn send(
+    broker: &MemoryBroker,
+    store: &(impl InboundStore + Clone),
+    id: MessageId,
+    source: Option<&str>,
+) {
     let received = async || store.positions("tests").await.unwrap().values().sum::<u64>();
     let before = received().await;
     let event = "orders.order-placed.v1";
@@ -31,7 +36,7 @@ async fn send(broker: &MemoryBroker, store: &impl InboundStore, id: MessageId, s
 }
 
 /// Five of these messages are new. A message isn't a copy if it has a known id but another source.
-async fn consume(store: &impl InboundStore, router: RouterBuilder) {
+async fn consume(store: &(impl InboundStore + Clone), router: RouterBuilder) {
     let (broker, [a, b, c]) = (MemoryBroker::default(), [(); 3].map(|()| MessageId::new()));
     let consumer = Consumer::new(broker.subscribe("tests", "orders"), store.clone(), router.build().unwrap());
     let messages = [(a, Some("/x")), (a, Some("/y")), (b, None), (c, Some("/x")), (c, Some("/z"))];

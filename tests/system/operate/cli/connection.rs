@@ -1,7 +1,7 @@
 use super::dead;
 use outbox_core::spi::Mark;
 use outbox_core::{ErrorClass, OutboxStore};
-use outbox_seaorm::{Outbox, SeaOrmStore, TableNames};
+use outbox_seaorm::TableNames;
 use outbox_tests::{
     command::{Finished, command, finish, outbox, outbox_at},
     conformance::request,

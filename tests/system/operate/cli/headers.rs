@@ -1,5 +1,5 @@
 use outbox_core::{
-    ErrorClass, OutboxStore,
+    ErrorClass,
     operate::Progress,
     spi::{AttemptOutcome, FailedAttempt, Transition},
 };
@@ -12,7 +12,6 @@ use outbox_tests::{
     handed_over::announce,
     subject::{Sql, Subject},
 };
-use sea_orm::ConnectionTrait;
 use serde_json::json;
 
 for_each_database! {

@@ -9,7 +9,7 @@ use outbox_tests::{
     command::outbox,
     database::TestDatabase,
     for_each_database,
-    handed_over::{announce, deliveries, handed_over, relay, shop},
+    handed_over::{announce, deliveries, handed_over},
 };
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 use super::{codes, execute, look, of_code, only, pinned};
-use outbox_core::{OutboxStore, spi::Transition};
+use outbox_core::{OutboxStore, OutboxTools, spi::Transition};
 use outbox_seaorm::{
-    SeaOrmStore, TableNames,
+    TableNames,
     doctor::{DoctorOptions, Severity, examine},
 };
 use outbox_tests::{
