@@ -21,7 +21,7 @@ pub const HANDLER_END: char = ':';
 /// The start of the tag that names the tenant.
 pub const TENANT_TAG_START: &str = " [tenant \"";
 
-/// The text that relays up to release 0.1.3 append when they copy the error of another row.
+/// The text after which some stored errors continue with a copy of the error of another row.
 const COPIED_ERROR: &str = " (not called for this event: ";
 
 /// Returns an error that begins with the id of its handler.

@@ -21,8 +21,7 @@ pub struct Effect {
     /// The compare-and-swap token of the record. It keeps a stale relay from replacing the record of a newer call.
     #[doc(hidden)]
     pub token: LeaseToken,
-    /// How often the message had been replayed when this record was written. Relays of release 0.1.2 repeat a call with
-    /// an unknown outcome in any later replay.
+    /// How often the message had been replayed when this record was written.
     #[doc(hidden)]
     pub replay: u32,
 }

@@ -13,8 +13,8 @@ use std::{
 /// The handler ids of each event. An ignored event has none.
 pub type HandlerSets = BTreeMap<EventName, BTreeSet<String>>;
 
-/// The time at which a handler was last seen with an event version, if no relay has run it yet. Earlier releases read it as a
-/// handler that stopped long ago, so they too hand its events over without waiting.
+/// The time at which a handler was last seen with an event version, if no relay has run it yet. It reads as a
+/// handler that stopped long ago, so relays hand its events over without waiting.
 const NEVER: DateTime<Utc> = DateTime::UNIX_EPOCH;
 
 /// The handlers that relays have registered. A store keeps it as JSON.
@@ -54,8 +54,8 @@ pub(crate) struct RegisteredHandler {
 pub(crate) struct Subscription {
     /// The handled versions, each with the last time at which a relay had the handler for that version.
     pub(crate) reads: BTreeMap<u16, DateTime<Utc>>,
-    /// For each handled version, a time from which the handler has been subscribed without a gap. Release 0.1.4 drops
-    /// it when it writes the registry, so the subscription can be older.
+    /// For each handled version, a time from which the handler has been subscribed without a gap. Some stored
+    /// registries lack it and get it later, so the subscription can be older.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     since: BTreeMap<u16, DateTime<Utc>>,
     /// The event versions that a build with this handler ignores, or routes only to other handlers.

@@ -19,7 +19,7 @@ pub(crate) struct Cursor {
     pub(crate) after: DateTime<Utc>,
     /// The relay that stored the occurrence.
     pub(crate) relay: String,
-    /// The expression and the zone that this relay had. Release 0.1.4 doesn't store them.
+    /// The expression and the zone that this relay had. Some stored cursors lack them.
     #[serde(default)]
     pub(crate) declaration: Option<String>,
 }

@@ -139,7 +139,7 @@ pub fn apply(row: &mut OutboxRow, transition: &Transition, now: DateTime<Utc>) -
         Transition::HandOver { .. } | Transition::Uncertain { .. } => &[][..],
         Transition::Dispatched | Transition::Deleted => {
             if *transition.of_row() == Transition::Deleted && has_history(row) {
-                // Release 0.1.4 takes every stored delivery that isn't resolved for an open one.
+                // In the stored format, a delivery without `resolved_at` is open.
                 row.resolved_at = Some(now);
             }
             finish(row, Status::Dispatched, now);

@@ -25,7 +25,7 @@ pub(crate) const STATE_SHARES: &str = "the process started while connections wer
 pub(crate) const STATE_REMEDY: &str =
     "set `StartOptions::handler_connections`, or let them take `State<DatabaseConnection>`";
 
-/// The live relays of one outbox, by name. A relay of an older release announces no demand.
+/// The live relays of one outbox, by name. An announcement can lack the demand.
 pub(crate) type LiveDemands = BTreeMap<String, Option<ConnectionDemand>>;
 
 /// What a relay reports with each heartbeat.

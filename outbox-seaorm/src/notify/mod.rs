@@ -161,7 +161,7 @@ pub(crate) async fn receive_within_budget(store: SeaOrmStore) {
     }
 }
 
-/// Encodes the outboxes of a wake-up. The empty payload stands for all outboxes, and relays of release 0.1.4 ignore the payload.
+/// Encodes the outboxes of a wake-up. The empty payload stands for all outboxes.
 fn payload_of(outboxes: Option<Vec<OutboxName>>) -> String {
     let payload = outboxes.and_then(|outboxes| serde_json::to_string(&outboxes).ok());
     payload.filter(|payload| payload.len() <= MAX_PAYLOAD_BYTES).unwrap_or_default()

@@ -74,7 +74,7 @@ fn under_current_rules(schedule: &Recurring, cursor: &Cursor) -> Option<Time> {
     if !is_same_schedule || is_occurrence(&cursor.due) {
         return None;
     }
-    // A cursor of 0.1.4 has no declaration. If other occurrences precede the stored one, the expression has changed.
+    // For a cursor without a declaration, the expression has changed if other occurrences precede the stored one.
     let is_next = |change: &TimeDelta| {
         let first = timetable.next_after(cursor.after + (*change).max(TimeDelta::zero()));
         cursor.declaration.is_some() || first >= Some(cursor.due + *change)

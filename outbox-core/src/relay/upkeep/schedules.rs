@@ -189,7 +189,7 @@ impl Schedules {
         if cursor.due <= now {
             return following(schedule, cursor, now).map(Step::Advance).ok_or_else(ended);
         }
-        // A relay of 0.1.4 doesn't undo a correction while this relay is live, and would otherwise repeat the occurrence.
+        // The owner of a cursor without a declaration neither corrects it nor undoes a correction, so the occurrence would repeat.
         if let Some(next) =
             corrected(schedule, cursor).filter(|_| !is_owner_live || cursor.declaration.is_none())
         {

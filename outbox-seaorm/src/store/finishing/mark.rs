@@ -54,7 +54,7 @@ const DELETED: &str =
     "{delete outbox} FROM {with_ids outbox} AND lease_token = :token{and_without_history}{and_wait_briefly}";
 
 /// Finishes the deliveries that [`DELETED`] has left, so that operators see their failures and their late success.
-/// Release 0.1.4 takes every stored delivery that isn't resolved for an open one.
+/// It sets `resolved_at`, because in the stored format a delivery without it is open.
 const KEPT: &str = "UPDATE {outbox}{by_id}
        SET status = 'dispatched', finished_at = :now, resolved_at = :now, claimed_by = NULL, lease_token = NULL,
            lease_expires_at = NULL, error_class = NULL, last_error = NULL, failing_since = NULL
