@@ -76,14 +76,22 @@ add_page() { # PAGE PACKAGE
   ' "$1"
 }
 
+# Some tests of the examples use our own harness, which users don't have, and which may have moved since the release.
+remove_test_harness() {
+  local file
+  grep -rl --include='*.rs' outbox_tests "$workspace/examples" | while read -r file; do : >"$file"; done
+  grep -rlE 'path = "(\.\./)+tests[/"]' "$workspace/examples" | while read -r file; do
+    sed -E -i.old -e '/^#\[path = "(\.\.\/)+tests\//{N;s/.*\n(.*);/\1 {}/;}' -e '/path = "(\.\.\/)+tests[\/"]/d' "$file"
+  done
+}
+
 add_manual() {
   local page folder
   cd "$manual"
   for folder in examples {brokers/*,outbox-*}/examples; do
     [ ! -d "$folder" ] || cp -R "$folder" "$workspace/$(dirname "$folder")"
   done
-  # These tests of the examples use our own test harness, which users don't have.
-  grep -rl --include='*.rs' outbox_tests "$workspace/examples" | while read -r page; do : >"$page"; done
+  remove_test_harness
   # The code of the tutorial and of the recipes is part of the examples.
   for page in README.md docs/*.md outbox-seaorm/README.md; do
     [ "$page" = docs/tutorial.md ] || add_page "$page" tests/doc_examples
