@@ -17,7 +17,7 @@ case $kind in
 esac
 
 script=$("${OUTBOX:-outbox}" migrate sql "$kind" --from 1)
-sed -E 's/\{(qualified|name):([a-z0-9_]+)\}/\2/g' "$root/tests/releases/bcb0571/tables/$kind.sql" | "${client[@]}" >/dev/null
+sed -E 's/\{(qualified|name):([a-z0-9_]+)\}/\2/g' "$root/tests/upgrades/releases/bcb0571/tables/$kind.sql" | "${client[@]}" >/dev/null
 
 # Of each hundred rows, ten wait, one is a dead letter and one its replay. Ten have a failure in their history.
 "${client[@]}" >/dev/null <<EOF

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# The releases whose data the tests open. tests/releases/list names them.
+# The releases whose data the tests open. tests/upgrades/releases/list names them.
 #
 #   scripts/release.sh add COMMIT                  add a release: freeze the data and the lock file that its own build writes
-#   scripts/release.sh build [COMMIT PROGRAM…]     build programs of tests/releases/service; by default `service` with the last release
+#   scripts/release.sh build [COMMIT PROGRAM…]     build programs of tests/upgrades/programs; by default `service` with the last release
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 command -v cargo >/dev/null || export PATH="${HOME:-}/.cargo/bin:$PATH"
@@ -56,7 +56,7 @@ mirror() {
 }
 
 build() { # [RELEASE PROGRAM…]
-  [ $# != 0 ] || set -- "$(tail -n 1 tests/releases/list)" service
+  [ $# != 0 ] || set -- "$(tail -n 1 tests/upgrades/releases/list)" service
   local release=$1 home=$services/$1 program member
   shift
   if [ ! -e "$home/unpacked" ]; then
@@ -69,7 +69,7 @@ build() { # [RELEASE PROGRAM…]
     member=$services/workspace/services/$program
     mkdir -p "$member"
     manifest "$release" "$program" >"$member/Cargo.toml"
-    cp -p tests/releases/service/*.rs "$member"
+    cp -p tests/upgrades/programs/*.rs "$member"
   done
   cargo build --manifest-path "$services/workspace/Cargo.toml" --workspace --example "*-$release"
   # Relays tell programs apart by the name of the file.
@@ -81,31 +81,31 @@ freeze_lock_file() { # RELEASE
   local written=$services/$1/events.lock.json earlier
   rm -f "$written"
   "$services/$1/lock_file" "$written"
-  for earlier in tests/releases/*/events.lock.json; do
+  for earlier in tests/upgrades/releases/*/events.lock.json; do
     if cmp -s "$earlier" "$written"; then return; fi
   done
-  cp "$written" "tests/releases/$1"
+  cp "$written" "tests/upgrades/releases/$1"
 }
 
 add() { # COMMIT
   local release
   release=$(git rev-parse --verify "$1^{commit}" | cut -c 1-7)
-  if [ -e "tests/releases/$release/data" ]; then
-    echo "$release is frozen already; nothing was changed. To begin again, delete tests/releases/$release" >&2
+  if [ -e "tests/upgrades/releases/$release/data" ]; then
+    echo "$release is frozen already; nothing was changed. To begin again, delete tests/upgrades/releases/$release" >&2
     exit 1
   fi
   build "$release" service mongodb_service lock_file
-  mkdir -p "tests/releases/$release"
+  mkdir -p "tests/upgrades/releases/$release"
   freeze_lock_file "$release"
   git show "$release:outbox-seaorm/src/migration/steps.rs" | sed -n 's/^    format: \([0-9]*\),$/\1/p' |
-    tail -n 1 >"tests/releases/$release/format"
-  grep -qx "$release" tests/releases/list || echo "$release" >>tests/releases/list
+    tail -n 1 >"tests/upgrades/releases/$release/format"
+  grep -qx "$release" tests/upgrades/releases/list || echo "$release" >>tests/upgrades/releases/list
   export OUTBOX_RELEASE_DATA=$release
   scripts/test.sh upgrade the_committed_data
   scripts/test.sh mongodb the_committed_data
   # Its steps lead from the manual of the previous release.
-  : >tests/releases/manual.patch
-  echo "Added $release. Commit tests/releases."
+  : >tests/upgrades/manual.patch
+  echo "Added $release. Commit tests/upgrades."
 }
 
 case ${1:-}/$# in

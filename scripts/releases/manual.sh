@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks that the guides and examples of the last release compile with the current crates, after the upgrade steps in
-# tests/releases/manual.patch. Arguments go to `cargo check`.
+# tests/upgrades/manual.patch. Arguments go to `cargo check`.
 #
 # It leaves the patched manual in target/manual/release. To add a step, edit the files there, and run it again with
 # OUTBOX_UPGRADE_STEPS=overwrite.
@@ -11,7 +11,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 mkdir -p "${CARGO_TARGET_DIR:-target}/manual"
 CARGO_TARGET_DIR=$(cd "${CARGO_TARGET_DIR:-target}" && pwd)
 export CARGO_TARGET_DIR
-release=$(tail -n 1 tests/releases/list) patch=$PWD/tests/releases/manual.patch
+release=$(tail -n 1 tests/upgrades/releases/list) patch=$PWD/tests/upgrades/manual.patch
 manual=$CARGO_TARGET_DIR/manual/release workspace=$CARGO_TARGET_DIR/manual/workspace
 # The patch and the edits of the manual, as they were after the last run.
 applied_patch=$CARGO_TARGET_DIR/manual/patch applied_edits=$CARGO_TARGET_DIR/manual/edits

@@ -2,7 +2,7 @@
 //!
 //! A file of a release has one command of MongoDB in each line, in Extended JSON. They restore its collections, indexes and documents.
 
-#[path = "../released_data/history.rs"]
+#[path = "../upgrades/history.rs"]
 mod history;
 
 use crate::harness::{Mongo, connect, shared_url};
@@ -46,7 +46,7 @@ impl Mongo {
     /// Restores the data of a release. While `scripts/release.sh` adds that release, its service first writes the data with a command.
     async fn of(release: &str, command: &str, folder: &str) -> Self {
         let file = PathBuf::from(format!(
-            "{}/../releases/{release}/{folder}/mongodb.jsonl",
+            "{}/../upgrades/releases/{release}/{folder}/mongodb.jsonl",
             env!("CARGO_MANIFEST_DIR")
         ));
         if is_being_added(release) {

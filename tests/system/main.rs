@@ -1,7 +1,6 @@
 //! The integration tests that need only databases, but would make a first `cargo test` slow.
 
 mod backfill;
-mod compat;
 mod consume;
 #[cfg(target_os = "linux")] // It uses namespaces.
 mod containers;
@@ -16,4 +15,5 @@ mod publish;
 mod repo;
 mod save;
 mod shards;
+mod surface;
 mod workers;

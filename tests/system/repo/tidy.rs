@@ -57,7 +57,7 @@ struct File {
 
 /// Whether a file belongs to a release. Such files never change, so later rules don't apply to them.
 fn is_frozen(path: &str) -> bool {
-    path.strip_prefix("tests/releases/").is_some_and(|rest| rest.contains('/'))
+    path.strip_prefix("tests/upgrades/releases/").is_some_and(|rest| rest.contains('/'))
 }
 
 /// All files in a directory with one of the endings, except those of releases.

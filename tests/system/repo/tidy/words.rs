@@ -33,8 +33,8 @@ fn an_ignored_test_says_what_it_needs() {
 
 #[test]
 fn asynchronous_tests_have_processes_of_their_own() {
-    let files = ["tests/it", "tests/system", "tests/logging", "tests/released_data"]
-        .map(|folder| files(folder, &[".rs"]));
+    let files =
+        ["tests/it", "tests/system", "tests/logging", "tests/upgrades"].map(|folder| files(folder, &[".rs"]));
     let shared = lines_with(files.into_iter().flatten(), &[word!("#[tokio" "::test")]);
     none("under `cargo test`, other tests would wake their relays; use `#[outbox_tests::test]`", &shared);
 }

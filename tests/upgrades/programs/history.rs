@@ -1,6 +1,6 @@
 //! Leaves events and deliveries in every state, on either store. The key of each event names its state.
 //!
-//! The tests state what they mean, in `tests/released_data/history.rs`.
+//! The tests state what they mean, in `tests/upgrades/history.rs`.
 
 use crate::{
     OutboxOperator, Pause, RowId, Service,

@@ -1,4 +1,4 @@
-//! Stored occurrences of a recurring event, for every release from 0.1.4 on. `tests/releases/service/schedules.rs` writes them.
+//! Stored occurrences of a recurring event, for every release from 0.1.4 on. `tests/upgrades/programs/schedules.rs` writes them.
 //!
 //! The data has the occurrence of 1 January 2090, which is due at 01:00 UTC.
 

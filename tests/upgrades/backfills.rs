@@ -1,4 +1,4 @@
-//! Stored runs of backfills, for every release from 0.1.8 on. `tests/releases/service/backfills.rs` writes them.
+//! Stored runs of backfills, for every release from 0.1.8 on. `tests/upgrades/programs/backfills.rs` writes them.
 //!
 //! The run `finished` has stored the events of all 15 rows. The run `running` has stored those of ten rows, and five of them were
 //! handled.

@@ -1,4 +1,4 @@
-//! Two backfills of the table `products`, with the default names of tables. `tests/released_data/backfills.rs` checks their runs.
+//! Two backfills of the table `products`, with the default names of tables. `tests/upgrades/backfills.rs` checks their runs.
 
 use crate::{
     Service,

@@ -23,7 +23,7 @@ const TABLES: [&str; 10] = [
 impl<'a> Site<'a> {
     pub(super) fn data_file(self, release: &str, folder: &str) -> PathBuf {
         let backend = format!("{:?}", self.database.backend).to_lowercase();
-        format!("{ROOT}/tests/releases/{release}/{folder}/{backend}.sql").into()
+        format!("{ROOT}/tests/upgrades/releases/{release}/{folder}/{backend}.sql").into()
     }
 
     /// While `scripts/release.sh` adds this release, lets its service run a command, and writes the tables to a folder.

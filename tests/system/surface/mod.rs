@@ -1,9 +1,11 @@
 //! `surface.txt` lists the flags, JSON keys, metrics and routes of the current build, so that a review sees each change of them.
 
-use super::probe::{self, Surface};
+mod probe;
+
+use probe::Surface;
 use std::fs;
 
-const LIST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../releases/surface.txt");
+const LIST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/surface/surface.txt");
 
 #[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_list_has_exactly_the_flags_json_keys_metrics_and_routes_of_this_build() {
@@ -29,7 +31,7 @@ fn assert_covers_everything(surface: &Surface) {
     for start in commands.map(|name| format!("json {name} ")).chain(metrics) {
         assert!(
             surface.iter().any(|line| line.starts_with(&start)),
-            "add {start:?} to tests/system/compat/probe"
+            "add {start:?} to tests/system/surface/probe"
         );
     }
 }

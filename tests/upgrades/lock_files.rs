@@ -14,7 +14,7 @@ fn check(lock: &Path) -> ContractCheck {
 
 /// A release has a lock file only if it differs from the earlier ones.
 fn lock_files() -> Vec<PathBuf> {
-    let files = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../releases")).unwrap();
+    let files = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../upgrades/releases")).unwrap();
     let files = files.map(|release| release.unwrap().path().join("events.lock.json"));
     let files: Vec<_> = files.filter(|file| file.exists()).collect();
     assert!(!files.is_empty(), "no release has a lock file");

@@ -1,4 +1,4 @@
-//! The current build takes over from the releases in `tests/releases/list`.
+//! The current build takes over from the releases in `tests/upgrades/releases/list`.
 
 use super::{
     history::releases,

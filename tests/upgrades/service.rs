@@ -1,4 +1,4 @@
-//! Runs `tests/releases/service`, built with the last release or with the current crates.
+//! Runs `tests/upgrades/programs`, built with the last release or with the current crates.
 
 use super::history::releases;
 use outbox_seaorm::{SeaOrmStore, TableNames};

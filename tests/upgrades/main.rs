@@ -5,6 +5,9 @@ mod conversion;
 mod deliveries;
 mod history;
 mod interrupted;
+mod lock_files;
+#[path = "programs/locked_events.rs"]
+mod locked_events;
 mod locks;
 mod owed;
 mod refusals;

@@ -1,4 +1,4 @@
-//! What the events and deliveries of `tests/releases/service/history.rs` mean, on either store and for every release that wrote them.
+//! What the events and deliveries of `tests/upgrades/programs/history.rs` mean, on either store and for every release that wrote them.
 //!
 //! `tests/mongodb` uses this module too.
 
@@ -9,7 +9,7 @@ use outbox_core::{
 
 /// The releases, oldest first.
 pub(super) fn releases() -> std::str::Lines<'static> {
-    include_str!("../releases/list").lines()
+    include_str!("releases/list").lines()
 }
 
 pub(super) fn releases_from(first: &'static str) -> impl Iterator<Item = &'static str> {

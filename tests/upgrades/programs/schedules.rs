@@ -1,4 +1,4 @@
-//! Raises a `Note` each night at 02:00 in Berlin. `tests/released_data/schedules.rs` checks the stored occurrences.
+//! Raises a `Note` each night at 02:00 in Berlin. `tests/upgrades/schedules.rs` checks the stored occurrences.
 
 use crate::{
     Service,

@@ -1,7 +1,7 @@
 //! Creates the tables of a release without its program, so that tests of its data need neither git nor a build.
 //!
 //! Released migrations never change, so the current crates have the scripts from format 2 on. Those of format 1 are in
-//! `tests/releases/bcb0571/tables`.
+//! `tests/upgrades/releases/bcb0571/tables`.
 
 use super::{
     service::{FORMAT_1, FORMAT_2, ROOT, Site, last_release},
@@ -54,7 +54,7 @@ impl Site<'_> {
 
     /// Applies and records the migrations of this release.
     pub(super) async fn migrate_like(self, release: &str, record: Record) -> Result<(), DbErr> {
-        let last = fs::read_to_string(format!("{ROOT}/tests/releases/{release}/format")).unwrap();
+        let last = fs::read_to_string(format!("{ROOT}/tests/upgrades/releases/{release}/format")).unwrap();
         let lists_format_1 = release == FORMAT_1 || (record == Record::Migrator && release != FORMAT_2);
         let formats = if lists_format_1 { 1 } else { 2 }..=last.trim().parse().unwrap();
         if release == FORMAT_1 {
