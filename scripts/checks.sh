@@ -55,7 +55,7 @@ enter_copy() {
 select_published() {
   local manifest
   published=(--workspace)
-  for manifest in $(git ls-files '*Cargo.toml' ':!benches/peers' ':!tests/tls_providers' ':!tests/drivers' ':!tests/sqlx_test' | xargs grep -l '^publish = false'); do
+  for manifest in $(git ls-files '*Cargo.toml' ':!benches/peers' ':!tests/projects' | xargs grep -l '^publish = false'); do
     published+=(--exclude "$(sed -n 's/^name = "\(.*\)"/\1/p' "$manifest" | head -n 1)")
   done
 }
@@ -252,9 +252,9 @@ providers() {
 drivers() {
   build_apart
   enter_copy drivers
-  awk '/^```/ { file = /^```rust,ignore/ ? "tests/drivers/src/page_" ++count ".rs" : ""; next } file { print >file }' docs/sqlx.md
-  cp Cargo.lock tests/drivers/
-  cargo build --quiet --manifest-path tests/drivers/Cargo.toml
+  awk '/^```/ { file = /^```rust,ignore/ ? "tests/projects/drivers/src/page_" ++count ".rs" : ""; next } file { print >file }' docs/sqlx.md
+  cp Cargo.lock tests/projects/drivers/
+  cargo build --quiet --manifest-path tests/projects/drivers/Cargo.toml
   env -u OUTBOX_TEST_POSTGRES_URL OUTBOX_TEST_SERVERS=postgres \
     scripts/servers.sh run -- "$CARGO_TARGET_DIR/debug/outbox-driver-check"
 }
@@ -262,11 +262,11 @@ drivers() {
 parallel() {
   build_apart
   enter_copy parallel
-  awk '/^```/ { is_test = /^```rust,ignore/; next } is_test' docs/testing.md >tests/sqlx_test/src/page.rs
-  cp Cargo.lock tests/sqlx_test/
+  awk '/^```/ { is_test = /^```rust,ignore/; next } is_test' docs/testing.md >tests/projects/sqlx_test/src/page.rs
+  cp Cargo.lock tests/projects/sqlx_test/
   # shellcheck disable=SC2016 # The inner shell gets the URL from servers.sh.
   OUTBOX_TEST_SERVERS=postgres scripts/servers.sh run -- \
-    bash -c 'DATABASE_URL=$OUTBOX_TEST_POSTGRES_URL cargo test --manifest-path tests/sqlx_test/Cargo.toml -- --test-threads 16'
+    bash -c 'DATABASE_URL=$OUTBOX_TEST_POSTGRES_URL cargo test --manifest-path tests/projects/sqlx_test/Cargo.toml -- --test-threads 16'
 }
 
 spelling() {

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Runs the application in tests/tls_providers against servers with TLS. `scripts/checks.sh providers` calls it in a copy of the
+# Runs the application in tests/projects/tls_providers against servers with TLS. `scripts/checks.sh providers` calls it in a copy of the
 # repository. Needs openssl, NATS and RabbitMQ, which scripts/test.sh installs, or Docker.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 # The versions of the workspace, as far as it has these packages.
-cp Cargo.lock tests/tls_providers/
-cargo build --quiet --manifest-path tests/tls_providers/Cargo.toml
+cp Cargo.lock tests/projects/tls_providers/
+cargo build --quiet --manifest-path tests/projects/tls_providers/Cargo.toml
 
 . scripts/servers/tools.sh
 servers=() # as "PID SERVER PORT NAME"

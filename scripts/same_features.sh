@@ -27,7 +27,7 @@ compare() {
     echo "$1: $name $version $rest"
     grep "^$name $version " <<<"$4" | sed "s|^|$3: |"
   done <<<"$differing" >&2
-  echo 'These crates would be built twice. Enable the missing features in tests/features/Cargo.toml.' >&2
+  echo 'These crates would be built twice. Enable the missing features in tests/support/features/Cargo.toml.' >&2
   return 1
 }
 

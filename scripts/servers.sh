@@ -163,7 +163,7 @@ find_servers() {
 
 # ----------------------------------------------------------------------------- starting
 
-# For the TLS of Kafka's client, for the clients in tests/broker_clients, for servers/npm.sh, for `ready`, and for the test of a backup.
+# For the TLS of Kafka's client, for the clients in tests/brokers/clients, for servers/npm.sh, for `ready`, and for the test of a backup.
 install_tools() {
   local packages=()
   if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2154 # servers.sh sets the variables
-# An emulator of Amazon SNS and EventBridge. tests/broker_clients/requirements.txt has its version.
+# An emulator of Amazon SNS and EventBridge. tests/brokers/clients/requirements.txt has its version.
 
 moto_title() { echo moto; }
 moto_usual_port() { echo 5000; }

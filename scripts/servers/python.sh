@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Prints the path of a Python that has the clients in tests/broker_clients/requirements.txt. Installs them the first time.
+# Prints the path of a Python that has the clients in tests/brokers/clients/requirements.txt. Installs them the first time.
 set -euo pipefail
 
-requirements=$(dirname "${BASH_SOURCE[0]}")/../../tests/broker_clients/requirements.txt
+requirements=$(dirname "${BASH_SOURCE[0]}")/../../tests/brokers/clients/requirements.txt
 version=$({ python3 --version && cat "$requirements"; } | cksum | cut -d ' ' -f 1)
 clients=${XDG_CACHE_HOME:-$HOME/.cache}/outbox-tests/python-$version
 

@@ -118,7 +118,7 @@ contain() {
   "$engine" run --detach --name "$container" --publish "127.0.0.1:$port:$inner" ${container_options[@]+"${container_options[@]}"} "$@"
 }
 
-# One of the clients in tests/broker_clients is compiled, so it needs the headers.
+# One of the clients in tests/brokers/clients is compiled, so it needs the headers.
 has_python() {
   python3 -c 'import ensurepip, os, sysconfig; os.stat(sysconfig.get_path("include") + "/Python.h")' 2>/dev/null
 }

@@ -14,7 +14,7 @@ pub trait Broker: Send + Sync {
     /// Its name in the scripts.
     const NAME: &str;
 
-    /// The program in `tests/broker_clients` that has another client for it.
+    /// The program in `tests/brokers/clients` that has another client for it.
     const CLIENT: &str = "client.py";
 
     /// The variable with the URL of the server.

@@ -1,4 +1,4 @@
-//! Another program on the other side of a broker: `tests/broker_clients/client.py`.
+//! Another program on the other side of a broker: `tests/brokers/clients/client.py`.
 
 use crate::broker::Broker;
 use serde_json::{Value, json};
@@ -20,10 +20,10 @@ static PYTHON: LazyLock<String> = LazyLock::new(|| {
     String::from_utf8(output.stdout).unwrap().trim_end().to_owned()
 });
 
-/// The command for a program in `tests/broker_clients`, with pipes for its input and output.
+/// The command for a program in `tests/brokers/clients`, with pipes for its input and output.
 pub fn python(program: &str) -> tokio::process::Command {
     let mut command = tokio::process::Command::new(&*PYTHON);
-    command.arg("-B").arg(format!("{}/broker_clients/{program}", env!("CARGO_MANIFEST_DIR")));
+    command.arg("-B").arg(format!("{}/brokers/clients/{program}", env!("CARGO_MANIFEST_DIR")));
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
     command
 }

@@ -1,4 +1,4 @@
-//! Azure Service Bus, which no test can reach. They run against `tests/broker_clients/service_bus/stand_in.py`.
+//! Azure Service Bus, which no test can reach. They run against `tests/brokers/clients/service_bus/stand_in.py`.
 
 mod faults;
 mod scenarios;

@@ -181,7 +181,7 @@ fn a_library_that_is_not_built_for_tests_has_none() {
             let directory = if section.contains("\npath = ") { member } else { format!("{member}/src") };
             let is_test = |(_, line): (usize, &str)| line.contains("cfg(test)") || line.contains("#[test]");
             // The tests that these macros declare belong to their callers.
-            let macros = ["tests/attribute/lib.rs", "tests/src/macros.rs"];
+            let macros = ["tests/support/attribute/lib.rs", "tests/src/macros.rs"];
             let sources =
                 files(&directory, &[".rs"]).into_iter().filter(|file| !macros.contains(&&*file.path));
             ignored.extend(sources.filter(|file| code(&file.text).any(is_test)).map(|file| file.path));

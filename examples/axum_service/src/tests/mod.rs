@@ -1,7 +1,7 @@
 //! `handlers` has the tests to copy. `processes` and `outage` run the whole service on each database of this repository.
 
 #[allow(dead_code, reason = "the tests of the console use the rest")]
-#[path = "../../../../tests/browser/browser.rs"]
+#[path = "../../../../tests/system/browser/browser.rs"]
 mod browser;
 mod handlers;
 mod outage;

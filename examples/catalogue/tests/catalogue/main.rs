@@ -1,7 +1,7 @@
 //! Tests of the manual's recipes. They check each job's result after concurrent requests on two replicas.
 
 #[allow(dead_code, reason = "the tests of the console use the rest")]
-#[path = "../../../../tests/browser/browser.rs"]
+#[path = "../../../../tests/system/browser/browser.rs"]
 mod browser;
 
 #[path = "../../../recipes"]

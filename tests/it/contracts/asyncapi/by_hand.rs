@@ -1,4 +1,4 @@
-//! Documents as people write them. `tests/browser` gives them to the official parser.
+//! Documents as people write them. `tests/system/browser` gives them to the official parser.
 
 pub(super) const SEND: &str = "{ action: send, channel: { $ref: '#/channels/greetings' } }";
 pub(super) const NAMED: &str = "name: asyncapi-tests.greeted.v1";

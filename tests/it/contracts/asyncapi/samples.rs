@@ -1,4 +1,4 @@
-//! Events and the documents that are generated for them. `tests/browser` gives these documents to the official parser.
+//! Events and the documents that are generated for them. `tests/system/browser` gives these documents to the official parser.
 
 use outbox_contracts::{AsyncApi, Broker};
 use outbox_core::{

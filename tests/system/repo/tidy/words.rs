@@ -33,9 +33,10 @@ fn an_ignored_test_says_what_it_needs() {
 
 #[test]
 fn asynchronous_tests_have_processes_of_their_own() {
-    let files =
-        ["tests/it", "tests/system", "tests/logging", "tests/upgrades"].map(|folder| files(folder, &[".rs"]));
-    let shared = lines_with(files.into_iter().flatten(), &[word!("#[tokio" "::test")]);
+    let files = ["tests/it", "tests/system", "tests/upgrades"].map(|folder| files(folder, &[".rs"]));
+    // Only `scripts/test.sh` runs the tests of the console, and nextest gives each test a process.
+    let files = files.into_iter().flatten().filter(|file| !file.path.starts_with("tests/system/browser/"));
+    let shared = lines_with(files, &[word!("#[tokio" "::test")]);
     none("under `cargo test`, other tests would wake their relays; use `#[outbox_tests::test]`", &shared);
 }
 

@@ -31,9 +31,9 @@ mod typed;
 /// Updates of open pages, and a database that is away.
 mod updates;
 
-#[path = "../it/contracts/asyncapi/by_hand.rs"]
+#[path = "../../it/contracts/asyncapi/by_hand.rs"]
 mod by_hand;
-#[path = "../it/contracts/asyncapi/samples.rs"]
+#[path = "../../it/contracts/asyncapi/samples.rs"]
 mod samples;
 
 use axum::{
