@@ -4,7 +4,7 @@ use crate::{
     Service,
     shop::{Failure, Mail},
 };
-use outbox_seaorm::{Backfill, RelayHandle, State, prelude::*};
+use outbox_seaorm::{Backfill, RelayHandle, StartOptions, State, prelude::*};
 use std::time::Duration;
 
 /// The rows of a page. The table has three pages.
@@ -60,8 +60,7 @@ async fn start(service: &Service) -> Result<(RelayHandle, [Backfill; 2]), Failur
     };
     let backfills = [backfill("finished"), backfill("running").rows_per_second(PAGE.into())];
     let options = service.options().router(|router| router.on("shop.index", index).independent("shop.index"));
-    let relay =
-        backfills.iter().cloned().fold(options, |all, one| all.backfill(one)).start(&service.db).await?;
+    let relay = backfills.iter().cloned().fold(options, StartOptions::backfill).start(&service.db).await?;
     Ok((relay, backfills))
 }
 
