@@ -84,7 +84,7 @@ pub(crate) async fn connect(args: &GlobalArgs, needs_tables: bool) -> Result<Tar
 
 #[cfg(not(feature = "mongodb"))]
 mod mongo {
-    use super::{Connection, Failure, GlobalArgs, OutboxTools};
+    use super::{Arc, Connection, Failure, GlobalArgs, OutboxTools};
 
     pub(super) fn connect(
         _: &str,
