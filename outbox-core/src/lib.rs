@@ -53,7 +53,7 @@ pub mod consume;
 pub mod observe;
 /// The report of [`OutboxTools::examine`], which finds problems of an outbox, with the command that fixes each.
 pub mod doctor {
-    pub use crate::tools::doctor::{Diagnosis, DoctorOptions, Finding, Severity, SkippedCheck, Subject};
+    pub use crate::operate::doctor::{Diagnosis, DoctorOptions, Finding, Severity, SkippedCheck, Subject};
 }
 
 #[cfg(feature = "testing")]
@@ -63,7 +63,6 @@ pub mod testing;
 pub mod spi;
 
 mod address;
-mod archive;
 mod clock;
 mod origin;
 mod panics;
@@ -71,7 +70,6 @@ mod printed;
 mod start;
 mod stop_signal;
 mod time_span;
-mod tools;
 mod tuning;
 mod wake;
 mod whole_rows;
@@ -79,7 +77,6 @@ mod whole_rows;
 #[doc(hidden)]
 pub mod __private;
 
-pub use archive::Archive;
 pub use event::{
     Appendable, DecodeError, EventDescriptor, EventError, EventName, InvalidEventName, MessageId,
     OrderingPolicy, OutboxEvent, Payload, PayloadSchemas, Unordered, Upcast, registered_events, sensitive,
@@ -91,7 +88,7 @@ pub use handler::{
 #[cfg(feature = "opentelemetry")]
 pub use observe::otel;
 pub use observe::{Lag, Monitor};
-pub use operate::OutboxOperator;
+pub use operate::{OutboxOperator, archive::Archive, tools::OutboxTools};
 pub use raise::{
     DueTime, Envelope, EventBuffer, EventMetadata, Raisable, Scheduled, buffer::dropped_events, trace,
 };
@@ -107,7 +104,6 @@ pub use router::{
 pub use row::{DeadLetter, ErrorClass, OutboxRow, RetryPolicy, RowId, Status, UnknownValue};
 pub use stop_signal::stop_signal;
 pub use store::{OutboxStore, StoreError, StoreErrorKind};
-pub use tools::OutboxTools;
 pub use wake::wake_relays;
 
 /// Makes a struct or an enum an event: with a stable name and version, an ordering policy, payload schemas and an entry

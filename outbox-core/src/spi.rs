@@ -29,6 +29,7 @@ pub use crate::{
         parse::{SPAN_HINT, TIME_HINT, parse_event, parse_span, parse_time, parse_until, stored_word},
         purge::{PurgeStop, purge_in_batches},
         search::{as_listed, search},
+        tools::forget_handlers,
     },
     origin::{Origin, command_line, log},
     panics::catch_panic,
@@ -49,7 +50,6 @@ pub use crate::{
         ScheduleCursors, Selection, WITHOUT_TURN, catch_up, delivery, shown_as_uncertain, with_time_limit,
     },
     time_span::{exact_span, span},
-    tools::forget_handlers,
     tuning::{MAX_LOOKS, MAX_RUN, MAX_WINDOW, STORE_TIMEOUT},
     wake::{LocalCommits, OutboxName, wake_local_relays, wake_local_relays_of, wake_relays_of},
 };
@@ -66,7 +66,7 @@ pub mod whole_rows {
 
 /// The doctor's checks that work with each store, and the types of a store's own checks.
 pub mod doctor {
-    pub use crate::tools::doctor::{
+    pub use crate::operate::doctor::{
         AffectedRows, CheckFailed, CheckResult, Context, DeliveryProblems, ExpiredLease, LateRows,
         check_backfills, check_catch_ups, check_delivery, check_received, purge_behind, time,
     };

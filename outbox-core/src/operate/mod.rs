@@ -3,12 +3,14 @@
 
 mod absence;
 pub(crate) mod allowed;
+pub(crate) mod archive;
 mod blocked;
 mod blocked_schedules;
 pub(crate) mod both_tables;
 mod catch_up;
 pub(crate) mod cause;
 pub(crate) mod dead_groups;
+pub(crate) mod doctor;
 mod erase;
 mod error;
 pub(crate) mod errors;
@@ -26,6 +28,7 @@ pub(crate) mod purge;
 mod replay_plan;
 pub(crate) mod search;
 mod signals;
+pub(crate) mod tools;
 mod undeclared;
 
 pub use crate::{

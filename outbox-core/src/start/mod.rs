@@ -9,11 +9,10 @@ mod methods;
 pub use assembled::Assembled;
 
 use crate::{
-    archive::Archive,
     consume::{Consumer, ConsumerError, InboundStore, Source},
     event::EventName,
     observe::{Monitor, Observed, Observers},
-    operate::OutboxOperator,
+    operate::{OutboxOperator, archive::Archive},
     origin::Origin,
     relay::{ConfigError, Relay, RelayConfig, Task},
     router::{
