@@ -69,10 +69,10 @@ mod panics;
 mod printed;
 mod start;
 mod stop_signal;
+mod store_rules;
 mod time_span;
 mod tuning;
 mod wake;
-mod whole_rows;
 
 #[doc(hidden)]
 pub mod __private;

@@ -60,8 +60,8 @@ pub use crate::publish::tls::tls_config;
 pub use crate::testing::side_work::{SideStep, SideWork};
 
 /// Pure row operations for stores that read a whole row, change it and write it back.
-pub mod whole_rows {
-    pub use crate::whole_rows::*;
+pub mod store_rules {
+    pub use crate::store_rules::*;
 }
 
 /// The doctor's checks that work with each store, and the types of a store's own checks.

@@ -45,7 +45,7 @@ mod relay;
 pub(crate) mod side_work;
 mod stored;
 
-pub use crate::whole_rows::HistoryEntry;
+pub use crate::store_rules::HistoryEntry;
 pub use broker::{MemoryBroker, MemorySubscription};
 pub use fault::FaultPoint;
 pub use memory_store::MemoryStore;

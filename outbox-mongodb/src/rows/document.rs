@@ -17,7 +17,7 @@ use mongodb::bson::{Bson, Document, doc, oid::ObjectId};
 use outbox_core::{
     Envelope, EventName, OutboxRow, RowId, Status, StoreError, StoreErrorKind,
     operate::{HandlerState, Lease, OperatorAction, UnreadableRow},
-    spi::{LeaseToken, whole_rows::is_unresolved},
+    spi::{LeaseToken, store_rules::is_unresolved},
 };
 
 const HANDLER_STATES: [(HandlerState, &str); 3] =

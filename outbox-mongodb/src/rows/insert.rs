@@ -11,7 +11,7 @@ use crate::{
 use mongodb::bson::doc;
 use outbox_core::{
     Envelope, OutboxRow, RowId,
-    spi::{delivery::Table, whole_rows::new_row},
+    spi::{delivery::Table, store_rules::new_row},
 };
 use std::collections::BTreeSet;
 

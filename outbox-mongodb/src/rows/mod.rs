@@ -1,6 +1,6 @@
 //! The rows of the outbox and of the deliveries, as documents.
 //!
-//! The rules for a row are the pure functions of `outbox_core::spi::whole_rows`. The store reads a row, applies one of them, and
+//! The rules for a row are the pure functions of `outbox_core::spi::store_rules`. The store reads a row, applies one of them, and
 //! writes the fields that have changed. Ids are the stored ones: those of deliveries are positive too.
 
 mod document;

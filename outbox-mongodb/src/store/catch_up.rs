@@ -21,7 +21,7 @@ use outbox_core::{
     spi::{
         catch_up::{PastRow, Reached, Step},
         delivery::{Table, queue_key, queue_name},
-        whole_rows::{new_delivery, operated, past, past_row},
+        store_rules::{new_delivery, operated, past, past_row},
     },
 };
 use std::{

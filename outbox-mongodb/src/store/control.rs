@@ -9,7 +9,7 @@ use mongodb::bson::{Bson, Document, doc};
 use outbox_core::{
     StoreError, StoreErrorKind,
     operate::{LiveRelay, Pause, PauseEntry},
-    spi::{Announcement, Control, PermitRequest, Permits, catch_up::Job, whole_rows::after},
+    spi::{Announcement, Control, PermitRequest, Permits, catch_up::Job, store_rules::after},
 };
 use serde::{Serialize, de::DeserializeOwned};
 use std::collections::BTreeSet;

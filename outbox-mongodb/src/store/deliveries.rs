@@ -11,7 +11,7 @@ use outbox_core::{
     operate::HandlerState,
     spi::{
         delivery::{Table, split_queue_name},
-        whole_rows::{is_replaceable, set_uncertain},
+        store_rules::{is_replaceable, set_uncertain},
     },
 };
 use std::collections::{BTreeMap, BTreeSet};

@@ -10,7 +10,7 @@ use mongodb::bson::{Bson, Document, doc};
 use outbox_core::{
     MessageId,
     operate::{Effect, EffectState},
-    spi::{EffectChange, LeaseToken, whole_rows::forbidden_call},
+    spi::{EffectChange, LeaseToken, store_rules::forbidden_call},
 };
 
 fn effect_id(message: MessageId, handler: &str) -> Bson {

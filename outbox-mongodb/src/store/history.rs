@@ -8,7 +8,7 @@ use crate::{
 use mongodb::bson::{Document, doc};
 use outbox_core::{
     ErrorClass, RowId,
-    spi::{FailedAttempt, delivery::Table, whole_rows::HistoryEntry},
+    spi::{FailedAttempt, delivery::Table, store_rules::HistoryEntry},
 };
 use uuid::Uuid;
 

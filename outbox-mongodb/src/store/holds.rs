@@ -14,7 +14,7 @@ use outbox_core::{
     StoreError, StoreErrorKind,
     spi::{
         delivery::{Table, queue_key},
-        whole_rows::after,
+        store_rules::after,
     },
 };
 use std::{collections::BTreeSet, time::Duration};

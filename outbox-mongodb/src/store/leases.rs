@@ -15,7 +15,7 @@ use outbox_core::{
     spi::{
         LeaseToken, Renewal, RenewalReport,
         delivery::Table,
-        whole_rows::{after, is_expired},
+        store_rules::{after, is_expired},
     },
 };
 use std::collections::{BTreeSet, HashMap};

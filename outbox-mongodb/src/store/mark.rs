@@ -12,7 +12,7 @@ use outbox_core::{
     spi::{
         LeaseToken, Mark, MarkReport, MarksHeldUp, Transition,
         delivery::{MarkedRow, Table, writable_marks},
-        whole_rows::{
+        store_rules::{
             HistoryEntry, apply, is_deleted_by, new_delivery, owed_deliveries, resolve_if_earlier,
             set_uncertain,
         },

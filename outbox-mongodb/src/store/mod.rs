@@ -34,7 +34,7 @@ use outbox_core::{
     spi::{
         Announcement, ClaimRequest, Claimed, Control, EffectChange, Mark, MarkReport, Origin, OutboxName,
         PermitRequest, Permits, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
-        ScheduleAdvance, ScheduleCursors, States, catch_up::Step, delivery::Table, whole_rows::age,
+        ScheduleAdvance, ScheduleCursors, States, catch_up::Step, delivery::Table, store_rules::age,
     },
 };
 use std::{

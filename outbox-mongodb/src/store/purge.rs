@@ -13,7 +13,7 @@ use outbox_core::{
     spi::{
         Mark, Transition,
         delivery::Table,
-        whole_rows::{after, before, listed},
+        store_rules::{after, before, listed},
     },
 };
 use parking_lot::Mutex;

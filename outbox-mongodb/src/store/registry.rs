@@ -13,7 +13,7 @@ use crate::{
     setup::{REGISTRY_ID, index},
 };
 use mongodb::bson::{Document, doc};
-use outbox_core::spi::{Ended, RegistryUpdate, delivery::Table, whole_rows::is_expired};
+use outbox_core::spi::{Ended, RegistryUpdate, delivery::Table, store_rules::is_expired};
 
 const TABLE: Table = Table::Deliveries;
 

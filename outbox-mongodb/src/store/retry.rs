@@ -11,7 +11,7 @@ use outbox_core::{
     spi::{
         CLOCK_TOLERANCE, RetryFailing, RetryReport,
         delivery::Table,
-        whole_rows::{after, before, is_ahead, make_due, retry_early},
+        store_rules::{after, before, is_ahead, make_due, retry_early},
     },
 };
 

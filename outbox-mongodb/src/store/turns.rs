@@ -16,7 +16,7 @@ use outbox_core::{
     spi::{
         BLOCKED, WITHOUT_TURN,
         delivery::Table,
-        whole_rows::{after, blocks_key},
+        store_rules::{after, blocks_key},
     },
 };
 use std::{collections::BTreeSet, time::Duration};

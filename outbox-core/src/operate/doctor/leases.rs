@@ -8,7 +8,7 @@ use super::{
 use crate::{
     operate::{Signals, StateFilter},
     row::RowId,
-    whole_rows::before,
+    store_rules::before,
 };
 use chrono::{DateTime, Utc};
 

@@ -3,7 +3,7 @@
 //! The rules of a time zone change, so two builds can put the same occurrence at different times. A stored time that is no
 //! occurrence, but exactly one clock change away from one, counts as that occurrence.
 
-use crate::{router::recurring::Recurring, store::Cursor, whole_rows::after as later_by};
+use crate::{router::recurring::Recurring, store::Cursor, store_rules::after as later_by};
 use chrono::{DateTime, TimeDelta, Utc};
 
 /// The maximum age at which a missed occurrence is still stored. A restart then skips no occurrence, and long downtime

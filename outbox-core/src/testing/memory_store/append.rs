@@ -5,7 +5,7 @@ use crate::{
     event::{EventError, MessageId},
     raise::{Envelope, Raisable},
     row::RowId,
-    whole_rows::new_row,
+    store_rules::new_row,
 };
 
 impl MemoryStore {

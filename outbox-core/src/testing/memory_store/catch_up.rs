@@ -7,7 +7,7 @@ use crate::{
         catch_up::{Job, Reached, Step},
         delivery::{Table, queue_key, queue_name},
     },
-    whole_rows::{past, past_row},
+    store_rules::{past, past_row},
 };
 use std::collections::BTreeSet;
 

@@ -8,7 +8,7 @@ use crate::{
         Ended, RegistryUpdate,
         delivery::{Table, queue_name, split_queue_name},
     },
-    whole_rows::{forbidden_call, is_expired, is_open, is_replaceable, new_delivery, set_uncertain},
+    store_rules::{forbidden_call, is_expired, is_open, is_replaceable, new_delivery, set_uncertain},
 };
 use chrono::{DateTime, Utc};
 

@@ -2,7 +2,7 @@
 
 use super::MemoryStore;
 use crate::{
-    event::MessageId, operate::Erase, row::OutboxRow, store::delivery::Table, whole_rows::is_expired,
+    event::MessageId, operate::Erase, row::OutboxRow, store::delivery::Table, store_rules::is_expired,
 };
 use std::collections::BTreeSet;
 

@@ -3,7 +3,7 @@
 use super::Tables;
 use crate::{
     row::{OutboxRow, RowId},
-    whole_rows::{HistoryEntry, is_open},
+    store_rules::{HistoryEntry, is_open},
 };
 use chrono::{DateTime, Utc};
 

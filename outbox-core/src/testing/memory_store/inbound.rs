@@ -6,7 +6,7 @@ use crate::{
     event::EventName,
     raise::Envelope,
     store::{StoreError, StoreErrorKind, delivery::Table},
-    whole_rows::new_row,
+    store_rules::new_row,
 };
 use async_trait::async_trait;
 use std::collections::BTreeSet;

@@ -6,7 +6,7 @@ use crate::{
     raise::Envelope,
     row::{OutboxRow, RowId},
     store::delivery::Table,
-    whole_rows::{HistoryEntry, fits, is_replayed, is_unresolved, listed},
+    store_rules::{HistoryEntry, fits, is_replayed, is_unresolved, listed},
 };
 
 impl MemoryStore {

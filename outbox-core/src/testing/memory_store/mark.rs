@@ -7,7 +7,7 @@ use crate::{
         Mark, MarkReport,
         delivery::{MarkedRow, Table, writable_marks},
     },
-    whole_rows::{apply, is_deleted_by, owed_deliveries},
+    store_rules::{apply, is_deleted_by, owed_deliveries},
 };
 use chrono::{DateTime, Utc};
 use std::collections::BTreeMap;

@@ -27,11 +27,11 @@ use crate::{
         catch_up::{Job, Step},
         delivery::Table,
     },
-    wake::OutboxName,
-    whole_rows::{
+    store_rules::{
         HistoryEntry, after, age, before, claimed, is_ahead, is_expired, is_open, lose_attempt, make_due,
         new_row, reset, retry_early,
     },
+    wake::OutboxName,
 };
 use async_trait::async_trait;
 use chrono::{DateTime, Utc};

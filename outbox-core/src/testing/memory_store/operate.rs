@@ -11,7 +11,7 @@ use crate::{
     },
     row::{OutboxRow, RowId},
     store::{EffectState, OutboxStore, Pause, PauseEntry, StoreError, delivery::Table},
-    whole_rows::{
+    store_rules::{
         Rule, is_unresolved, lose_attempt, make_due, new_replay, operated, permit, process_again,
         resolve_if_earlier, skip, uncertain_handlers,
     },

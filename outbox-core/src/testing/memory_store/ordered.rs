@@ -7,10 +7,10 @@ use crate::{
     store::{
         BLOCKED, ClaimRequest, Claimed, Control, Queue, QueuedRow, Selection, WITHOUT_TURN, delivery::Table,
     },
-    tuning::{MAX_LOOKS, MAX_RUN, MAX_WINDOW},
-    whole_rows::{
+    store_rules::{
         after, behind, blocked_key, blocks_key, dead_cause, give_turn, is_expired, locked, reset, wait_cause,
     },
+    tuning::{MAX_LOOKS, MAX_RUN, MAX_WINDOW},
 };
 use chrono::{DateTime, Utc};
 use std::collections::BTreeSet;

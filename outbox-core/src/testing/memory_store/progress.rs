@@ -5,7 +5,7 @@ use crate::{
     handler::{HandledRow, HandlerError},
     row::{HandlerState, Transition},
     store::delivery::Table,
-    whole_rows::apply,
+    store_rules::apply,
 };
 
 impl MemoryStore {

@@ -7,7 +7,7 @@ use crate::{
     },
     row::{ErrorClass, OutboxRow, Status},
     store::{Control, delivery::Table},
-    whole_rows::{count_dead, count_failing, failing_row, is_expired, is_unresolved, recent_failures},
+    store_rules::{count_dead, count_failing, failing_row, is_expired, is_unresolved, recent_failures},
 };
 use chrono::{DateTime, TimeDelta, Utc};
 use std::collections::BTreeMap;

@@ -26,7 +26,7 @@ use outbox_core::{
     spi::{
         ClaimRequest, Claimed,
         delivery::Table,
-        whole_rows::{after, claimed, is_expired, lose_attempt, reset},
+        store_rules::{after, claimed, is_expired, lose_attempt, reset},
     },
 };
 use parking_lot::Mutex;

@@ -22,7 +22,7 @@ use outbox_core::{
     spi::{
         Claimed, LockedRow, MAX_LOOKS, MAX_RUN, MAX_WINDOW, Queue, QueuedRow, Recovery, Selection,
         key_order::rows_per_key,
-        whole_rows::{behind, is_expired, locked},
+        store_rules::{behind, is_expired, locked},
     },
 };
 use std::collections::{BTreeMap, BTreeSet};

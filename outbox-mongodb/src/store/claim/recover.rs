@@ -8,7 +8,7 @@ use crate::{
 };
 use chrono::TimeDelta;
 use mongodb::bson::doc;
-use outbox_core::spi::{Claimed, MAX_WINDOW, Recovery, Selection, whole_rows::is_expired};
+use outbox_core::spi::{Claimed, MAX_WINDOW, Recovery, Selection, store_rules::is_expired};
 use std::collections::HashMap;
 
 pub(in crate::store) async fn recover(claim: &Claim<'_>, recovery: Recovery) -> Result<Claimed> {

@@ -14,7 +14,7 @@ use outbox_core::{
         RowState,
         delivery::Table,
         only_for_events,
-        whole_rows::{self, Rule, is_replayed, is_unresolved, operated, permit, uncertain_handlers},
+        store_rules::{self, Rule, is_replayed, is_unresolved, operated, permit, uncertain_handlers},
     },
 };
 
@@ -82,7 +82,7 @@ pub(super) async fn replay(db: &Db, id: RowId, by: &str, reason: Option<&str>) -
     let replay = |locked: Locked| async move {
         let dead = &locked.stored.row;
         effects::allow_repeats(&locked.tx, dead.envelope.message_id, &uncertain_handlers(dead)).await?;
-        locked.insert(whole_rows::new_replay(dead, operated(by, reason), locked.now)).await
+        locked.insert(store_rules::new_replay(dead, operated(by, reason), locked.now)).await
     };
     act(db, id, RowState::replay, None, replay).await
 }
@@ -99,7 +99,7 @@ pub(super) async fn process_again(db: &Db, id: RowId, by: &str, reason: Option<&
     }
     let again = |locked: Locked| async move {
         let (old, new) =
-            locked.change(|old| whole_rows::process_again(old, operated(by, reason), locked.now)).await?;
+            locked.change(|old| store_rules::process_again(old, operated(by, reason), locked.now)).await?;
         if is_unresolved(&locked.stored.row) {
             resolve_earlier(&locked.tx, locked.table, &[old], locked.now).await?;
         }
@@ -117,7 +117,7 @@ pub(super) async fn skip(
 ) -> Operated<()> {
     OperateError::check_texts(by, reason)?;
     let skip = |locked: Locked| async move {
-        let (row, ()) = locked.change(|row| whole_rows::skip(row, by, reason, locked.now)).await?;
+        let (row, ()) = locked.change(|row| store_rules::skip(row, by, reason, locked.now)).await?;
         // A replay permits repeating uncertain calls. Skipping the replay withdraws that permission.
         let earlier =
             Stored::copies(&locked.copies, &row).into_iter().filter(|copy| copy.replay < row.replay);
@@ -130,14 +130,14 @@ pub(super) async fn skip(
 
 pub(super) async fn retry_now(db: &Db, id: RowId, now: Option<Time>) -> Operated<()> {
     let retry = |locked: Locked| async move {
-        locked.change(|row| whole_rows::make_due(row, locked.now)).await.map(drop)
+        locked.change(|row| store_rules::make_due(row, locked.now)).await.map(drop)
     };
     act(db, id, RowState::retry_now, now, retry).await
 }
 
 pub(super) async fn release(db: &Db, id: RowId, now: Option<Time>) -> Operated<()> {
     let release = |locked: Locked| async move {
-        let (_, entry) = locked.change(|row| whole_rows::lose_attempt(row, locked.now)).await?;
+        let (_, entry) = locked.change(|row| store_rules::lose_attempt(row, locked.now)).await?;
         history::record(&locked.tx, locked.table, vec![entry]).await
     };
     act(db, id, RowState::release, now, release).await

@@ -11,7 +11,7 @@ use outbox_core::{
     spi::{
         Control,
         delivery::Table,
-        whole_rows::{blocked_key, blocks_key, dead_cause, wait_cause},
+        store_rules::{blocked_key, blocks_key, dead_cause, wait_cause},
     },
 };
 use std::collections::HashMap;

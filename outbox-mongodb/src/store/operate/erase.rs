@@ -10,7 +10,7 @@ use mongodb::bson::doc;
 use outbox_core::{
     MessageId,
     operate::Erase,
-    spi::{delivery::Table, whole_rows::is_expired},
+    spi::{delivery::Table, store_rules::is_expired},
 };
 use std::collections::BTreeSet;
 

@@ -12,7 +12,7 @@ use outbox_core::{
     spi::{
         ErrorScope, MAX_ERROR_CHARS,
         delivery::{Table, event_type_of, queue_name, split_queue_name},
-        whole_rows::before,
+        store_rules::before,
     },
 };
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Lists and shows rows. The server prefilters them, and `whole_rows::fits` applies the exact filter.
+//! Lists and shows rows. The server prefilters them, and `store_rules::fits` applies the exact filter.
 
 use super::filter::{choose_index, error_condition, field_conditions};
 use crate::{
@@ -14,7 +14,7 @@ use outbox_core::{
     spi::{
         ErrorScope, FailedAttempt, LastFailure,
         delivery::Table,
-        whole_rows::{HistoryEntry, fits, is_replayed, listed},
+        store_rules::{HistoryEntry, fits, is_replayed, listed},
     },
 };
 

@@ -17,7 +17,7 @@ use outbox_core::{
     spi::{
         Control,
         delivery::Table,
-        whole_rows::{
+        store_rules::{
             before, count_dead, count_failing, failing_row, is_expired, is_replayed, recent_failures,
         },
     },

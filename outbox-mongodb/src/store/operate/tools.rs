@@ -21,7 +21,7 @@ use outbox_core::{
         delivery::Table,
         doctor::{self, CheckFailed, CheckResult, Context},
         forget_handlers,
-        whole_rows::before,
+        store_rules::before,
     },
 };
 use std::{collections::BTreeSet, time::Duration};
