@@ -7,12 +7,6 @@ type Path = Vec<String>;
 /// Modules that only name the items of others.
 const LISTS: [&str; 3] = ["spi", "__private", "docs"];
 
-/// Whether a path has the form `compat::module::*`, with which a module re-exports its former names. Such a re-export only
-/// keeps public paths working, so it doesn't count as an import.
-fn is_compat_re_export(path: &[String]) -> bool {
-    matches!(path, [first, _, last] if first == "compat" && last == "*")
-}
-
 /// Words, `::` and single signs, without comments and unit tests.
 fn tokens(text: &str) -> Vec<&str> {
     let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
@@ -74,8 +68,7 @@ fn paths_in(module: &Path, text: &str) -> Vec<(Path, String)> {
             path
         })
     };
-    let paths = found.into_iter().map(|(path, name)| (absolute(path), name));
-    paths.filter(|(path, _)| !is_compat_re_export(path)).collect()
+    found.into_iter().map(|(path, name)| (absolute(path), name)).collect()
 }
 
 /// The module that defines an item, behind all re-exports.
@@ -131,18 +124,6 @@ fn a_circle_is_found_behind_groups_and_re_exports() {
     assert_eq!(circles(&sources), [""; 0]);
     sources[4].1 = "use crate::Renamed;";
     assert_eq!(circles(&sources), ["a imports z", "z imports a"]);
-}
-
-#[test]
-fn compat_may_be_re_exported_but_not_used_by_the_modules_that_it_imports() {
-    let mut sources = [
-        ("lib.rs", "mod a;\nmod compat;"),
-        ("a.rs", "pub use crate::compat::a::*;"),
-        ("compat.rs", "use crate::a::A;"),
-    ];
-    assert_eq!(circles(&sources), [""; 0]);
-    sources[1].1 = "use crate::compat::Helper;";
-    assert_eq!(circles(&sources), ["a imports compat", "compat imports a"]);
 }
 
 #[test]
