@@ -57,12 +57,9 @@ fn no_library_enables_a_feature_that_is_the_choice_of_the_application() {
         "mock",
     ];
     for (package, dependency) in dependencies().into_iter().filter(|(package, _)| package != "outbox-cli") {
-        // Webhooks and Service Bus need TLS. The features of rustls change no client that chooses its own provider.
-        if ["outbox-amqp", "outbox-webhooks"].contains(&&*package) && dependency["name"] == "rustls" {
-            continue;
-        }
-        // The feature `tls` of this crate asks for it.
-        if package == "outbox-rabbitmq" && dependency["name"] == "rustls" && dependency["optional"] == true {
+        // The crates of brokers ask for it. The features of rustls change no client that chooses its own provider.
+        if package == "outbox-seaorm-core" && dependency["name"] == "rustls" && dependency["optional"] == true
+        {
             continue;
         }
         for feature in dependency["features"].as_array().unwrap().iter().map(text) {
