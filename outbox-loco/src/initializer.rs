@@ -54,12 +54,14 @@ impl OutboxInitializer {
     }
 
     /// Changes the router, as [`start_with`](outbox_seaorm::start_with) does. The builder already has all functions with
-    /// `#[handler]`, and the state that they need to take [`Ctx`](crate::Ctx) and `Tx` as arguments.
+    /// `#[handler]`, and the state that they need to take [`Ctx`](crate::Ctx) and `Tx` as arguments. Several calls
+    /// apply in their order.
     pub fn router(
         mut self,
         build: impl Fn(RouterBuilder, &AppContext) -> RouterBuilder + Send + Sync + 'static,
     ) -> Self {
-        self.handlers = Arc::new(build);
+        let earlier = self.handlers;
+        self.handlers = Arc::new(move |router, ctx| build(earlier(router, ctx), ctx));
         self
     }
 
@@ -70,11 +72,13 @@ impl OutboxInitializer {
     }
 
     /// Changes the options with which the relay starts, for example to name other tables, or to add metrics or a consumer.
+    /// Several calls apply in their order.
     pub fn options(
         mut self,
         change: impl Fn(StartOptions, &AppContext) -> StartOptions + Send + Sync + 'static,
     ) -> Self {
-        self.options = Box::new(change);
+        let earlier = self.options;
+        self.options = Box::new(move |options, ctx| change(earlier(options, ctx), ctx));
         self
     }
 

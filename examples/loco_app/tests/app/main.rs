@@ -35,6 +35,13 @@ async fn the_doctor_reports_a_wrong_router_and_missing_tables() {
     assert_eq!(found.status, CheckStatus::Ok, "{found:?}");
     let typo = check(OutboxInitializer::new().router(|router, _| router.independent("mail.welcom"))).await;
     assert!(!typo.valid() && typo.description.unwrap().contains("did you mean"));
+    let in_router = OutboxInitializer::new().router(|router, _| router.independent("mail.welcom"));
+    let in_options = OutboxInitializer::new()
+        .options(|options, _| options.router(|router| router.independent("mail.welcom")));
+    for first in [in_router, in_options] {
+        let extended = first.router(|router, _| router).options(|options, _| options);
+        assert!(!check(extended).await.valid(), "a second call keeps what the first one has set");
+    }
     ctx.db.execute_unprepared("DROP TABLE outbox_attempts").await.unwrap();
     assert!(!check(OutboxInitializer::new()).await.valid());
 }
