@@ -1,6 +1,5 @@
 //! Finds schedules with `without_overlap` whose last occurrence waits for a handler that no relay runs.
 
-use super::stored_cursors;
 use crate::{
     event::EventName,
     printed::{code, prose, shell},
@@ -77,7 +76,8 @@ impl BlockedSchedule {
         if control.schedules.values().flatten().next().is_none() {
             return Ok(Vec::new());
         }
-        blocked_schedules(store, overdue_schedules(&stored_cursors(store).await?, control.at), control).await
+        blocked_schedules(store, overdue_schedules(&store.schedule_cursors().await?, control.at), control)
+            .await
     }
 
     /// Returns advice for an operator. `command` turns arguments into a complete `outbox` command line.

@@ -60,7 +60,7 @@ pub use outage::Outage;
 pub use publish_again::PublishAgain;
 pub use replay_plan::{ReplayPlan, ReplayReport};
 pub use signals::{BlockedSignals, Signals, Throughput};
-pub(crate) use undeclared::{UndeclaredOccurrence, stored_cursors, undeclared_occurrences};
+pub(crate) use undeclared::{UndeclaredOccurrence, undeclared_occurrences};
 
 use crate::store::{OutboxStore, StoreError};
 use crate::{event::MessageId, row::RowId};

@@ -3,7 +3,7 @@
 use crate::{
     router::recurring::occurrence_id,
     row::RowId,
-    store::{Control, Cursor, OutboxStore, ScheduleCursors, StoreError, StoreErrorKind},
+    store::{Control, Cursor, OutboxStore, ScheduleCursors, StoreError},
 };
 use chrono::{DateTime, Utc};
 
@@ -13,14 +13,6 @@ pub(crate) struct UndeclaredOccurrence {
     pub(crate) schedule: String,
     pub(crate) row: RowId,
     pub(crate) due: DateTime<Utc>,
-}
-
-/// Reads the cursors of the schedules. A store that doesn't support schedules has none.
-pub(crate) async fn stored_cursors(store: &dyn OutboxStore) -> Result<ScheduleCursors, StoreError> {
-    match store.schedule_cursors().await {
-        Err(error) if error.kind() == StoreErrorKind::Setup => Ok(ScheduleCursors::new()),
-        cursors => cursors,
-    }
 }
 
 /// Finds none unless relays are live, and all of them announce their schedules. Read `control` after `cursors`, so that

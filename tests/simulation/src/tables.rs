@@ -224,7 +224,7 @@ impl<D: Database> OutboxStore for Tables<D> {
     }
 
     async fn schedule_cursors(&self) -> Answer<ScheduleCursors> {
-        Err(no_schedules())
+        Ok(ScheduleCursors::new())
     }
 
     async fn advance_schedule(&self, _: &ScheduleAdvance<'_>) -> Answer<bool> {

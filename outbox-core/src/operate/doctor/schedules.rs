@@ -2,12 +2,11 @@
 
 use super::{CheckResult, Context, Finding, OutboxTools, text::time};
 use crate::operate::{
-    BlockedSchedule, UndeclaredOccurrence, blocked_schedules, overdue_schedules, stored_cursors,
-    undeclared_occurrences,
+    BlockedSchedule, UndeclaredOccurrence, blocked_schedules, overdue_schedules, undeclared_occurrences,
 };
 
 pub(super) async fn check(cx: &Context<'_, impl OutboxTools>) -> CheckResult {
-    let cursors = stored_cursors(cx.store).await?;
+    let cursors = cx.store.schedule_cursors().await?;
     let control = cx.store.control(cx.options.now).await?;
     let finding = |UndeclaredOccurrence { schedule, row, due }| {
         let skip = cx.store.command(&format!("skip {row} --reason '…'"));

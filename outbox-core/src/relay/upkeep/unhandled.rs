@@ -2,7 +2,7 @@
 
 use crate::{
     event::EventName,
-    operate::{UndeclaredOccurrence, stored_cursors, undeclared_occurrences},
+    operate::{UndeclaredOccurrence, undeclared_occurrences},
     origin::{Origin, log},
     relay::peers::Peers,
     row::RowId,
@@ -33,7 +33,7 @@ impl Unhandled {
 
     async fn report_schedules(&mut self, peers: &Peers) -> Result<(), StoreError> {
         let shared = peers.shared();
-        let mut cursors = stored_cursors(&*shared.store).await?;
+        let mut cursors = shared.store.schedule_cursors().await?;
         cursors.retain(|name, _| shared.router.recurring().iter().all(|own| own.name != *name));
         if cursors.is_empty() {
             return Ok(());
