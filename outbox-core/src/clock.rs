@@ -1,7 +1,22 @@
-//! The monotonic clock for leases and deadlines. It is tokio's, so tests can pause it.
+//! Clocks, and arithmetic with their times.
 
-use std::time::Instant;
+use chrono::{DateTime, TimeDelta, Utc};
+use std::time::{Duration, Instant};
 
+/// The longest duration that is added to or subtracted from a timestamp, so that the result can be stored.
+const MAX_SPAN: Duration = Duration::from_hours(1_000 * 365 * 24);
+
+/// Returns `at + span`, with `span` capped at 1,000 years.
+pub fn after(at: DateTime<Utc>, span: Duration) -> DateTime<Utc> {
+    at + TimeDelta::from_std(span.min(MAX_SPAN)).unwrap_or_default()
+}
+
+/// Returns `at - span`, with `span` capped at 1,000 years.
+pub fn before(at: DateTime<Utc>, span: Duration) -> DateTime<Utc> {
+    at - TimeDelta::from_std(span.min(MAX_SPAN)).unwrap_or_default()
+}
+
+/// Reads the monotonic clock for leases and deadlines. It is tokio's, so tests can pause it.
 pub(crate) fn now() -> Instant {
     tokio::time::Instant::now().into_std()
 }

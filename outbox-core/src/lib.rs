@@ -53,7 +53,9 @@ pub mod consume;
 pub mod observe;
 /// The report of [`OutboxTools::examine`], which finds problems of an outbox, with the command that fixes each.
 pub mod doctor {
-    pub use crate::operate::doctor::{Diagnosis, DoctorOptions, Finding, Severity, SkippedCheck, Subject};
+    pub use crate::operate::tools::doctor::{
+        Diagnosis, DoctorOptions, Finding, Severity, SkippedCheck, Subject,
+    };
 }
 
 #[cfg(feature = "testing")]

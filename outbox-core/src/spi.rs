@@ -66,7 +66,7 @@ pub mod store_rules {
 
 /// The doctor's checks that work with each store, and the types of a store's own checks.
 pub mod doctor {
-    pub use crate::operate::doctor::{
+    pub use crate::operate::tools::doctor::{
         AffectedRows, CheckFailed, CheckResult, Context, DeliveryProblems, ExpiredLease, LateRows,
         check_backfills, check_catch_ups, check_delivery, check_received, purge_behind, time,
     };

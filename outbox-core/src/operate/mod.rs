@@ -10,7 +10,6 @@ pub(crate) mod both_tables;
 mod catch_up;
 pub(crate) mod cause;
 pub(crate) mod dead_groups;
-pub(crate) mod doctor;
 mod erase;
 mod error;
 pub(crate) mod errors;

@@ -8,6 +8,7 @@ mod lists;
 mod signals;
 mod states;
 
+pub use crate::clock::{after, before};
 pub use actions::*;
 pub use changes::*;
 pub use history::HistoryEntry;

@@ -1,6 +1,7 @@
 //! Predicates and views that are derived from the columns of a row.
 
 use crate::{
+    clock::after,
     raise::Envelope,
     row::{ClaimedRow, OutboxRow, RowId, Status, Transition},
     store::{
@@ -11,19 +12,6 @@ use crate::{
 };
 use chrono::{DateTime, TimeDelta, Utc};
 use std::time::Duration;
-
-/// The longest duration that is added to or subtracted from a timestamp, so that the result can be stored.
-const MAX_SPAN: Duration = Duration::from_hours(1_000 * 365 * 24);
-
-/// Returns `at + span`, with `span` capped at 1,000 years.
-pub fn after(at: DateTime<Utc>, span: Duration) -> DateTime<Utc> {
-    at + TimeDelta::from_std(span.min(MAX_SPAN)).unwrap_or_default()
-}
-
-/// Returns `at - span`, with `span` capped at 1,000 years.
-pub fn before(at: DateTime<Utc>, span: Duration) -> DateTime<Utc> {
-    at - TimeDelta::from_std(span.min(MAX_SPAN)).unwrap_or_default()
-}
 
 /// Whether a row is a dead letter that still needs a successful replay or a skip.
 pub fn is_unresolved(row: &OutboxRow) -> bool {

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     ErrorClass, EventName,
-    consume::Jump,
+    event::{MISSED_MESSAGES, REWOUND_PARTITION},
     operate::{BlockCause, BlockedKey, EventSignals, ListFilter, Outage, Signals, StateFilter},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -201,14 +201,14 @@ fn jumps(cx: &Context<'_, impl OutboxTools>, event: &EventSignals) -> Option<Fin
             cx.store.command("skip ID --reason '…'")
         )
     };
-    let finding = if name == Jump::MISSED {
+    let finding = if name == MISSED_MESSAGES.event_name() {
         Finding::error(
             "messages-missed",
             what("the broker deleted messages before the consumer received them"),
             "their events were never handled",
             fix("let the producer send the messages again"),
         )
-    } else if name == Jump::REWOUND {
+    } else if name == REWOUND_PARTITION.event_name() {
         Finding::warning(
             "partition-rewound",
             what("a partition or stream went back to offsets that the consumer had received"),

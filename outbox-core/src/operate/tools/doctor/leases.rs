@@ -6,9 +6,9 @@ use super::{
     text::{prose, time},
 };
 use crate::{
+    clock::before,
     operate::{Signals, StateFilter},
     row::RowId,
-    store_rules::before,
 };
 use chrono::{DateTime, Utc};
 

@@ -1,6 +1,7 @@
 //! What the console and the command line need from a store.
 
-use super::doctor::{Diagnosis, DoctorOptions, ExpiredLease};
+pub(crate) mod doctor;
+
 use crate::{
     event::EventName,
     operate::{
@@ -15,6 +16,7 @@ use crate::{
 };
 use async_trait::async_trait;
 use chrono::{DateTime, Utc};
+use doctor::{Diagnosis, DoctorOptions, ExpiredLease};
 use std::fmt;
 
 /// A store that the console and the command line can work with.
@@ -152,7 +154,7 @@ pub async fn forget_handlers(store: &dyn OutboxStore, program: &str) -> Result<b
 
 /// Returns the filter for the rows of the event `stored` in `state`. If the name includes a handler id, the filter
 /// selects that handler's own queue, and otherwise the outbox.
-pub(super) fn stored_filter(stored: &EventName, state: StateFilter) -> ListFilter {
+fn stored_filter(stored: &EventName, state: StateFilter) -> ListFilter {
     let handler = split_queue_name(&stored.name).map(|(handler, _)| handler.to_owned());
     let event = EventName::stored(event_type_of(&stored.name).to_owned(), stored.version);
     ListFilter { without_deliveries: handler.is_none(), handler, ..ListFilter::of_event(&event, state) }

@@ -22,7 +22,7 @@ pub use problems::{AffectedRows, DeliveryProblems, LateRows};
 pub use received::check_received;
 pub use text::{purge_behind, time};
 
-use crate::OutboxTools;
+use super::OutboxTools;
 use crate::store::StoreError;
 use chrono::{DateTime, Utc};
 use std::{any::Any, error::Error};

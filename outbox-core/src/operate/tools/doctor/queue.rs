@@ -1,6 +1,6 @@
 //! The rows of one event in the outbox, or among the deliveries of one handler.
 
-use crate::operate::tools::stored_filter;
+use super::super::stored_filter;
 use crate::{
     event::EventName,
     operate::{EventSignals, ListFilter, Signals, StateFilter},
