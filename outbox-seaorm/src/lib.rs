@@ -178,7 +178,7 @@ pub use save::{
 pub use sql::names::TableNames;
 pub use start::{StartOptions, start, start_with};
 
-// The guides import these names from here, and the API reference describes them in their modules.
+// The guides use these names from here, and the API reference describes them in their modules.
 #[doc(no_inline)]
 pub use {
     errors::StartError,
@@ -190,7 +190,9 @@ pub use {
     relay::{
         CircuitPolicy, ErrorClass, HandlerPool, Relay, Retention, Router, SeaOrmStore, Status, start_for,
     },
-    saving::{Envelope, EventMetadata, Outbox, ScheduleChange, UnitOfWork, dropped_events},
+    saving::{
+        Envelope, EventMetadata, Outbox, ScheduleChange, UnitOfWork, append_for, dropped_events, save_all,
+    },
 };
 
 /// Makes a struct or an enum an event that can be stored in the outbox.

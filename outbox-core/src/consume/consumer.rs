@@ -33,7 +33,7 @@ const FIRST_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// # use outbox_core as outbox_seaorm;
 /// # async fn run(
 /// #     orders: impl outbox_core::consume::Source,
-/// #     inbound: impl outbox_core::consume::InboundStore,
+/// #     inbound: impl outbox_core::consume::InboundStore + Clone,
 /// #     handlers: outbox_core::Router,
 /// # ) -> Result<(), Box<dyn std::error::Error>> {
 /// use outbox_seaorm::consume::Consumer;

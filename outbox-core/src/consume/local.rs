@@ -23,7 +23,7 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 ///
 /// ```
 /// # use outbox_core as outbox_seaorm;
-/// # async fn run<S: outbox_core::consume::InboundStore>(outbox: S, inbound: S, handlers: outbox_core::Router)
+/// # async fn run<S: outbox_core::consume::InboundStore + Clone>(outbox: S, inbound: S, handlers: outbox_core::Router)
 /// #     -> Result<(), Box<dyn std::error::Error>> {
 /// use outbox_seaorm::{Relay, Router, consume::LocalPublisher, publish::Publication};
 /// # let stop = std::future::pending::<()>;

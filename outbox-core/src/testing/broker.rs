@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 /// # #[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema, OutboxEvent)]
 /// # #[outbox(name = "orders.order-placed", version = 1, ordering = none)]
 /// # struct OrderPlaced { order_id: i32 }
-/// use outbox_seaorm::{relay::Router, publish::Publication, testing::{MemoryBroker, MemoryStore, TestRelay}};
+/// use outbox_seaorm::{Router, publish::Publication, testing::{MemoryBroker, MemoryStore, TestRelay}};
 ///
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {

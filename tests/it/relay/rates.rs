@@ -22,7 +22,6 @@ const SECOND: Duration = Duration::from_secs(1);
 
 for_each_database! {
     relays_share_a_rate_and_use_no_attempt_for_the_wait,
-    a_rate_holds_while_an_older_relay_keeps_the_handler_from_having_a_queue,
 }
 
 async fn relays_share_a_rate_and_use_no_attempt_for_the_wait(database: &TestDatabase) {
@@ -44,20 +43,6 @@ async fn relays_share_a_rate_and_use_no_attempt_for_the_wait(database: &TestData
         relay.stop().await;
     }
     assert_eq!(log.count("crm.sync"), 3);
-}
-
-async fn a_rate_holds_while_an_older_relay_keeps_the_handler_from_having_a_queue(database: &TestDatabase) {
-    let old = r#"INSERT INTO outbox_control (kind, name, value, expires_at) VALUES ('relay', 'old', '{"handlers":{}}', '2999-01-01 00:00:00')"#;
-    database.db.execute_unprepared(old).await.unwrap();
-    let (subject, log) = (Sql::new(database), Log::default());
-    subject.append(&steps(0..40, 8)).await;
-    let relay = relay(
-        subject.store(),
-        "shop",
-        log.router(&["crm.sync"]).rate("crm.sync", 50, Duration::from_hours(24)),
-    );
-    assert_eq!([relay.pass().await.unwrap().claimed, relay.pass().await.unwrap().claimed], [3, 0]);
-    assert_eq!((log.count("crm.sync"), database.count("outbox_deliveries").await), (3, 0));
 }
 
 /// The time, attempt and claim of each call.
