@@ -10,7 +10,7 @@ use crate::{
         delivery::split_queue_name,
     },
 };
-use chrono::{DateTime, TimeDelta, Utc};
+use chrono::{DateTime, Utc};
 use std::time::Duration;
 
 /// Whether a row is a dead letter that still needs a successful replay or a skip.

@@ -10,7 +10,6 @@ use outbox_tests::{
     subject::{Sql, Subject},
     wait::until,
 };
-use sea_orm::ConnectionTrait;
 use std::{
     future::pending,
     sync::{Arc, Mutex},

@@ -3,12 +3,11 @@
 use super::Tables;
 use crate::{
     event::EventName,
-    row::{ClaimedRow, ErrorClass, Lease, OutboxRow, RowId, Status},
+    row::{ClaimedRow, Lease, OutboxRow, RowId, Status},
     store::{ClaimRequest, Claimed, Selection},
     store_rules::{after, claimed, is_expired, lose_attempt, reset},
 };
 use chrono::{DateTime, Utc};
-use std::collections::BTreeMap;
 
 impl Tables {
     /// Returns the rows without an ordering key that crashed relays left behind, oldest first. Omits a row if an

@@ -19,7 +19,7 @@ use crate::{
     event::{EventName, MessageId},
     handler::States,
     origin::Origin,
-    row::{ClaimedRow, ErrorClass, Lease, OutboxRow, Recovery, RowId, Status},
+    row::{ErrorClass, OutboxRow, Recovery, RowId, Status},
     store::{
         Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, HandlerSets, LiveRelay, Mark,
         MarkReport, OutboxStore, Pause, PauseEntry, PermitRequest, Permits, Purge, PurgeReport, PurgeTarget,
@@ -29,8 +29,7 @@ use crate::{
         delivery::Table,
     },
     store_rules::{
-        HistoryEntry, after, age, before, claimed, is_ahead, is_expired, is_open, lose_attempt, make_due,
-        new_row, reset, retry_early,
+        HistoryEntry, after, age, before, is_ahead, is_expired, is_open, make_due, new_row, retry_early,
     },
     wake::OutboxName,
 };
