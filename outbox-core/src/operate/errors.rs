@@ -37,7 +37,7 @@ pub enum ErrorScope {
     Any,
 }
 
-/// Conditions on an error as operators see it. [`search`](super::search()) applies them, so a store may ignore them. To be
+/// Conditions on an error as operators see it. [`search`](crate::spi::search()) applies them, so a store may ignore them. To be
 /// faster, it can leave out the rows in whose scope no error has the class and all [`words`](Self::words).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]

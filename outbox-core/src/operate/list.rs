@@ -71,7 +71,7 @@ pub struct ListFilter {
     pub waits_for: Option<WaitsFor>,
     /// Rows whose attempts have all failed for this long, or longer (database clock).
     pub failing_for: Option<Duration>,
-    /// The conditions of the console and the command line on errors. Only [`search`](super::search()) is sure to apply them.
+    /// The conditions of the console and the command line on errors. Only [`search`](crate::spi::search()) is sure to apply them.
     #[doc(hidden)]
     pub errors: ErrorFilter,
 }
