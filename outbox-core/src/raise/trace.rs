@@ -134,6 +134,7 @@ pub(crate) trait CallTracer: Send + Sync {
 
 static TRACER: OnceLock<Box<dyn CallTracer>> = OnceLock::new();
 
+#[cfg(feature = "opentelemetry")]
 pub(crate) fn set_tracer(tracer: impl CallTracer + 'static) -> Result<(), AlreadySet> {
     TRACER.set(Box::new(tracer)).map_err(|_| AlreadySet)
 }
