@@ -297,7 +297,7 @@ pub use outbox_derive::seaorm_handler as handler;
 ///   ids, so another try can't store duplicates.
 /// * If the answer to a COMMIT is lost, the next save first checks whether the events are stored.
 /// * After a save in your own transaction, the next save checks that this transaction was committed. If it was rolled back,
-///   the save returns [`SaveError::RolledBack`].
+///   the save returns [`SaveError::RolledBack`], or [`SaveError::LastSaveUnknown`] if the database can't show that.
 /// * Code that would lose events doesn't compile: cloning the aggregate, moving its root out, passing the root to
 ///   `Entity::insert`, or saving on a connection that can't begin a transaction.
 ///

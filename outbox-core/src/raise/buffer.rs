@@ -2,11 +2,18 @@
 
 use crate::{
     event::{EventError, MessageId, OrderingPolicy, OutboxEvent},
-    raise::{Envelope, Raisable, Stamp, transaction_outcome::OutcomeReader},
+    raise::{
+        Envelope, Raisable, Stamp,
+        transaction_outcome::{OutcomeReader, TransactionOutcome},
+    },
 };
 use std::{
-    fmt, mem,
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    any::Any,
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
 };
 
 type Lazy<M> = Box<dyn Fn(&M) -> Result<Envelope, EventError> + Send + Sync>;
@@ -30,6 +37,8 @@ pub enum LastSave {
         ids: Vec<MessageId>,
         /// The outcome of the caller's transaction, if it can be observed.
         outcome: Option<OutcomeReader>,
+        /// The store's record of what was written without events.
+        written: Option<Arc<dyn Any + Send + Sync>>,
     },
     /// The messages were already stored by an earlier save, so the aggregate in memory is stale.
     AlreadyStored {
@@ -64,6 +73,8 @@ pub enum LastSave {
 pub struct EventBuffer<M> {
     pending: Vec<PendingEvent<M>>,
     last_save: LastSave,
+    /// The state that [`LastSave::CommitUnknown`] has replaced. It applies again if that commit has failed.
+    before_commit: LastSave,
     /// Whether the last save failed. The caller has received an error, so the events don't count towards [`dropped_events`].
     last_save_failed: bool,
 }
@@ -214,11 +225,22 @@ impl<M> EventBuffer<M> {
         &self.last_save
     }
 
+    /// The state of the last save, apart from those whose commit is unknown.
+    #[doc(hidden)]
+    pub fn last_successful_save(&self) -> &LastSave {
+        if matches!(self.last_save, LastSave::CommitUnknown(_)) {
+            &self.before_commit
+        } else {
+            &self.last_save
+        }
+    }
+
     /// Records that COMMIT is about to be sent. Until it succeeds, the outcome is unknown.
     #[doc(hidden)]
     pub fn commit_sent(&mut self) {
         let ids = self.ids();
         if !ids.is_empty() {
+            self.before_commit = self.last_successful_save().clone();
             self.last_save = LastSave::CommitUnknown(ids);
         }
     }
@@ -233,16 +255,24 @@ impl<M> EventBuffer<M> {
 
     /// Records a save inside the caller's transaction, with the outcome of that transaction if it can be observed.
     #[doc(hidden)]
-    pub fn saved_within(&mut self, outcome: Option<OutcomeReader>) {
-        let ids = self.ids();
-        let before = mem::take(&mut self.last_save);
+    pub fn saved_within(
+        &mut self,
+        outcome: Option<OutcomeReader>,
+        written: Option<Arc<dyn Any + Send + Sync>>,
+    ) {
+        let mut ids = self.ids();
+        // Without events or an outcome of its own, an earlier uncertain outcome stays.
+        if ids.is_empty()
+            && outcome.is_none()
+            && let LastSave::Joined { ids: earlier, outcome, .. } = self.last_successful_save()
+            && outcome.as_ref().map(OutcomeReader::outcome) != Some(TransactionOutcome::Committed)
+        {
+            ids.clone_from(earlier);
+        }
         self.saved();
-        self.last_save = match before {
-            _ if outcome.is_some() || !ids.is_empty() => LastSave::Joined { ids, outcome },
-            // This save had no events, so an earlier uncertain outcome stays.
-            LastSave::Joined { .. } => before,
-            _ => LastSave::Settled,
-        };
+        if outcome.is_some() || written.is_some() || !ids.is_empty() {
+            self.last_save = LastSave::Joined { ids, outcome, written };
+        }
     }
 
     /// Records a failed save. The events stay for the next try.
@@ -261,7 +291,12 @@ impl<M> EventBuffer<M> {
 
 impl<M> Default for EventBuffer<M> {
     fn default() -> Self {
-        Self { pending: Vec::new(), last_save: LastSave::Settled, last_save_failed: false }
+        Self {
+            pending: Vec::new(),
+            last_save: LastSave::Settled,
+            before_commit: LastSave::Settled,
+            last_save_failed: false,
+        }
     }
 }
 

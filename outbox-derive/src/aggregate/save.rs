@@ -62,7 +62,7 @@ pub(super) fn methods(aggregate: &Aggregate<'_>) -> TokenStream {
         /// # Errors
         ///
         /// If anything can't be written. Then nothing is stored; root and events are kept, so you can try again.
-        #vis async fn insert<C: __o::TransactionTrait>(&mut self, db: &C) -> __o::Result<<Self as __o::Aggregate>::Model, __o::SaveError> {
+        #vis async fn insert<C: __o::OutboxConnection>(&mut self, db: &C) -> __o::Result<<Self as __o::Aggregate>::Model, __o::SaveError> {
             __o::save(self, db, __o::Operation::Insert).await
         }
 
@@ -72,7 +72,7 @@ pub(super) fn methods(aggregate: &Aggregate<'_>) -> TokenStream {
         /// # Errors
         ///
         /// If anything can't be written. Then nothing is stored; root and events are kept, so you can try again.
-        #vis async fn update<C: __o::TransactionTrait>(&mut self, db: &C) -> __o::Result<<Self as __o::Aggregate>::Model, __o::SaveError> {
+        #vis async fn update<C: __o::OutboxConnection>(&mut self, db: &C) -> __o::Result<<Self as __o::Aggregate>::Model, __o::SaveError> {
             __o::save(self, db, __o::Operation::Update).await
         }
 
@@ -85,7 +85,7 @@ pub(super) fn methods(aggregate: &Aggregate<'_>) -> TokenStream {
         /// # Errors
         ///
         /// If anything can't be written. Then nothing is stored; root and events are kept, so you can try again.
-        #vis async fn save<C: __o::TransactionTrait>(&mut self, db: &C) -> __o::Result<<Self as __o::Aggregate>::Model, __o::SaveError> {
+        #vis async fn save<C: __o::OutboxConnection>(&mut self, db: &C) -> __o::Result<<Self as __o::Aggregate>::Model, __o::SaveError> {
             __o::save(self, db, __o::Operation::Save).await
         }
 
@@ -96,7 +96,7 @@ pub(super) fn methods(aggregate: &Aggregate<'_>) -> TokenStream {
         ///
         /// If the root isn't in the database, or anything can't be written. Then nothing is stored; the events are
         /// kept, so you can try again.
-        #vis async fn delete<C: __o::TransactionTrait>(&mut self, db: &C) -> __o::Result<<Self as __o::Aggregate>::Model, __o::SaveError> {
+        #vis async fn delete<C: __o::OutboxConnection>(&mut self, db: &C) -> __o::Result<<Self as __o::Aggregate>::Model, __o::SaveError> {
             __o::save(self, db, __o::Operation::Delete).await
         }
     }

@@ -3,9 +3,11 @@
 use crate::{
     save::{
         SaveError,
+        commit_guard::AtomicWrite,
         insert::{KeyLocks, insert, insert_guarded, insert_once, is_split},
+        is_plain_transaction,
         running::one_at_a_time,
-        savepoint::{self, require_open},
+        savepoint::require_open,
         scope,
         wake::storing,
     },
@@ -196,19 +198,28 @@ impl Outbox {
 }
 
 /// Stores all of these events in the caller's transaction, or none.
-pub(super) async fn append_all(
-    tx: &impl ConnectionTrait,
+pub(super) async fn append_all<C: ConnectionTrait>(
+    tx: &C,
     tables: TableNames,
     envelopes: &[Envelope],
 ) -> Result<(), SaveError> {
     if scope::divert(envelopes)? {
         return Ok(());
     }
-    // PostgreSQL commits nothing after an error.
-    if tx.get_database_backend() == DbBackend::Postgres || !is_split(envelopes) {
+    // PostgreSQL commits nothing after an error. Only a plain transaction could commit after a cancellation.
+    let needs_savepoint = tx.get_database_backend() != DbBackend::Postgres || is_plain_transaction::<C>();
+    if !needs_savepoint || !is_split(envelopes) {
         return one_at_a_time(tx, storing(tables, envelopes, insert_if_open(tx, tables, envelopes))).await;
     }
-    let insert = savepoint::around(tx, insert(tx, tables, envelopes, KeyLocks::All));
+    let insert = async {
+        let savepoint = AtomicWrite::begin(tx).await?;
+        let inserted = insert(tx, tables, envelopes, KeyLocks::All).await;
+        match inserted {
+            Ok(()) => savepoint.keep(tx).await?,
+            Err(_) => savepoint.undo(tx).await,
+        }
+        inserted
+    };
     one_at_a_time(tx, storing(tables, envelopes, insert)).await
 }
 

@@ -42,9 +42,10 @@ pub enum SaveError {
         aggregate_type: &'static str,
     },
     /// It is unknown whether the aggregate's last save was committed: its events aren't stored, but they may
-    /// have been delivered and deleted. Reload the aggregate, and check whether it has that change.
+    /// have been delivered and deleted. Or it had no events, and the row doesn't show its change, which a later one may have
+    /// replaced. Reload the aggregate, and check whether it has that change.
     #[error(
-        "it is unknown whether the last save of {aggregate_type} was committed, because delivered events are deleted (`Retention::dispatched`). Nothing was saved now; reload the aggregate, and look whether it has that change"
+        "it is unknown whether the last save of {aggregate_type} was committed: its events may have been delivered and deleted, or it had none and its row doesn't show the change. Nothing was saved now; reload the aggregate, and look whether it has that change"
     )]
     LastSaveUnknown {
         /// Type of the aggregate.

@@ -8,10 +8,10 @@ use crate::sql::{
 };
 use chrono::{DateTime, Utc};
 use outbox_core::{
-    MessageId,
+    EventBuffer, MessageId,
     spi::{LastSave, OutcomeReader, TransactionOutcome},
 };
-use sea_orm::{ConnectionTrait, TransactionError, TransactionTrait};
+use sea_orm::ConnectionTrait;
 use std::time::Duration;
 
 /// The query that checks whether an event created at the time `:raised` may have been delivered and deleted. Relays and
@@ -24,31 +24,32 @@ const LATENCY_MARGIN: Duration = Duration::from_secs(1);
 /// Rejects an aggregate whose in-memory state may differ from the database, because its previous save was
 /// rolled back or was committed without confirmation.
 pub(super) async fn check<A: Aggregate>(
-    tx: &(impl ConnectionTrait + TransactionTrait),
-    last_save: &LastSave,
+    tx: &impl ConnectionTrait,
+    events: &EventBuffer<A::Model>,
 ) -> Result<(), SaveError> {
     let aggregate_type = A::AGGREGATE_TYPE;
-    let already_stored = |message_id| Err(SaveError::AlreadyStored { aggregate_type, message_id });
-    match last_save {
-        LastSave::Settled => Ok(()),
-        LastSave::AlreadyStored { message_id } => already_stored(*message_id),
-        LastSave::CommitUnknown(ids) => one_stored::<A>(tx, ids).await?.map_or(Ok(()), already_stored),
-        LastSave::Joined { ids, outcome } => {
-            let is_rolled_back = match outcome.as_ref().map(OutcomeReader::outcome) {
-                Some(TransactionOutcome::Committed) => false,
-                Some(TransactionOutcome::RolledBack) => true,
-                // Still open or unknown, so look for the messages.
-                _ => !ids.is_empty() && one_stored::<A>(tx, ids).await?.is_none(),
-            };
-            if is_rolled_back { Err(SaveError::RolledBack { aggregate_type }) } else { Ok(()) }
-        }
+    let stored = match events.last_save() {
+        LastSave::AlreadyStored { message_id } => Some(*message_id),
+        LastSave::CommitUnknown(ids) => one_stored::<A>(tx, ids).await?,
+        LastSave::Settled | LastSave::Joined { .. } => None,
+    };
+    if let Some(message_id) = stored {
+        return Err(SaveError::AlreadyStored { aggregate_type, message_id });
     }
+    let LastSave::Joined { ids, outcome, .. } = events.last_successful_save() else { return Ok(()) };
+    let is_rolled_back = match outcome.as_ref().map(OutcomeReader::outcome) {
+        Some(TransactionOutcome::Committed) => false,
+        Some(TransactionOutcome::RolledBack) => true,
+        // Still open or unknown, so look for the messages.
+        _ => !ids.is_empty() && one_stored::<A>(tx, ids).await?.is_none(),
+    };
+    if is_rolled_back { Err(SaveError::RolledBack { aggregate_type }) } else { Ok(()) }
 }
 
 /// Returns one stored message of an earlier save, which proves its commit, or `None` if the messages were
 /// never stored. Fails if they may have been delivered and deleted.
 async fn one_stored<A: Aggregate>(
-    tx: &(impl ConnectionTrait + TransactionTrait),
+    tx: &impl ConnectionTrait,
     ids: &[MessageId],
 ) -> Result<Option<MessageId>, SaveError> {
     let stored = stored_ids(tx, A::TABLES, ids).await?.first().copied();
@@ -66,23 +67,19 @@ fn age(id: MessageId) -> Option<Duration> {
     (Utc::now() - DateTime::from_timestamp(seconds.try_into().ok()?, nanoseconds)?).to_std().ok()
 }
 
-/// Returns whether a row of this age may have been delivered and deleted. Returns `false` if the login lacks
+/// Returns whether a row of this age may have been delivered and deleted. That is also the case if the login lacks
 /// the privilege to check.
 async fn may_be_deleted(
-    tx: &(impl ConnectionTrait + TransactionTrait),
+    tx: &impl ConnectionTrait,
     tables: TableNames,
     age: Duration,
 ) -> Result<bool, SaveError> {
     let backend = tx.get_database_backend();
     let params = Params::default().with("raised", Dialect::of(backend)?.earlier(None, age + LATENCY_MARGIN));
     let deleted = statement(backend, &tables.for_backend(backend), DELETED, &params);
-    // A denied statement would end the transaction on PostgreSQL, so it runs in a savepoint. The transaction
-    // that `begin` returns isn't `Send` in SeaORM 2.0.0.
-    match tx.transaction(|savepoint| savepoint.query_one_raw(deleted)).await {
+    match tx.query_one_raw(deleted).await {
         Ok(row) => Ok(row.is_some()),
-        Err(TransactionError::Transaction(error)) if fault(&error) == Fault::Denied => Ok(false),
-        Err(TransactionError::Transaction(error) | TransactionError::Connection(error)) => {
-            Err(SaveError::of_outbox(error))
-        }
+        Err(error) if fault(&error) == Fault::Denied => Ok(true),
+        Err(error) => Err(SaveError::of_outbox(error)),
     }
 }

@@ -6,11 +6,14 @@ use super::{
     key::key_text,
     last_save,
     root::{is_changed, is_loaded, refresh, require_root},
+    save_transaction::{BegunTransaction, SaveTransaction},
     scope,
     version::{advance_version, write_advanced},
+    written_row::WrittenRow,
 };
 use outbox_core::{Envelope, EventBuffer, MessageId};
-use sea_orm::{ConnectionTrait, DbBackend, DbErr, IntoActiveModel, TransactionTrait};
+use sea_orm::{ConnectionTrait, DbBackend, DbErr, IntoActiveModel};
+use std::sync::Arc;
 
 /// An aggregate that takes part in a save, with the operation to run on its root.
 pub(super) struct Member<'a, A: Aggregate> {
@@ -18,11 +21,13 @@ pub(super) struct Member<'a, A: Aggregate> {
     operation: Operation,
     /// The model that was written; after the commit, it replaces the aggregate's in-memory model.
     saved: Option<A::Model>,
+    /// The evidence of a save that stores no events, for the next save to check.
+    written: Option<WrittenRow>,
 }
 
 impl<'a, A: Aggregate> Member<'a, A> {
     pub(super) fn new(aggregate: &'a mut A, operation: Operation) -> Self {
-        Self { aggregate, operation, saved: None }
+        Self { aggregate, operation, saved: None, written: None }
     }
 
     /// Returns the model that a successful save has written.
@@ -49,15 +54,15 @@ pub(super) fn envelopes<A: Aggregate>(
     Ok(events.resolve(saved)?.into_iter().map(of_root).collect())
 }
 
-impl<A: Aggregate, T: ConnectionTrait + TransactionTrait> Members<T> for Member<'_, A> {
-    async fn write_roots(&mut self, tx: &T) -> Result<Vec<EventBatch>, SaveError> {
+impl<A: Aggregate, T: BegunTransaction> Members<T> for Member<'_, A> {
+    async fn write_roots(&mut self, tx: &SaveTransaction<'_, T>) -> Result<Vec<EventBatch>, SaveError> {
         let (root, events) = A::parts(self.aggregate);
         let operation = match self.operation {
             Operation::Save if !is_loaded(root) => Operation::Insert,
             operation => operation,
         };
         events.check()?;
-        last_save::check::<A>(tx, events.last_save()).await?;
+        last_save::check::<A>(tx, events).await?;
         // A copy, so that the root survives a failure.
         let mut root = root.clone();
         let mut locks = KeyLocks::ExceptAggregates;
@@ -66,6 +71,11 @@ impl<A: Aggregate, T: ConnectionTrait + TransactionTrait> Members<T> for Member<
         } else if !events.is_empty() {
             locks = require_root::<A>(tx, &root, operation, events.has_ordered()).await?;
         }
+        // After the version, whose error says more.
+        WrittenRow::check::<A>(tx, &root, events, operation).await?;
+        // A mock would have no result for that check.
+        let needs_evidence = (events.is_empty() || scope::is_without_events()) && !scope::is_capturing();
+        let evidence = needs_evidence.then(|| WrittenRow::of::<A>(&root, events, operation)).flatten();
         let is_locked = is_changed(&root) || events.has_ordered();
         let written = write_advanced::<A>(tx, root, operation).await;
         let mut saved = written.map_err(|error| match error {
@@ -89,6 +99,7 @@ impl<A: Aggregate, T: ConnectionTrait + TransactionTrait> Members<T> for Member<
                 locks,
             });
         }
+        self.written = evidence.map(|row| row.saved_as::<A>(&saved));
         self.saved = Some(saved);
         Ok(batches)
     }
@@ -102,12 +113,21 @@ impl<A: Aggregate, T: ConnectionTrait + TransactionTrait> Members<T> for Member<
         }
         match state {
             SaveState::CommitSent => return events.commit_sent(),
-            SaveState::Failed(SaveError::AlreadyStored { message_id, .. }) if events.holds(*message_id) => {
-                return events.already_stored(*message_id);
+            SaveState::Failed { error: SaveError::AlreadyStored { message_id, .. }, is_on_pool }
+                if events.holds(*message_id) =>
+            {
+                if *is_on_pool {
+                    return events.already_stored(*message_id);
+                }
+                // The message may be that of a cancelled save in the same transaction, so the next save checks again.
+                events.commit_sent();
+                return events.save_failed();
             }
-            SaveState::Failed(_) => return events.save_failed(),
+            SaveState::Failed { .. } => return events.save_failed(),
             SaveState::Committed => events.saved(),
-            SaveState::Joined(outcome) => events.saved_within(outcome.clone()),
+            SaveState::Joined(outcome) => {
+                events.saved_within(outcome.clone(), self.written.take().map(|row| Arc::new(row) as _));
+            }
         }
         // A deleted root stays in memory as it was.
         if self.operation != Operation::Delete

@@ -1,7 +1,7 @@
 //! Raises events on the save of a plain `ActiveModel`, which is wrapped as an aggregate.
 
 use super::{
-    Aggregate, Operation, OutboxEntity, SaveError, require_deleted,
+    Aggregate, Operation, OutboxConnection, OutboxEntity, SaveError, require_deleted,
     root::locked_model,
     save,
     version::{stored_version, version_column},
@@ -109,28 +109,28 @@ impl<E: OutboxEntity> Raising<E> {
     }
 
     /// Inserts the row, and returns its model.
-    pub async fn insert<C: TransactionTrait>(self, db: &C) -> Result<E::Model, DbErr> {
+    pub async fn insert<C: OutboxConnection>(self, db: &C) -> Result<E::Model, DbErr> {
         self.write(db, Operation::Insert).await
     }
 
     /// Updates the row, and returns its model. The events are stored even if no column has changed.
-    pub async fn update<C: TransactionTrait>(self, db: &C) -> Result<E::Model, DbErr> {
+    pub async fn update<C: OutboxConnection>(self, db: &C) -> Result<E::Model, DbErr> {
         self.write(db, Operation::Update).await
     }
 
     /// Updates the row if its primary key has a value, and otherwise inserts it, as SeaORM's `save` does.
-    pub async fn save<C: TransactionTrait>(self, db: &C) -> Result<E::ActiveModel, DbErr> {
+    pub async fn save<C: OutboxConnection>(self, db: &C) -> Result<E::ActiveModel, DbErr> {
         let operation =
             if self.root.get_primary_key_value().is_some() { Operation::Update } else { Operation::Insert };
         Ok(self.write(db, operation).await?.into_active_model())
     }
 
     /// Deletes the row, and returns its model as it was.
-    pub async fn delete<C: TransactionTrait>(self, db: &C) -> Result<E::Model, DbErr> {
+    pub async fn delete<C: OutboxConnection>(self, db: &C) -> Result<E::Model, DbErr> {
         self.write(db, Operation::Delete).await
     }
 
-    async fn write<C: TransactionTrait>(mut self, db: &C, operation: Operation) -> Result<E::Model, DbErr> {
+    async fn write<C: OutboxConnection>(mut self, db: &C, operation: Operation) -> Result<E::Model, DbErr> {
         save(&mut self, db, operation).await.map_err(as_seaorm_error)
     }
 }

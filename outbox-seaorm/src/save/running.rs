@@ -2,12 +2,12 @@
 
 use super::{is_executor, is_transaction};
 use parking_lot::Mutex;
-use std::{collections::BTreeMap, future::Future, sync::Arc};
+use std::{collections::BTreeMap, future::Future, ops::Range, sync::Arc};
 
 tokio::task_local! {
-    /// The addresses of the transactions for which this future holds the mutex that serializes saves. They make that
+    /// The memory of the transactions for which this future holds the mutex that serializes saves. It makes that
     /// mutex reentrant.
-    static LOCKED: Vec<usize>;
+    static LOCKED: Vec<Range<usize>>;
 }
 
 /// The locks that serialize saves, by the address of their transaction. An entry exists while a save holds or
@@ -20,9 +20,10 @@ pub(super) fn address<C>(db: &C) -> usize {
     std::ptr::from_ref(db).addr()
 }
 
-/// Returns whether the current future is a save or an append that sends its statements directly through `db`.
+/// Returns whether the current future is a save or an append that sends its statements directly through `db`, or
+/// through the `SaveTransaction` that contains it.
 pub(super) fn is_saving<C>(db: &C) -> bool {
-    LOCKED.try_with(|locked| locked.contains(&address(db))).unwrap_or(false)
+    LOCKED.try_with(|locked| locked.iter().any(|memory| memory.contains(&address(db)))).unwrap_or(false)
 }
 
 /// A reference to the lock that serializes the saves in one transaction. Dropping the last reference removes the lock
@@ -48,14 +49,15 @@ pub(super) fn one_at_a_time<C, F: Future>(db: &C, work: F) -> impl Future<Output
     let address = address(db);
     let work = Box::pin(work);
     async move {
+        let memory = address..address + size_of::<C>();
         let mut locked = LOCKED.try_with(Vec::clone).unwrap_or_default();
-        if !(is_transaction::<C>() || is_executor::<C>()) || locked.contains(&address) {
+        if !(is_transaction::<C>() || is_executor::<C>()) || locked.contains(&memory) {
             return work.await;
         }
         let mutex = SAVE_LOCKS.lock().entry(address).or_default().clone();
         let _lock_ref = LockRef { address, mutex: Some(mutex.clone()) };
         let _lock = mutex.lock_owned().await;
-        locked.push(address);
+        locked.push(memory);
         LOCKED.scope(locked, work).await
     }
 }

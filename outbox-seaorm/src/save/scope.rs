@@ -67,7 +67,6 @@ pub(crate) struct Captured {
 }
 
 /// Runs `work`, collecting its events in `captured` instead of storing them.
-#[cfg(feature = "testing")]
 pub(crate) async fn capturing<F: Future>(captured: Arc<Mutex<Captured>>, work: F) -> F::Output {
     CAPTURE.scope(captured, work).await
 }

@@ -1,8 +1,11 @@
 //! Saves several aggregates in one transaction.
 
-use super::{Aggregate, EventBatch, Member, Members, Operation, SaveError, SaveState, run};
+use super::{
+    Aggregate, EventBatch, Member, Members, Operation, OutboxConnection, SaveError, SaveState, run,
+    save_transaction::{BegunTransaction, SaveTransaction},
+};
 use outbox_core::MessageId;
-use sea_orm::{ConnectionTrait, DatabaseTransaction, TransactionTrait};
+use sea_orm::{ConnectionTrait, DatabaseTransaction, TransactionSession, TransactionTrait};
 use std::{fmt, future::Future, pin::Pin};
 
 /// Saves several aggregates of any types in one transaction: all of them with all their events, or nothing.
@@ -37,7 +40,10 @@ pub struct UnitOfWork<'a, T = DatabaseTransaction> {
     members: Vec<Box<dyn DynMember<T> + 'a>>,
 }
 
-impl<'a, T: ConnectionTrait + TransactionTrait> UnitOfWork<'a, T> {
+impl<'a, T> UnitOfWork<'a, T>
+where
+    T: ConnectionTrait + TransactionTrait<Transaction = T> + TransactionSession + Send,
+{
     /// Creates an empty unit of work.
     pub const fn new() -> Self {
         Self { members: Vec::new() }
@@ -80,7 +86,7 @@ impl<'a, T: ConnectionTrait + TransactionTrait> UnitOfWork<'a, T> {
     /// If the future is dropped before the COMMIT is sent, nothing is stored and everything is kept. If it is
     /// dropped later, the next save of each aggregate with events first checks whether its messages are
     /// stored.
-    pub async fn run<C: TransactionTrait<Transaction = T>>(mut self, db: &C) -> Result<(), SaveError> {
+    pub async fn run<C: OutboxConnection<Transaction = T>>(mut self, db: &C) -> Result<(), SaveError> {
         if self.members.is_empty() {
             return Ok(());
         }
@@ -88,9 +94,9 @@ impl<'a, T: ConnectionTrait + TransactionTrait> UnitOfWork<'a, T> {
     }
 }
 
-impl<T: ConnectionTrait + TransactionTrait> Default for UnitOfWork<'_, T> {
+impl<T> Default for UnitOfWork<'_, T> {
     fn default() -> Self {
-        Self::new()
+        Self { members: Vec::new() }
     }
 }
 
@@ -109,7 +115,7 @@ impl<T> fmt::Debug for UnitOfWork<'_, T> {
 /// # Cancel safety
 ///
 /// See [`UnitOfWork::run`].
-pub async fn save_all<'a, A: Aggregate + Send + 'a, C: TransactionTrait>(
+pub async fn save_all<'a, A: Aggregate + Send + 'a, C: OutboxConnection>(
     db: &C,
     aggregates: impl IntoIterator<Item = &'a mut A>,
 ) -> Result<(), SaveError> {
@@ -120,13 +126,13 @@ type WriteRoots<'a> = Pin<Box<dyn Future<Output = Result<Vec<EventBatch>, SaveEr
 
 /// [`Members`] as a trait object, for aggregates of different types.
 trait DynMember<T>: Send {
-    fn write_root<'a>(&'a mut self, tx: &'a T) -> WriteRoots<'a>;
+    fn write_root<'a>(&'a mut self, tx: &'a SaveTransaction<'_, T>) -> WriteRoots<'a>;
     fn update(&mut self, state: &SaveState<'_>);
     fn owner(&self, message_id: MessageId) -> Option<&'static str>;
 }
 
-impl<A: Aggregate + Send, T: ConnectionTrait + TransactionTrait> DynMember<T> for Member<'_, A> {
-    fn write_root<'a>(&'a mut self, tx: &'a T) -> WriteRoots<'a> {
+impl<A: Aggregate + Send, T: BegunTransaction> DynMember<T> for Member<'_, A> {
+    fn write_root<'a>(&'a mut self, tx: &'a SaveTransaction<'_, T>) -> WriteRoots<'a> {
         Box::pin(self.write_roots(tx))
     }
 
@@ -140,7 +146,7 @@ impl<A: Aggregate + Send, T: ConnectionTrait + TransactionTrait> DynMember<T> fo
 }
 
 impl<T> Members<T> for Vec<Box<dyn DynMember<T> + '_>> {
-    async fn write_roots(&mut self, tx: &T) -> Result<Vec<EventBatch>, SaveError> {
+    async fn write_roots(&mut self, tx: &SaveTransaction<'_, T>) -> Result<Vec<EventBatch>, SaveError> {
         let mut batches = Vec::new();
         for member in self {
             batches.extend(member.write_root(tx).await?);

@@ -1,6 +1,7 @@
 //! The SQL that differs between databases. Outside this folder and `migration/`, all SQL works on every backend.
 
 pub(crate) mod cascades;
+pub(crate) mod commit_guard;
 pub(crate) mod control_kind;
 pub(crate) mod doctor;
 pub(crate) mod entity_table;

@@ -21,7 +21,7 @@ for_each_database! {
 }
 
 for_each_server! {
-    a_producer_that_may_not_read_the_deletions_takes_a_missing_event_for_a_rollback,
+    a_producer_that_may_not_read_the_deletions_reports_no_rollback,
 }
 
 async fn deliver(database: &TestDatabase, dispatched: Option<Duration>) {
@@ -65,9 +65,7 @@ async fn a_purge_makes_only_earlier_saves_unknown(database: &TestDatabase) {
 }
 
 /// It has the rights that an earlier release granted.
-async fn a_producer_that_may_not_read_the_deletions_takes_a_missing_event_for_a_rollback(
-    database: &TestDatabase,
-) {
+async fn a_producer_that_may_not_read_the_deletions_reports_no_rollback(database: &TestDatabase) {
     let logins = Logins::create(database).await;
     let login = logins.login("producer");
     let mut order = saved(database, "A-1", true).await;
@@ -84,7 +82,14 @@ async fn a_producer_that_may_not_read_the_deletions_takes_a_missing_event_for_a_
     let revoke = format!("REVOKE SELECT (kind, name, updated_at) ON outbox_control FROM {role}");
     database.db.execute_unprepared(&revoke).await.unwrap();
     let error = save().await;
-    assert!(matches!(error, SaveError::RolledBack { .. }), "{error}");
+    assert!(matches!(error, SaveError::LastSaveUnknown { .. }), "{error}");
+    // On PostgreSQL, the denied query must not abort the caller's transaction.
+    let db = logins.connect("producer").await;
+    let tx = db.begin().await.unwrap();
+    assert!(matches!(order.save(&tx).await, Err(SaveError::LastSaveUnknown { .. })));
+    tx.execute_unprepared("SELECT 1").await.unwrap();
+    tx.commit().await.unwrap();
+    db.close().await.unwrap();
     logins.drop().await;
 }
 

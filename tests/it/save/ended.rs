@@ -55,6 +55,8 @@ async fn nothing_is_appended_after_sqlite_has_ended_a_plain_transaction() {
     Order::place("first").save(&tx).await.unwrap();
     assert!(tx.execute_unprepared(REFUSED).await.is_err());
     assert_appends_fail(&tx).await;
+    let error = Order::place("later").save(&tx).await.unwrap_err();
+    assert!(error.to_string().contains("rolled back this transaction"), "{error}");
     assert!(tx.commit().await.is_err());
     assert_eq!((database.count("orders").await, database.count("outbox").await), (0, 0));
     assert_later_writes_are_stored(database, db).await;

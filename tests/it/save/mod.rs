@@ -9,6 +9,9 @@ mod older_form;
 /// Saves inside the caller's transactions, and saves with an unknown commit result.
 mod transactions;
 
+/// Saves after one that had no events, in a transaction whose outcome the library can't observe.
+mod eventless;
+
 /// Saves after the events of the last one were delivered and deleted.
 mod deleted;
 

@@ -1,5 +1,5 @@
 use outbox_core::spi::LastSave;
-use outbox_seaorm::{OutboxTransaction, SaveError};
+use outbox_seaorm::{OutboxConnection, OutboxTransaction, SaveError};
 use outbox_tests::{
     database::{Backend, TestDatabase, connect},
     entities::{FullOrder, Order, orders},
@@ -267,7 +267,7 @@ async fn an_ordered_event_locks_an_unchanged_root(database: &TestDatabase) {
 }
 
 /// Changes both orders in one transaction, and waits between them for the other transaction.
-async fn change_both<C: TransactionTrait>(
+async fn change_both<C: OutboxConnection>(
     tx: &C,
     [first, second]: [orders::Model; 2],
     both_locked: &Barrier,

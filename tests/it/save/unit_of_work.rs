@@ -157,7 +157,7 @@ async fn all_aggregates_of_a_unit_learn_of_a_rollback(database: &TestDatabase) {
     let (mut order, mut note) = (Order::place("A-1"), Note::take("a", "b"));
     let tx = db.begin().await.unwrap();
     UnitOfWork::new().save(&mut order).save(&mut note).run(&tx).await.unwrap();
-    assert!(matches!(order.last_save(), LastSave::Joined { ids, outcome: None } if ids.len() == 1));
+    assert!(matches!(order.last_save(), LastSave::Joined { ids, outcome: None, .. } if ids.len() == 1));
     tx.rollback().await.unwrap();
     for _ in 0..2 {
         assert!(matches!(order.save(db).await, Err(SaveError::RolledBack { aggregate_type: "order" })));

@@ -8,7 +8,7 @@ use outbox_tests::{
     entities::{Order, orders},
     events::{CustomerMoved, OrderPlaced},
 };
-use sea_orm::{IntoActiveModel, Set, entity::prelude::*};
+use sea_orm::{DatabaseExecutor, IntoActiveModel, Set, entity::prelude::*};
 use std::{pin::Pin, time::Duration};
 use tokio::time::timeout;
 
@@ -179,6 +179,11 @@ async fn aggregates(saves: &mut Saves<'_>) {
             let tx = begin_immediate(db).await;
             placed("joined", round).save(&tx).await.unwrap();
             tx.commit().await.unwrap();
+        })
+        .await;
+    saves
+        .measure("a new aggregate, on a `DatabaseExecutor` of the pool", async |db, round| {
+            placed("executor", round).save(&DatabaseExecutor::from(db)).await.unwrap()
         })
         .await;
     saves

@@ -4,7 +4,7 @@ use super::{
     save_forms::{self, Form},
 };
 use futures_util::FutureExt;
-use outbox_seaorm::OutboxTransaction;
+use outbox_seaorm::{OutboxConnection, OutboxTransaction, SaveError, extend::Transaction};
 use outbox_tests::{
     database::{Backend, TestDatabase, count},
     entities::{self, Order},
@@ -13,8 +13,8 @@ use outbox_tests::{
     wire::Wire,
 };
 use sea_orm::{
-    ConnectOptions, ConnectionTrait, Database, DatabaseConnection, Statement, StreamTrait, TransactionTrait,
-    sqlx::Connection,
+    ActiveModelTrait, ConnectOptions, ConnectionTrait, Database, DatabaseConnection, Statement, StreamTrait,
+    TransactionTrait, sqlx::Connection,
 };
 use std::{cell::Cell, panic::AssertUnwindSafe, pin::Pin};
 use tokio::{task::yield_now, time::timeout};
@@ -34,7 +34,7 @@ for_each_database! {
 
 /// What else uses the transaction when its save is cancelled.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Neighbour {
+pub(super) enum Neighbour {
     Nothing,
     /// A write that has just begun, and is awaited afterwards.
     Query,
@@ -46,14 +46,31 @@ enum Neighbour {
     Stream,
 }
 
-struct Case<'a> {
-    tx: &'a OutboxTransaction,
+/// A kind of transaction in which saves are cancelled.
+pub(super) trait Caller: OutboxConnection + Transaction + StreamTrait + Sized {
+    async fn open(db: &DatabaseConnection) -> Self;
+
+    async fn save(&self, form: Form, id: i32) -> Result<(), SaveError>;
+}
+
+impl Caller for OutboxTransaction {
+    async fn open(db: &DatabaseConnection) -> Self {
+        Self::begin(db).await.unwrap()
+    }
+
+    async fn save(&self, form: Form, id: i32) -> Result<(), SaveError> {
+        form.run(self, id).await
+    }
+}
+
+struct Case<'a, T> {
+    tx: &'a T,
     id: i32,
     /// The number of the neighbour's writes that have returned `Ok`.
     written: Cell<i64>,
 }
 
-impl Case<'_> {
+impl<T: Caller> Case<'_, T> {
     async fn write(&self) -> bool {
         let sql = format!("INSERT INTO tickets (state, lock_version) VALUES ('neighbour', {})", self.id);
         let is_written = self.tx.execute_unprepared(&sql).await.is_ok();
@@ -63,7 +80,7 @@ impl Case<'_> {
 
     /// Drops the save after a number of waits. Returns whether it had succeeded before.
     async fn cancel(&self, form: Form, waits: usize, neighbour: Neighbour) -> bool {
-        let mut save = Box::pin(form.run(self.tx, self.id));
+        let mut save = Box::pin(self.tx.save(form, self.id));
         if neighbour == Neighbour::Writes {
             let is_over = Cell::new(false);
             let writes = async {
@@ -101,14 +118,19 @@ impl Case<'_> {
 }
 
 /// Cancels each form of save at each of its waits. `reader` sees only what is committed.
-async fn cancel_everywhere(db: &DatabaseConnection, reader: &DatabaseConnection, neighbour: Neighbour) {
+pub(super) async fn cancel_everywhere<T: Caller>(
+    db: &DatabaseConnection,
+    reader: &DatabaseConnection,
+    forms: &[Form],
+    neighbour: Neighbour,
+) {
     save_forms::create_table(reader).await;
     let mut ids = 1..;
-    for form in Form::ALL {
+    for &form in forms {
         for (waits, id) in (1..).zip(&mut ids) {
             let name = format!("{form:?}, {waits} waits, id {id}");
             form.prepare(reader, id).await;
-            let tx = OutboxTransaction::begin(db).await.unwrap();
+            let tx = T::open(db).await;
             let case = Case { tx: &tx, id, written: Cell::new(0) };
             execute(&tx, &format!("INSERT INTO tickets (state, lock_version) VALUES ('first', {id})")).await;
             let cancelled = timeout(TIMEOUT, case.cancel(form, waits, neighbour)).await;
@@ -143,7 +165,7 @@ async fn cancel_everywhere(db: &DatabaseConnection, reader: &DatabaseConnection,
 
 async fn cancel_on(database: &TestDatabase, neighbour: Neighbour) {
     let db = slow_pool(database).await;
-    cancel_everywhere(&db, &database.db, neighbour).await;
+    cancel_everywhere::<OutboxTransaction>(&db, &database.db, &Form::ALL, neighbour).await;
     db.close().await.unwrap();
 }
 
@@ -174,7 +196,7 @@ async fn a_database_in_memory_survives_cancelled_saves() {
         let db = Database::connect("sqlite::memory:").await.unwrap();
         outbox_seaorm::migrate(&db).await.unwrap();
         entities::create_tables(&db).await.unwrap();
-        cancel_everywhere(&db, &db, neighbour).await;
+        cancel_everywhere::<OutboxTransaction>(&db, &db, &Form::ALL, neighbour).await;
         db.execute_unprepared("BEGIN; ROLLBACK").await.expect("no transaction is open");
     }
 }
@@ -232,7 +254,7 @@ async fn a_failed_save_that_undoes_another_write_fails_the_commit(database: &Tes
         let mut save = Box::pin(save_forms::save_rejected(&tx));
         save_forms::until_stuck(&mut save).await;
         execute(&tx, sql).await;
-        save_forms::MAY_FAIL.notify_one();
+        save_forms::MAY_CONTINUE.notify_one();
         save.await.unwrap_err();
         assert_eq!(tx.commit().await.is_ok(), is_kept, "{sql}");
     }
@@ -251,7 +273,7 @@ async fn a_savepoint_that_is_gone_loses_no_later_write(database: &TestDatabase) 
 }
 
 /// The pool of "Cancelled saves" in `docs/transactions.md`.
-async fn checking_pool(url: &str) -> DatabaseConnection {
+pub(super) async fn checking_pool(url: &str) -> DatabaseConnection {
     let mut options = ConnectOptions::new(url);
     options.max_connections(1);
     options.map_sqlx_postgres_pool_opts(|pool| {
@@ -277,7 +299,8 @@ async fn a_pool_that_checks_released_connections_survives_a_plain_transaction(da
     let db = checking_pool(&url).await;
     let tx = db.begin().await.unwrap();
     execute(&tx, "INSERT INTO notes VALUES ('first', '')").await;
-    let mut save = Box::pin(save_forms::stuck().insert(&tx));
+    let mut save =
+        Box::pin(async { ActiveModelTrait::insert(save_forms::stuck(), &tx.begin().await?).await });
     save_forms::until_stuck(&mut save).await;
     let stream = tx.stream_raw(Statement::from_string(db.get_database_backend(), "SELECT 1")).await.unwrap();
     // If SeaORM stops panicking here, check whether the guide still needs this pool.

@@ -12,6 +12,14 @@ mod save_forms;
 /// Saves that are cancelled in the caller's transaction, alone and alongside its other statements.
 mod cancelled_saves;
 
+/// Saves that are cancelled in a plain transaction of SeaORM.
+mod plain_transactions;
+
+/// The program that shows SeaORM's faults without this library.
+#[allow(dead_code, clippy::print_stdout)] // Its `main`.
+#[path = "../../../upstream/seaorm_nested_transactions.rs"]
+mod upstream;
+
 /// Connections that fall silent, and machines that vanish.
 mod silent;
 

@@ -1,6 +1,6 @@
 use super::execute;
 use outbox_seaorm::{
-    Envelope, MessageId, Outbox, OutboxTransaction, UnitOfWork, prelude::*, saving::append_for,
+    Envelope, MessageId, Outbox, UnitOfWork, extend::Transaction, prelude::*, saving::append_for,
 };
 use outbox_tests::{
     database::count,
@@ -57,12 +57,16 @@ struct MemoChanged {}
 
 static IS_STUCK: Notify = Notify::const_new();
 
-/// Lets the `after_save` of a memo with the text "rejected" fail.
-pub(super) static MAY_FAIL: Notify = Notify::const_new();
+/// Lets the `before_save` of a memo with the text "waiting" succeed, or the `after_save` of one with "rejected" fail.
+pub(super) static MAY_CONTINUE: Notify = Notify::const_new();
 
 #[on_save(memo_events, name = "memo", version = version)]
 impl ActiveModelBehavior for memo::ActiveModel {
     async fn before_save<C: ConnectionTrait>(self, _: &C, _: bool) -> Result<Self, DbErr> {
+        if self.text == Set("waiting".to_owned()) {
+            IS_STUCK.notify_one();
+            MAY_CONTINUE.notified().await;
+        }
         yield_now().await;
         Ok(self)
     }
@@ -78,7 +82,7 @@ impl ActiveModelBehavior for memo::ActiveModel {
         }
         if model.text == "rejected" {
             IS_STUCK.notify_one();
-            MAY_FAIL.notified().await;
+            MAY_CONTINUE.notified().await;
             return Err(DbErr::Custom("rejected".into()));
         }
         yield_now().await;
@@ -99,12 +103,12 @@ pub(super) fn stuck() -> memo::ActiveModel {
     memo::ActiveModel { id: Set(0), text: Set("stuck".into()), ..Default::default() }
 }
 
-/// Saves a memo whose `after_save` waits for [`MAY_FAIL`], and then makes the save roll back.
-pub(super) async fn save_rejected(tx: &OutboxTransaction) -> Result<memo::Model, DbErr> {
+/// Saves a memo whose `after_save` waits for [`MAY_CONTINUE`], and then makes the save roll back.
+pub(super) async fn save_rejected(tx: &impl OutboxConnection) -> Result<memo::Model, DbErr> {
     memo::ActiveModel { text: Set("rejected".into()), ..stuck() }.raising(MemoChanged {}).insert(tx).await
 }
 
-pub(super) async fn until_stuck(save: impl Future<Output = Result<memo::Model, DbErr>>) {
+pub(super) async fn until_stuck(save: impl Future<Output: std::fmt::Debug>) {
     tokio::select! {
         result = save => panic!("the save has ended: {result:?}"),
         () = IS_STUCK.notified() => {}
@@ -115,6 +119,8 @@ pub(super) async fn until_stuck(save: impl Future<Output = Result<memo::Model, D
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Form {
     Aggregate,
+    /// An aggregate, which a plain transaction saves through a `DatabaseExecutor`.
+    Executor,
     Children,
     Unit,
     Raising,
@@ -169,13 +175,17 @@ impl Form {
         }
     }
 
-    pub(super) async fn run(self, tx: &OutboxTransaction, id: i32) -> Result<(), SaveError> {
+    pub(super) async fn run(
+        self,
+        tx: &(impl OutboxConnection + Transaction),
+        id: i32,
+    ) -> Result<(), SaveError> {
         use memo::{Column, Entity};
         let code = id.to_string();
         let memo = memo::ActiveModel { id: Set(id), text: Set("new".into()), ..Default::default() };
         let event = OrderPlaced { order_id: id, total_cents: 0 };
         match self {
-            Self::Aggregate => drop(Order::place(&code).save(tx).await?),
+            Self::Aggregate | Self::Executor => drop(Order::place(&code).save(tx).await?),
             Self::Children => drop(FullOrder::place(&code, 1).save(tx).await?),
             Self::Unit => UnitOfWork::new().save(&mut Order::place(&code)).run(tx).await?,
             Self::Raising => {
@@ -218,7 +228,7 @@ impl Form {
     pub(super) async fn is_stored(self, db: &DatabaseConnection, id: i32) -> Option<bool> {
         let (rows, expected) = match self {
             Self::Append | Self::AppendOnce => return None,
-            Self::Aggregate | Self::Children | Self::Unit | Self::Raising => {
+            Self::Aggregate | Self::Executor | Self::Children | Self::Unit | Self::Raising => {
                 (format!("orders WHERE code = '{id}'"), 1)
             }
             Self::Delete | Self::GenericDelete | Self::BulkDelete => (format!("memos WHERE id = {id}"), 0),

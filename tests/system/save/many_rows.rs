@@ -12,7 +12,7 @@ for_each_database! {
     upserts_in_several_calls_do_not_deadlock_behind_a_common_lock on [postgres, mysql], // SQLite has one writer.
 }
 
-async fn upsert(db: &impl TransactionTrait, numbers: Range<i32>, stock: i32) {
+async fn upsert(db: &impl outbox_seaorm::OutboxConnection, numbers: Range<i32>, stock: i32) {
     let bins =
         numbers.map(|number| ActiveModel { aisle: Set(number / 7), number: Set(number), stock: Set(stock) });
     let insert = Entity::insert_with_events(bins);

@@ -26,7 +26,10 @@ for_each_database! {
     without_strict_mode_a_set_updates_its_rows_and_a_new_model_locks_no_gap on [mysql],
 }
 
-async fn upsert(db: &impl TransactionTrait, models: &[ActiveModel]) -> Result<Vec<Model>, DbErr> {
+async fn upsert(
+    db: &impl outbox_seaorm::OutboxConnection,
+    models: &[ActiveModel],
+) -> Result<Vec<Model>, DbErr> {
     Entity::insert_with_events(models.to_vec()).on_conflict([Column::Sku], [Column::Price]).exec(db).await
 }
 

@@ -107,7 +107,7 @@ async fn store(db: &DatabaseConnection) -> Result<(), SaveError> {
 }
 
 /// Joins whatever the caller has.
-async fn generic<C: TransactionTrait>(db: &C, order: &mut Order) -> Result<(), SaveError> {
+async fn generic<C: outbox_seaorm::OutboxConnection>(db: &C, order: &mut Order) -> Result<(), SaveError> {
     order.save(db).await.map(drop)
 }
 

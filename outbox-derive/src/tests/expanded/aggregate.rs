@@ -125,7 +125,7 @@ const _: () = {
         /// # Errors
         ///
         /// If anything can't be written. Then nothing is stored; root and events are kept, so you can try again.
-        pub(crate) async fn insert<C: __o::TransactionTrait>(
+        pub(crate) async fn insert<C: __o::OutboxConnection>(
             &mut self,
             db: &C,
         ) -> __o::Result<<Self as __o::Aggregate>::Model, __o::SaveError> {
@@ -137,7 +137,7 @@ const _: () = {
         /// # Errors
         ///
         /// If anything can't be written. Then nothing is stored; root and events are kept, so you can try again.
-        pub(crate) async fn update<C: __o::TransactionTrait>(
+        pub(crate) async fn update<C: __o::OutboxConnection>(
             &mut self,
             db: &C,
         ) -> __o::Result<<Self as __o::Aggregate>::Model, __o::SaveError> {
@@ -152,7 +152,7 @@ const _: () = {
         /// # Errors
         ///
         /// If anything can't be written. Then nothing is stored; root and events are kept, so you can try again.
-        pub(crate) async fn save<C: __o::TransactionTrait>(
+        pub(crate) async fn save<C: __o::OutboxConnection>(
             &mut self,
             db: &C,
         ) -> __o::Result<<Self as __o::Aggregate>::Model, __o::SaveError> {
@@ -165,7 +165,7 @@ const _: () = {
         ///
         /// If the root isn't in the database, or anything can't be written. Then nothing is stored; the events are
         /// kept, so you can try again.
-        pub(crate) async fn delete<C: __o::TransactionTrait>(
+        pub(crate) async fn delete<C: __o::OutboxConnection>(
             &mut self,
             db: &C,
         ) -> __o::Result<<Self as __o::Aggregate>::Model, __o::SaveError> {

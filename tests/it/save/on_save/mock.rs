@@ -1,7 +1,9 @@
 use super::{Changed, invoice, ticket};
 use outbox_seaorm::{Raise, testing::Capture};
+use outbox_tests::entities::{Order, orders};
 use sea_orm::{
-    DbBackend, IntoActiveModel, MockDatabase, MockExecResult, Set, TransactionTrait, entity::prelude::*,
+    DatabaseExecutor, DbBackend, IntoActiveModel, MockDatabase, MockExecResult, Set, TransactionTrait,
+    entity::prelude::*,
 };
 
 fn stored(status: &str) -> ticket::Model {
@@ -58,6 +60,28 @@ async fn a_capture_has_the_events_also_in_a_transaction() {
     plain_tx.commit().await.unwrap();
     assert_eq!(db.into_transaction_log(), plain.into_transaction_log());
     assert_eq!(texts(&capture), ["+a:new", "a:new>a:paid", "a:paid>a:sent", "-a:sent"]);
+}
+
+#[outbox_tests::test]
+async fn an_aggregate_takes_the_same_results_from_a_mock_also_in_a_transaction() {
+    let result = |rows_affected| MockExecResult { last_insert_id: 0, rows_affected };
+    for backend in [DbBackend::Postgres, DbBackend::Sqlite] {
+        for form in ["connection", "transaction", "executor"] {
+            let db = MockDatabase::new(backend)
+                .append_query_results([[orders::Model { id: 7, code: "a".into(), status: "placed".into() }]])
+                .append_exec_results([result(1), result(5)])
+                .into_connection();
+            let mut order = Order::place("a");
+            let saved = match form {
+                "connection" => order.save(&db).await,
+                "executor" => order.save(&DatabaseExecutor::from(&db)).await,
+                _ => order.save(&db.begin().await.unwrap()).await,
+            };
+            assert_eq!(saved.unwrap().id, 7, "{form}");
+            let later = orders::Entity::delete_many().exec(&db).await.unwrap();
+            assert_eq!(later.rows_affected, 5, "{form}");
+        }
+    }
 }
 
 #[outbox_tests::test]

@@ -4,14 +4,14 @@ use super::rows::{
     KEY_DIFFERS, by_primary_keys, check_snapshot, lock_latest, rows_per_statement, write_condition,
 };
 use crate::save::{
-    SaveError,
+    OutboxConnection, SaveError,
     on_save::{
         change::{Change, OnSaveEntity, store},
         methods::{atomically, erased},
     },
 };
 use sea_orm::{
-    Condition, ConnectionTrait, DbErr, ModelTrait, QueryFilter, TransactionTrait,
+    Condition, ConnectionTrait, DbErr, ModelTrait, QueryFilter,
     sea_query::{IntoCondition, ValueTuple},
 };
 use std::{collections::HashSet, marker::PhantomData};
@@ -48,7 +48,7 @@ impl<E: OnSaveEntity> DeleteWithEvents<E> {
     /// # Errors
     ///
     /// If the database fails or an event can't be stored. Then nothing is deleted.
-    pub async fn exec<C: TransactionTrait>(self, db: &C) -> Result<Vec<E::Model>, DbErr> {
+    pub async fn exec<C: OutboxConnection>(self, db: &C) -> Result<Vec<E::Model>, DbErr> {
         let condition = self.condition;
         atomically(db, Box::new(|tx, _| erased(async move { Ok(delete::<E>(tx, condition).await?) }))).await
     }

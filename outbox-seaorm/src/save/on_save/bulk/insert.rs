@@ -6,7 +6,7 @@ use super::{
     upsert::{ConflictRule, upsert},
 };
 use crate::save::{
-    Raising, SaveError,
+    OutboxConnection, Raising, SaveError,
     on_save::{
         change::{Change, OnSaveEntity, store},
         methods::{atomically, erased},
@@ -16,7 +16,7 @@ use crate::save::{
 };
 use sea_orm::{
     ActiveModelTrait, ConnectionTrait, DatabaseConnection, DbErr, EntityTrait, Iterable, PrimaryKeyToColumn,
-    QueryTrait, TransactionTrait, sea_query::OnConflict,
+    QueryTrait, sea_query::OnConflict,
 };
 use std::any::TypeId;
 
@@ -78,7 +78,7 @@ impl<E: OnSaveEntity> InsertWithEvents<E> {
     /// # Errors
     ///
     /// If the database fails or an event can't be stored. Then nothing is written.
-    pub async fn exec<C: TransactionTrait>(self, db: &C) -> Result<Vec<E::Model>, DbErr> {
+    pub async fn exec<C: OutboxConnection>(self, db: &C) -> Result<Vec<E::Model>, DbErr> {
         let Self { models, on_conflict } = self;
         let is_pool = typeid::of::<C>() == TypeId::of::<DatabaseConnection>();
         atomically(

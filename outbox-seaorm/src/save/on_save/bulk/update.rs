@@ -5,7 +5,7 @@ use super::rows::{
     write_condition,
 };
 use crate::save::{
-    Raising, SaveError,
+    OutboxConnection, Raising, SaveError,
     on_save::{
         change::{Change, OnSaveEntity, store},
         methods::{atomically, erased},
@@ -14,7 +14,7 @@ use crate::save::{
 };
 use sea_orm::{
     Condition, ConnectionTrait, DbErr, EntityTrait, IdenStatic, Iterable, ModelTrait, PrimaryKeyToColumn,
-    QueryFilter, QueryTrait, TransactionTrait, UpdateMany,
+    QueryFilter, QueryTrait, UpdateMany,
     sea_query::{Expr, ExprTrait, IntoCondition},
 };
 
@@ -65,7 +65,7 @@ impl<E: OnSaveEntity> UpdateWithEvents<E> {
     ///
     /// If the update writes the primary key or the version column, the database fails, or an event can't be stored.
     /// Then nothing is updated.
-    pub async fn exec<C: TransactionTrait>(self, db: &C) -> Result<Vec<E::Model>, DbErr> {
+    pub async fn exec<C: OutboxConnection>(self, db: &C) -> Result<Vec<E::Model>, DbErr> {
         let Self { mut update, condition } = self;
         let version = version_column::<Raising<E>>()?;
         let written = update.as_query().get_values();

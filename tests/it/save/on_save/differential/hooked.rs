@@ -8,7 +8,7 @@ use super::{
 };
 use entities::product::{Column, Entity, new};
 use outbox_seaorm::{Change, EventBuffer, WithEvents};
-use sea_orm::{ColumnTrait, DbErr, TransactionTrait};
+use sea_orm::{ColumnTrait, DbErr};
 
 macro_rules! behavior {
     ($name:literal, $($hooks:tt)*) => {
@@ -37,7 +37,7 @@ fn raise<M: sea_orm::ModelTrait>(change: Change<'_, M>, events: &mut EventBuffer
     events.raise(RowChanged { before: before.map(describe), after: after.map(describe) });
 }
 
-async fn write_many(db: &impl TransactionTrait, bulk: &Bulk) -> Result<String, DbErr> {
+async fn write_many(db: &impl outbox_seaorm::OutboxConnection, bulk: &Bulk) -> Result<String, DbErr> {
     let rows = match bulk {
         Bulk::Insert(products) => Entity::insert_with_events(products.iter().map(new)).exec(db).await,
         Bulk::Upsert(products, index, action) => {

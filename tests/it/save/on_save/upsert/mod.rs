@@ -40,7 +40,7 @@ fn with_status(code: &str, status: &str) -> ticket::ActiveModel {
 }
 
 async fn set_status(
-    db: &impl TransactionTrait,
+    db: &impl outbox_seaorm::OutboxConnection,
     code: &str,
     status: &str,
 ) -> Result<Vec<ticket::Model>, DbErr> {

@@ -63,7 +63,7 @@ pub(super) fn user(mail: &str, nick: &str, name: &str) -> ActiveModel {
 }
 
 pub(super) async fn by_mail(
-    db: &impl TransactionTrait,
+    db: &impl outbox_seaorm::OutboxConnection,
     models: impl IntoIterator<Item = ActiveModel>,
     update: &[Column],
 ) -> Result<Vec<Model>, DbErr> {
