@@ -64,20 +64,6 @@ pub(super) async fn unless_rejected<T>(
     }
 }
 
-/// Runs `write` and undoes it, whatever its result. `write` can't use [`unless_rejected`].
-pub(super) async fn undone<T>(
-    tx: &impl ConnectionTrait,
-    write: impl Future<Output = Result<T, DbErr>>,
-) -> Result<Result<T, DbErr>, DbErr> {
-    tx.execute_unprepared("SAVEPOINT outbox_attempt").await?;
-    let result = write.await;
-    // MySQL undoes a failed statement by itself, and after a deadlock the savepoint is gone.
-    if result.is_ok() {
-        tx.execute_unprepared("ROLLBACK TO SAVEPOINT outbox_attempt").await?;
-    }
-    Ok(result)
-}
-
 /// Rejects a transaction that the database has rolled back: the event would be stored without its change. An
 /// `OutboxTransaction` notices that by itself.
 pub(super) async fn require_open<T: ConnectionTrait>(tx: &T) -> Result<(), DbErr> {

@@ -141,23 +141,9 @@ pub(crate) fn refuses_lock(error: &DbErr) -> bool {
     matches!(driver::code(error), Some(Code::Postgres(state)) if state == "40001" || state == "42501")
 }
 
-/// Whether MySQL has rejected an INSERT because neither the statement, a default nor a trigger sets a required column.
-pub(crate) fn lacks_default(error: &DbErr) -> bool {
-    matches!(driver::code(error), Some(Code::MySql(1364)))
-}
-
 /// Whether MySQL has rejected a NULL in a required column.
 pub(crate) fn rejects_null(error: &DbErr) -> bool {
     matches!(driver::code(error), Some(Code::MySql(1048)))
-}
-
-/// Whether PostgreSQL has rejected a NULL in this column.
-pub(crate) fn is_null_in(error: &DbErr, column: &str) -> bool {
-    #[cfg(feature = "postgres")]
-    let named = driver::postgres_error(error).and_then(|error| error.column());
-    #[cfg(not(feature = "postgres"))]
-    let named = None;
-    named == Some(column) && matches!(driver::code(error), Some(Code::Postgres(state)) if state == "23502")
 }
 
 /// Whether SQLite has returned its generic error, as it does for a statement that it can't prepare.

@@ -28,10 +28,10 @@ mod without_lateral;
 use error_codes::is_in_transaction;
 pub(crate) use error_codes::{
     Fault, RejectedText, explain_temporary_file, fails_check, fails_count, fault, has_no_savepoint,
-    has_stale_plan, is_invalid_on_sqlite, is_lock_conflict, is_null_in, is_out_of_range, is_read_only,
-    is_stored_already, is_unconfirmed, is_unknown_session, is_unknown_variable, lacks_default,
-    lacks_named_locks, lacks_temporary_file, may_undo_transaction, refuses_lock, rejected_text, rejects_null,
-    rejects_values, unconfirmed, undoes_transaction,
+    has_stale_plan, is_invalid_on_sqlite, is_lock_conflict, is_out_of_range, is_read_only, is_stored_already,
+    is_unconfirmed, is_unknown_session, is_unknown_variable, lacks_named_locks, lacks_temporary_file,
+    may_undo_transaction, refuses_lock, rejected_text, rejects_null, rejects_values, unconfirmed,
+    undoes_transaction,
 };
 pub(crate) use postgres::count_in_one_request;
 #[cfg(feature = "postgres")]

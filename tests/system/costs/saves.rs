@@ -8,7 +8,7 @@ use outbox_tests::{
     entities::{Order, orders},
     events::{CustomerMoved, OrderPlaced},
 };
-use sea_orm::{DatabaseExecutor, IntoActiveModel, Set, entity::prelude::*};
+use sea_orm::{DatabaseExecutor, IntoActiveModel, NotSet, Set, entity::prelude::*};
 use std::{pin::Pin, time::Duration};
 use tokio::time::timeout;
 
@@ -28,6 +28,7 @@ mod product {
         pub id: i32,
         #[sea_orm(unique)]
         pub code: String,
+        #[sea_orm(default_value = 0)]
         pub price: i32,
     }
 }
@@ -142,6 +143,12 @@ async fn on_save_of_one_row(saves: &mut Saves<'_>) {
         };
         saves.measure(label, upsert).await;
     }
+    saves
+        .measure("`on_conflict`, one new row, without a unique index", async |db, round| {
+            let insert = product::Entity::insert_with_events([product(round + 20, round + 20)]);
+            insert.on_conflict([product::Column::Price], [product::Column::Code]).exec(db).await.unwrap()
+        })
+        .await;
 }
 
 async fn on_save_of_many_rows(saves: &mut Saves<'_>) {
@@ -163,6 +170,17 @@ async fn on_save_of_many_rows(saves: &mut Saves<'_>) {
         })
         .await;
     saves.measure("`on_conflict`, 1,000 existing rows", async |db, round| upsert(db, round, 3).await).await;
+    saves
+        .measure("`on_conflict`, 1,000 existing rows, one without its updated column", async |db, round| {
+            let mut models: Vec<_> = products(round, 5).collect();
+            models[300].price = NotSet;
+            Entity::insert_with_events(models)
+                .on_conflict([Column::Code], [Column::Price])
+                .exec(db)
+                .await
+                .unwrap()
+        })
+        .await;
     saves
         .measure("`delete_with_events`, 1,000 rows", async |db, round| {
             assert_eq!(Entity::delete_with_events().filter(of(round)).exec(db).await.unwrap().len(), 1_000);

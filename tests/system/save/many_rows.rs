@@ -2,14 +2,27 @@ use super::{
     bin::{ActiveModel, Column, Entity},
     create_wares, execute, ware,
 };
-use outbox_seaorm::WithEvents;
-use outbox_tests::{database::TestDatabase, for_each_database, statements::Statements, wait::until};
-use sea_orm::{ConnectionTrait, DbBackend, EntityTrait, QuerySelect, Set, Statement, TransactionTrait};
-use std::ops::Range;
+use outbox_seaorm::{WithEvents, without_events};
+use outbox_tests::{
+    database::{Backend, TestDatabase},
+    for_each_database,
+    statements::Statements,
+    wait::until,
+};
+use sea_orm::{
+    ConnectionTrait, DbBackend, EntityTrait, NotSet, QuerySelect, Set, Statement, TransactionTrait,
+    sea_query::Expr,
+};
+use std::{collections::BTreeSet, ops::Range};
 
 for_each_database! {
     the_plan_that_locks_rows_by_two_columns_does_not_grow on [postgres], // The others lock at most 500 rows per statement.
     upserts_in_several_calls_do_not_deadlock_behind_a_common_lock on [postgres, mysql], // SQLite has one writer.
+    values_see_the_table_as_it_was_before_the_update,
+    filters_see_the_table_as_it_was_before_the_write,
+    too_many_rows_for_a_subquery_on_their_own_table_are_refused,
+    a_model_that_omits_an_updated_column_is_the_only_one_written_alone,
+    upserts_of_differing_sizes_share_their_prepared_statements on [postgres],
 }
 
 async fn upsert(db: &impl outbox_seaorm::OutboxConnection, numbers: Range<i32>, stock: i32) {
@@ -61,4 +74,99 @@ async fn upserts_in_several_calls_do_not_deadlock_behind_a_common_lock(database:
         tokio::join!(Box::pin(in_parts), Box::pin(in_one_call));
         assert_eq!(database.count(&format!("bins WHERE stock = {stock}")).await, 40);
     }
+}
+
+/// Creates bins whose stock is their number plus ten.
+async fn fill_bins(database: &TestDatabase, count: i32) {
+    database.db.get_schema_builder().register(Entity).apply(&database.db).await.unwrap();
+    let rows: Vec<_> =
+        (0..count).map(|number| format!("({}, {number}, {})", number / 7, number + 10)).collect();
+    execute(&database.db, &format!("INSERT INTO bins VALUES {}", rows.join(", "))).await;
+}
+
+/// MySQL reads the table that it changes only through a derived table.
+const LEAST_STOCK: &str = "(SELECT least_stock FROM (SELECT MIN(stock) AS least_stock FROM bins) AS totals)";
+
+async fn values_see_the_table_as_it_was_before_the_update(database: &TestDatabase) {
+    fill_bins(database, 600).await;
+    let mut minimums = vec![LEAST_STOCK];
+    if database.backend != Backend::MySql {
+        execute(&database.db, "CREATE VIEW stocks AS SELECT stock FROM bins").await;
+        minimums.push("(SELECT MIN(stock) FROM stocks)");
+    }
+    if database.backend == Backend::Postgres {
+        let function =
+            "CREATE FUNCTION lowest() RETURNS int STABLE LANGUAGE sql AS 'SELECT MIN(stock) FROM bins'";
+        execute(&database.db, function).await;
+        minimums.push("lowest()");
+    }
+    for minimum in minimums {
+        let update =
+            Entity::update_with_events().col_expr(Column::Stock, Expr::cust(format!("stock - {minimum}")));
+        assert_eq!(update.exec(&database.db).await.unwrap().len(), 600);
+        assert_eq!(database.count("bins WHERE stock = number").await, 600, "{minimum}");
+        execute(&database.db, "UPDATE bins SET stock = number + 10").await;
+    }
+}
+
+async fn filters_see_the_table_as_it_was_before_the_write(database: &TestDatabase) {
+    fill_bins(database, 600).await;
+    let while_least_is = |stock: i32| Expr::cust(format!("{LEAST_STOCK} = {stock}"));
+    let update = Entity::update_with_events().col_expr(Column::Stock, Expr::cust("stock + 1"));
+    assert_eq!(update.filter(while_least_is(10)).exec(&database.db).await.unwrap().len(), 600);
+    let delete = Entity::delete_with_events().filter(while_least_is(11));
+    assert_eq!(delete.exec(&database.db).await.unwrap().len(), 600);
+    assert_eq!((database.count("bins").await, database.count("outbox").await), (0, 600));
+}
+
+async fn too_many_rows_for_a_subquery_on_their_own_table_are_refused(database: &TestDatabase) {
+    // Each key has two values.
+    fill_bins(database, 5_001).await;
+    execute(&database.db, "CREATE TABLE deliveries (amount INT); INSERT INTO deliveries VALUES (1)").await;
+    let add = |amount: &str| {
+        let update = Entity::update_with_events()
+            .col_expr(Column::Stock, Expr::cust(format!("bins.stock + {amount}")));
+        without_events(update.exec(&database.db))
+    };
+    let error = add(LEAST_STOCK).await.map(drop).unwrap_err().to_string();
+    assert!(error.contains("at most 5000 rows") && error.contains("query first"), "{error}");
+    assert_eq!(add("(SELECT amount FROM deliveries)").await.unwrap().len(), 5_001);
+    assert_eq!(database.count("bins WHERE stock = number + 11").await, 5_001);
+}
+
+async fn a_model_that_omits_an_updated_column_is_the_only_one_written_alone(database: &TestDatabase) {
+    create_wares(database, "tenant INT DEFAULT 7, UNIQUE (sku)").await;
+    let mut db = database.connect().await;
+    let statements = Statements::listen(&mut db);
+    for omitted in [None, Some(50)] {
+        let models = (0..100).map(|number| ware::ActiveModel {
+            tenant: if omitted == Some(number) { NotSet } else { Set(Some(1)) },
+            ..ware(&number.to_string(), number)
+        });
+        let upsert =
+            ware::Entity::insert_with_events(models).on_conflict([ware::Column::Sku], [ware::Column::Tenant]);
+        upsert.exec(&db).await.unwrap();
+        let count = statements.take().len();
+        assert!(count <= 20, "{count} statements");
+    }
+    assert_eq!(database.count("wares WHERE tenant = 1").await, 99);
+    assert_eq!(database.count("wares WHERE tenant = 7 AND price = 50").await, 1);
+    db.close().await.unwrap();
+}
+
+/// A connection caches 100 prepared statements, and one for hundreds of rows costs its session some megabytes.
+async fn upserts_of_differing_sizes_share_their_prepared_statements(database: &TestDatabase) {
+    fill_bins(database, 64).await;
+    let mut db = database.connect().await;
+    let statements = Statements::listen(&mut db);
+    for size in 33..=64 {
+        upsert(&db, 0..size, size).await;
+        assert_eq!(
+            database.count(&format!("bins WHERE stock = {size} AND number < {size}")).await,
+            i64::from(size)
+        );
+    }
+    let texts = BTreeSet::from_iter(statements.take());
+    assert!(texts.len() < 10, "{} different statements", texts.len());
+    db.close().await.unwrap();
 }

@@ -1,9 +1,12 @@
 //! `#[on_save]` on the tables of an application that already exists.
 
+/// Upserts on partial indexes, on several indexes, and without one.
+mod conflicts;
+
 /// The calls that replace those of SeaORM.
 mod conversion;
 
-/// Many rows with a key of two columns, and the order of their locks.
+/// Writes of more rows than usually share a statement, and the order of their locks.
 mod many_rows;
 
 /// Triggers that keep rows, generated columns, and migrations of a running service.

@@ -4,26 +4,25 @@ use super::{
 };
 use outbox_seaorm::WithEvents;
 use outbox_tests::{
-    database::{Backend, TestDatabase, connect, count},
+    database::{Backend, TestDatabase, connect},
     for_each_database,
     logins::LimitedLogin,
     statements::Statements,
 };
-use sea_orm::{DatabaseConnection, DbErr, NotSet, Set, TransactionTrait, sea_query::OnConflict};
+use sea_orm::{DatabaseConnection, DbErr, NotSet, TransactionTrait, sea_query::OnConflict};
 
 for_each_database! {
     a_default_selects_the_tenant,
+    a_generated_tenant_needs_a_complete_model on [sqlite, postgres], // MySQL shows its formula.
     a_trigger_selects_the_tenant on [postgres, mysql], // SQLite's triggers can't change a new row.
     a_trigger_that_finds_no_single_tenant_selects_no_row on [postgres, mysql],
-    a_required_tenant_that_nothing_sets_can_be_any,
+    a_required_tenant_that_nothing_sets_is_an_error,
     an_equal_prefix_selects_no_row on [mysql],
     a_clause_does_not_update_the_row_of_any_tenant on [mysql],
-    an_unrelated_trigger_does_not_hide_the_only_tenant on [postgres, mysql],
+    a_trigger_selects_the_tenant_in_a_conditional_index on [mysql],
     a_default_keeps_an_upsert_in_sets on [sqlite, postgres], // MySQL can hide a table's triggers.
     row_level_security_keeps_working on [postgres],
-    without_strict_mode_a_required_tenant_that_nothing_sets_can_be_any on [mysql],
     without_strict_mode_a_trigger_or_an_enum_selects_the_tenant on [mysql],
-    without_strict_mode_a_set_updates_its_rows_and_a_new_model_locks_no_gap on [mysql],
 }
 
 async fn upsert(
@@ -75,6 +74,19 @@ async fn assert_writes_tenant_two(database: &TestDatabase, column: &str, case: &
     db.close_by_ref().await.unwrap();
 }
 
+const COMPUTED_TENANT: &str = "shop INT DEFAULT 2, tenant INT GENERATED ALWAYS AS (shop + 1) STORED";
+
+async fn a_generated_tenant_needs_a_complete_model(database: &TestDatabase) {
+    create_wares(database, &format!("{COMPUTED_TENANT}, UNIQUE (tenant, sku)")).await;
+    add_rows_of_tenant_one(database, "shop").await;
+    for price in [1, 2] {
+        upsert(&database.db, &[ware("a", price)]).await.unwrap();
+    }
+    let error = upsert(&database.db, &[partial("a", 3)]).await.unwrap_err();
+    assert!(error.to_string().contains("name"), "{error}");
+    assert_eq!(take_events(database).await, ["+1", "1>2"]);
+}
+
 async fn a_default_selects_the_tenant(database: &TestDatabase) {
     let index = |name, rest| format!("CREATE UNIQUE INDEX {name} ON wares {rest};");
     let mut cases = vec![
@@ -82,14 +94,10 @@ async fn a_default_selects_the_tenant(database: &TestDatabase) {
         ("tenant", "tenant INT DEFAULT (abs(-2)), UNIQUE (name)", index("i", "(sku, tenant)")),
         // The entity has no such column.
         ("shop", "tenant INT, shop INT NOT NULL DEFAULT 2", index("i", "(shop, sku)")),
-        (
-            "shop",
-            "shop INT DEFAULT 2, tenant INT GENERATED ALWAYS AS (shop + 1) STORED",
-            index("i", "(tenant, sku)"),
-        ),
     ];
     if database.backend == Backend::MySql {
         cases.push(("tenant", "tenant INT DEFAULT 2", index("i", "(tenant, sku(5))")));
+        cases.push(("shop", COMPUTED_TENANT, index("i", "(tenant, sku)")));
     } else {
         cases.push(("shop", "tenant INT, shop INT DEFAULT 2", index("i", "(COALESCE(shop, 0), sku)")));
         let each = index("i", "(sku) WHERE tenant = 1") + &index("j", "(sku) WHERE tenant = 2");
@@ -124,8 +132,12 @@ async fn a_trigger_selects_the_tenant(database: &TestDatabase) {
 
 async fn a_trigger_that_finds_no_single_tenant_selects_no_row(database: &TestDatabase) {
     // The session has no tenant; the tenant depends on a column that the model lacks; the entity lacks a required column.
-    for (assignment, shop, sku) in [("NULL", "", "b"), ("length(NEW.name)", "", "a"), ("2", "NOT NULL", "b")]
-    {
+    for (assignment, shop, sku) in [
+        ("NULL", "", "b"),
+        ("length(NEW.name)", "", "a"),
+        ("length(NEW.name)", "", "b"),
+        ("2", "NOT NULL", "b"),
+    ] {
         create_wares(database, &format!("tenant INT NOT NULL, shop INT {shop}, UNIQUE (tenant, sku)")).await;
         let rows = "(1, 'a', 'x', 0, 0), (2, 'a', 'xx', 0, 0), (1, 'b', 'x', 0, 0)";
         execute(&database.db, &format!("INSERT INTO wares (tenant, sku, name, price, shop) VALUES {rows}"))
@@ -136,23 +148,54 @@ async fn a_trigger_that_finds_no_single_tenant_selects_no_row(database: &TestDat
     }
 }
 
-async fn a_required_tenant_that_nothing_sets_can_be_any(database: &TestDatabase) {
-    let db = &database.db;
-    create_wares(database, "tenant INT NOT NULL, UNIQUE (tenant, sku)").await;
-    add_rows_of_tenant_one(database, "tenant").await;
-    upsert(db, &[ware("a", 1)]).await.unwrap();
-    upsert(db, &[partial("a", 2), partial("b", 3)]).await.unwrap();
-    execute(db, "INSERT INTO wares (tenant, sku, name, price) VALUES (2, 'a', 'x', 0)").await;
-    assert!(upsert(db, &[ware("a", 4)]).await.unwrap_err().to_string().contains("several rows"));
-    assert_eq!(take_events(database).await, ["0>1", "1>2", "0>3"]);
+async fn a_required_tenant_that_nothing_sets_is_an_error(database: &TestDatabase) {
+    let is_mysql = database.backend == Backend::MySql;
+    let plain = "tenant INT NOT NULL, UNIQUE (sku, tenant)";
+    let mut cases = vec![
+        ("tenant", plain, None),
+        ("shop", "tenant INT, shop INT NOT NULL, UNIQUE (shop, sku)", None),
+        (
+            "tenant",
+            "tenant INT NOT NULL, live INT GENERATED ALWAYS AS (NULLIF(tenant, price - 1)) STORED, UNIQUE (live, sku)",
+            None,
+        ),
+    ];
+    if database.backend != Backend::Sqlite {
+        cases.push(("tenant", plain, Some("name = lower(NEW.name)")));
+    }
+    for (column, definition, trigger) in cases {
+        create_wares(database, definition).await;
+        add_rows_of_tenant_one(database, column).await;
+        if let Some(trigger) = trigger {
+            add_trigger(database, trigger).await;
+        }
+        let mut sessions = vec![connect(&database.url, 1).await];
+        if is_mysql {
+            sessions.push(lax_session(database).await);
+        }
+        for db in sessions {
+            for models in [&[ware("a", 1)][..], &[ware("a", 1), ware("b", 1)], &[ware("x", 1), ware("y", 1)]]
+            {
+                let error = upsert(&db, models).await.expect_err(definition);
+                assert!(error.to_string().contains(column), "{definition}: {error}");
+            }
+            let tx = db.begin().await.unwrap();
+            upsert(&tx, &[partial("a", 1)]).await.expect_err(definition);
+            tx.commit().await.unwrap();
+            db.close().await.unwrap();
+        }
+        assert_eq!((database.count("wares").await, database.count("wares WHERE price = 0").await), (3, 3));
+    }
+    assert_eq!(take_events(database).await, [""; 0]);
 }
 
-async fn an_unrelated_trigger_does_not_hide_the_only_tenant(database: &TestDatabase) {
-    create_wares(database, "tenant INT NOT NULL, UNIQUE (tenant, sku)").await;
+async fn a_trigger_selects_the_tenant_in_a_conditional_index(database: &TestDatabase) {
+    let definition =
+        "tenant INT NOT NULL DEFAULT 1, live INT AS (IF(price < 0, NULL, tenant)) STORED, UNIQUE (live, sku)";
+    create_wares(database, definition).await;
     add_rows_of_tenant_one(database, "tenant").await;
-    add_trigger(database, "name = lower(NEW.name)").await;
-    upsert(&database.db, &[ware("a", 1), partial("b", 2)]).await.unwrap();
-    assert_eq!(take_events(database).await, ["0>1", "0>2"]);
+    add_trigger(database, "tenant = 2").await;
+    assert_writes_tenant_two(database, "tenant", definition).await;
 }
 
 async fn an_equal_prefix_selects_no_row(database: &TestDatabase) {
@@ -223,39 +266,6 @@ async fn lax_session(database: &TestDatabase) -> DatabaseConnection {
     db
 }
 
-async fn without_strict_mode_a_required_tenant_that_nothing_sets_can_be_any(database: &TestDatabase) {
-    let conditional =
-        "tenant INT NOT NULL, live INT AS (IF(price < 0, NULL, tenant)) STORED, UNIQUE (live, sku)";
-    for (column, definition, trigger) in [
-        ("tenant", "tenant INT NOT NULL, UNIQUE (sku, tenant)", None),
-        ("tenant", "tenant INT NOT NULL, UNIQUE (sku, tenant)", Some("name = lower(NEW.name)")),
-        ("tenant", "tenant INT NOT NULL, UNIQUE (sku, tenant)", Some("price = abs(NEW.price)")),
-        ("shop", "tenant INT, shop VARCHAR(9) NOT NULL, UNIQUE (shop, sku)", None),
-        ("tenant", conditional, None),
-    ] {
-        create_wares(database, definition).await;
-        add_rows_of_tenant_one(database, column).await;
-        if let Some(trigger) = trigger {
-            add_trigger(database, trigger).await;
-        }
-        let db = &lax_session(database).await;
-        upsert(db, &[ware("a", 1)]).await.expect(definition);
-        upsert(db, &[partial("a", 2), ware("b", 3)]).await.expect(definition);
-        let tx = db.begin().await.unwrap();
-        upsert(&tx, &[ActiveModel { name: Set("too long ".repeat(9)), ..ware("c", 4) }])
-            .await
-            .expect(definition);
-        tx.commit().await.unwrap();
-        // Strict mode would reject a new model, but SeaORM's INSERT stores it here.
-        upsert(db, &[ware("new", 5), ware("new", 6)]).await.expect(definition);
-        execute(db, &format!("INSERT INTO wares ({column}, sku, name, price) VALUES (2, 'a', 'x', 0)")).await;
-        assert!(upsert(db, &[ware("a", 7)]).await.unwrap_err().to_string().contains("several rows"));
-        assert_eq!(take_events(database).await, ["0>1", "1>2", "0>3", "0>4", "+5", "5>6"], "{definition}");
-        assert_eq!(count(db, "wares WHERE @@sql_mode = 'NO_ENGINE_SUBSTITUTION'").await, Ok(5));
-        db.close_by_ref().await.unwrap();
-    }
-}
-
 async fn without_strict_mode_a_trigger_or_an_enum_selects_the_tenant(database: &TestDatabase) {
     for (shop, trigger, expected) in [
         ("INT", Some("shop = 0"), Some("0")),
@@ -283,26 +293,4 @@ async fn without_strict_mode_a_trigger_or_an_enum_selects_the_tenant(database: &
         assert_eq!(counts, (i64::from(expected.is_some()), 1), "{shop} {trigger:?}");
         db.close_by_ref().await.unwrap();
     }
-}
-
-async fn without_strict_mode_a_set_updates_its_rows_and_a_new_model_locks_no_gap(database: &TestDatabase) {
-    create_wares(database, "tenant INT NOT NULL, UNIQUE (sku, tenant)").await;
-    let rows: Vec<_> = (0..200).map(|number| format!("(1, 's{number}', 'x', 0)")).collect();
-    execute(
-        &database.db,
-        &format!("INSERT INTO wares (tenant, sku, name, price) VALUES {}", rows.join(", ")),
-    )
-    .await;
-    let (db, other) = (lax_session(database).await, lax_session(database).await);
-    let models: Vec<_> = (0..200).map(|number| ware(&format!("s{number}"), 5)).collect();
-    upsert(&db, &models).await.unwrap();
-    assert_eq!((database.count("wares").await, database.count("wares WHERE price = 5").await), (200, 200));
-
-    execute(&other, "SET innodb_lock_wait_timeout = 1").await;
-    let tx = db.begin().await.unwrap();
-    upsert(&tx, &[ware("x1", 6)]).await.unwrap();
-    upsert(&other, &[ware("x2", 6)]).await.unwrap();
-    tx.commit().await.unwrap();
-    db.close().await.unwrap();
-    other.close().await.unwrap();
 }

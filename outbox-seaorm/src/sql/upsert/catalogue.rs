@@ -38,6 +38,8 @@ pub(crate) struct TableColumn {
     pub(crate) default: Option<String>,
     /// Whether an INSERT or its trigger has to set the column.
     pub(crate) is_required: bool,
+    /// Whether PostgreSQL or SQLite compute it from other columns. On MySQL, an index has the formula of such a column.
+    pub(crate) is_computed: bool,
     /// Whether it is an `ENUM` of MySQL, whose first value is a default even in strict mode.
     pub(crate) is_enum: bool,
 }
@@ -121,7 +123,7 @@ const POSTGRES_COLUMNS: &str = "SELECT a.attname::text AS name,
         CASE WHEN NOT (is_generated OR is_required OR COALESCE(given, '') LIKE '%nextval(%')
              THEN format(CASE WHEN given LIKE '%(%' THEN '(SELECT CAST(%s AS %s))' ELSE 'CAST(%s AS %s)' END,
                          COALESCE(given, 'NULL'), format_type(a.atttypid, a.atttypmod)) END AS value,
-        is_required,
+        is_required, a.attgenerated <> '' AS is_computed,
         EXISTS (SELECT FROM pg_trigger WHERE tgtype & 7 = 7 AND tgenabled <> 'D' AND tgrelid IN (
             SELECT to_regclass($1) UNION SELECT relid FROM pg_partition_tree(to_regclass($1)))) AS has_trigger
       FROM pg_attribute AS a JOIN pg_type AS t ON t.oid = a.atttypid
@@ -136,7 +138,7 @@ const SQLITE_COLUMNS: &str = r#"SELECT name,
         CASE WHEN hidden THEN NULL WHEN dflt_value IS NULL AND NOT "notnull" THEN 'NULL'
              WHEN dflt_value GLOB '[-''0-9]*' OR dflt_value GLOB '*)' OR upper(dflt_value) IN ('NULL', 'TRUE', 'FALSE')
              THEN '(' || dflt_value || ')' END AS value,
-        "notnull" AND dflt_value IS NULL AND NOT hidden AS is_required, FALSE AS has_trigger
+        "notnull" AND dflt_value IS NULL AND NOT hidden AS is_required, hidden <> 0 AS is_computed, FALSE AS has_trigger
       FROM pragma_table_xinfo(?{in_schema})"#;
 
 /// Builds the query about a table for PostgreSQL or for SQLite.
@@ -179,6 +181,7 @@ impl Catalogue {
                 name: row.try_get("", "name")?,
                 default: text(&row, "value")?,
                 is_required: row.try_get("", "is_required")?,
+                is_computed: row.try_get("", "is_computed")?,
                 is_enum: false,
             });
         }
@@ -279,6 +282,7 @@ impl Catalogue {
                         is_required: !is_nullable
                             && after("DEFAULT").is_none()
                             && !words.contains(&"AUTO_INCREMENT"),
+                        is_computed: false,
                         is_enum: words.get(1) == Some(&"enum"),
                     });
                 }

@@ -69,13 +69,6 @@ impl Formula {
         }
     }
 
-    /// Whether the expression is conditional, as MySQL's imitations of a partial index are.
-    pub(crate) fn imitates_condition(&self) -> bool {
-        let mut words = self.pieces.iter().flat_map(|(text, _)| tokens(self.backend, text));
-        self.is_for(DbBackend::MySql)
-            && words.any(|word| ["if", "case", "nullif"].contains(&&*word.to_lowercase()))
-    }
-
     /// The expression as it applies to a stored row.
     pub(crate) fn of_row(&self) -> Expr {
         Expr::cust(format!("({})", self.pieces.iter().map(|(text, _)| &**text).collect::<String>()))

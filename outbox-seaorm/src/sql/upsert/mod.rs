@@ -4,9 +4,11 @@
 
 mod catalogue;
 mod formula;
+mod reach;
 
 pub(crate) use catalogue::{Catalogue, TableColumn, UniqueIndex};
 pub(crate) use formula::Formula;
+pub(crate) use reach::Reach;
 
 use sea_orm::{
     DbBackend, DbErr, EntityTrait, IdenStatic, Iterable, PrimaryKeyToColumn, QueryFilter, QueryTrait, Select,
@@ -38,12 +40,20 @@ impl ClauseText {
         self.sql.contains(" DO NOTHING") || self.sql.ends_with(" IGNORE") || !self.assignments().is_empty()
     }
 
-    /// Whether the clause's target has this column. Only the text for PostgreSQL and SQLite has a target.
+    /// Whether the clause has a target. Only the text for PostgreSQL and SQLite shows one.
+    pub(crate) fn has_target(&self) -> bool {
+        !self.target().is_empty()
+    }
+
+    /// Whether the clause's target is a list that has this column.
     pub(crate) fn targets(&self, column: impl IdenStatic) -> bool {
+        self.target().starts_with('(')
+            && Formula::parse(DbBackend::Postgres, self.target()).names().any(|name| name == column.as_str())
+    }
+
+    fn target(&self) -> &str {
         let target = self.sql.split_once(" ON CONFLICT ").map_or("", |(_, target)| target);
-        let target =
-            [" WHERE ", " DO "].iter().fold(target, |text, end| text.split(end).next().unwrap_or(text));
-        Formula::parse(DbBackend::Postgres, target).names().any(|name| name == column.as_str())
+        [" WHERE ", " DO "].iter().fold(target, |text, end| text.split(end).next().unwrap_or(text))
     }
 
     /// Whether the clause writes this column.
@@ -63,6 +73,14 @@ impl ClauseText {
         let parts = self.sql.split_once(" DO UPDATE SET ").or_else(|| self.sql.split_once(" KEY UPDATE "));
         parts.map_or("", |(_, assignments)| assignments)
     }
+}
+
+/// Whether the target or the action of a clause has a condition. A value can contain `WHERE` too, so this adds a condition
+/// to both, and tests whether it comes first.
+pub(crate) fn has_condition(clause: &OnConflict) -> bool {
+    let mut marked = clause.clone();
+    marked.target_and_where(Expr::col("outbox_marker")).action_and_where(Expr::col("outbox_marker"));
+    ClauseText::new(&marked, DbBackend::Postgres).sql.matches(r#" WHERE "outbox_marker""#).count() < 2
 }
 
 /// The column of [`with_old_row`] that is true for an updated row, false for an inserted row, and NULL for the old row.

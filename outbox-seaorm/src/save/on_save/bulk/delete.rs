@@ -1,7 +1,7 @@
 //! Deletes rows with their events.
 
 use super::rows::{
-    KEY_DIFFERS, by_primary_keys, check_snapshot, lock_latest, rows_per_statement, write_condition,
+    KEY_DIFFERS, by_primary_keys, check_snapshot, lock_latest, repeated_filter, rows_per_write,
 };
 use crate::save::{
     OutboxConnection, SaveError,
@@ -62,8 +62,9 @@ async fn delete<E: OnSaveEntity>(
     check_snapshot(tx, E::delete_many().filter(condition.clone())).await?;
     let mut deleted = Vec::new();
     let mut affected = 0;
-    for part in locked.chunks(rows_per_statement::<E>()) {
-        let result = E::delete_many().filter(write_condition::<E>(tx, part, &condition)).exec(tx).await?;
+    let delete = E::delete_many().filter(repeated_filter(tx, &condition));
+    for part in locked.chunks(rows_per_write::<E>(tx, &delete, locked.len())?) {
+        let result = delete.clone().filter(by_primary_keys::<E>(tx, part)).exec(tx).await?;
         affected += result.rows_affected;
         let mut kept = HashSet::new();
         // The filter, a trigger or a policy has kept rows, or a cascade within the table has already deleted them.

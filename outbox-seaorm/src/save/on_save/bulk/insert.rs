@@ -36,8 +36,9 @@ impl<E: OnSaveEntity> InsertWithEvents<E> {
     /// Makes it an upsert. If a row has a model's values in the columns `unique` of a unique index, the model updates the
     /// columns `update` of that row. With no columns to update, the row is locked and returned as it is.
     ///
-    /// A conflict in another index is an error on every database, and a row outside a partial index is never updated. If
-    /// the columns match several rows, the call fails.
+    /// A conflict in another index is an error on every database, and so is a model that omits a required column of the
+    /// index, unless a trigger sets it. A row outside a partial index is never updated, and a model outside it is inserted.
+    /// If the columns match several rows, the call fails.
     pub fn on_conflict(
         mut self,
         unique: impl IntoIterator<Item = E::Column>,
@@ -52,8 +53,8 @@ impl<E: OnSaveEntity> InsertWithEvents<E> {
     /// skips isn't returned.
     ///
     /// The clause must not change the primary key or write the version column.
-    /// As in SeaORM, MySQL and MariaDB ignore its target and its conditions: a conflict in any unique index updates that
-    /// row. On these databases, the models are written one after the other.
+    /// Unlike in SeaORM, its target also counts on MySQL and MariaDB, so a conflict in another index is an error. On these
+    /// databases, a clause with a condition is refused, and the models are written one after the other.
     pub fn on_conflict_with(mut self, clause: OnConflict) -> Self {
         self.on_conflict = Some(ConflictRule::Clause(Box::new(clause)));
         self
@@ -62,7 +63,7 @@ impl<E: OnSaveEntity> InsertWithEvents<E> {
     /// Skips each model whose values in the columns `unique` of a unique index exist already, so that only the inserted
     /// rows are returned.
     ///
-    /// As in SeaORM, MySQL and MariaDB skip a model that conflicts in any unique index, and only they lock its row.
+    /// A conflict in another index is an error on every database. Only MySQL and MariaDB lock the existing row.
     pub fn on_conflict_do_nothing_on(self, unique: impl IntoIterator<Item = E::Column>) -> Self {
         self.on_conflict_with(OnConflict::columns(unique).do_nothing().to_owned())
     }

@@ -6,7 +6,7 @@ use crate::{
         root::{begin_writing, lock_in_key_order},
         snapshot::despite_snapshot,
     },
-    sql::{Dialect, SCAN_WITHOUT_MATCH, any_of, in_values},
+    sql::{Dialect, SCAN_WITHOUT_MATCH, any_of, in_values, upsert::Reach},
 };
 use sea_orm::{
     ActiveModelTrait, ColumnTrait, ColumnType, Condition, ConnectionTrait, DbBackend, DbErr, EntityTrait,
@@ -35,17 +35,11 @@ pub(super) fn statement_parts<T>(
     copies: usize,
     values: impl Fn(&T) -> Vec<Value>,
 ) -> Vec<&[T]> {
-    let size = |value: &Value| match value {
-        Value::String(Some(text)) => text.len(),
-        Value::Bytes(Some(bytes)) => bytes.len(),
-        Value::Json(Some(json)) => json.to_string().len(),
-        _ => 0,
-    };
     let mut parts = Vec::new();
     while !rows.is_empty() {
         let mut bytes = 0;
         let fitting = rows.iter().take(max_rows(parameters)).take_while(|row| {
-            bytes += copies * values(row).iter().map(size).sum::<usize>();
+            bytes += copies * size(&values(row));
             bytes <= MAX_STATEMENT_BYTES
         });
         let (part, rest) = rows.split_at(fitting.count().max(1));
@@ -53,6 +47,61 @@ pub(super) fn statement_parts<T>(
         rows = rest;
     }
     parts
+}
+
+fn size(values: &[Value]) -> usize {
+    let size = |value: &Value| match value {
+        Value::String(Some(text)) => text.len(),
+        Value::Bytes(Some(bytes)) => bytes.len(),
+        Value::Json(Some(json)) => json.to_string().len(),
+        _ => 0,
+    };
+    values.iter().map(size).sum()
+}
+
+/// Pads a list to a power of two on PostgreSQL, by repeating its smallest row in place. A connection caches each prepared statement,
+/// and one for hundreds of rows costs its session megabytes. The server accepts twice the parameters of any list here.
+pub(super) fn padded<T: Clone>(
+    tx: &impl ConnectionTrait,
+    mut rows: Vec<T>,
+    values: impl Fn(&T) -> Vec<Value>,
+) -> Vec<T> {
+    if tx.get_database_backend() == DbBackend::Postgres
+        && !rows.len().is_power_of_two()
+        && let Some(smallest) = (0..rows.len()).rev().min_by_key(|&index| size(&values(&rows[index])))
+    {
+        let copies = vec![rows[smallest].clone(); rows.len().next_power_of_two() - rows.len()];
+        rows.splice(smallest..smallest, copies);
+    }
+    rows
+}
+
+/// The maximum number of key values in an UPDATE or DELETE. With a few times as many, MySQL gives up the index, and scans
+/// and locks the whole table.
+const MAX_KEY_VALUES: usize = 10_000;
+
+/// Returns how many of the `locked` rows each statement of an update or delete writes. `write` is that statement without
+/// their keys.
+///
+/// A statement sees the changes of the earlier ones, so expressions that can read other rows get a single one if possible.
+pub(super) fn rows_per_write<E: OnSaveEntity>(
+    tx: &impl ConnectionTrait,
+    write: &impl QueryTrait,
+    locked: usize,
+) -> Result<usize, DbErr> {
+    let usual = rows_per_statement::<E>();
+    if locked <= usual {
+        return Ok(usual);
+    }
+    let most = MAX_KEY_VALUES / E::PrimaryKey::iter().count();
+    match Reach::of(&write.build(tx.get_database_backend()), E::default().table_name()) {
+        Reach::Row => Ok(usual),
+        Reach::Table if locked > most => Err(DbErr::Custom(format!(
+            "a bulk write of {} with a subquery on its own table can change at most {most} rows, but {locked} match. Nothing was saved; run that query first and pass its result, or filter for fewer rows",
+            E::NAME
+        ))),
+        Reach::Table | Reach::Unknown => Ok(most),
+    }
 }
 
 /// The error for an operation that writes a column of the primary key, or the version.
@@ -136,19 +185,13 @@ pub(super) fn by_primary_keys<E: EntityTrait>(tx: &impl ConnectionTrait, models:
     with_keys::<E>(tx, models.iter().map(ModelTrait::get_primary_key_value))
 }
 
-/// Returns the WHERE condition for updating or deleting the rows that were locked with `filter`.
+/// Returns what the update or delete of rows that were locked with `filter` has to test besides their keys.
 ///
 /// On MySQL, a subquery of a locking SELECT reads the transaction's snapshot, and that of a write reads the latest rows. So
 /// the write tests the filter again.
-pub(super) fn write_condition<E: EntityTrait>(
-    tx: &impl ConnectionTrait,
-    locked: &[E::Model],
-    filter: &Condition,
-) -> Condition {
+pub(super) fn repeated_filter(tx: &impl ConnectionTrait, filter: &Condition) -> Condition {
     let is_mysql = tx.get_database_backend() == DbBackend::MySql;
-    Condition::all()
-        .add(by_primary_keys::<E>(tx, locked))
-        .add_option((is_mysql && !filter.is_empty()).then(|| filter.clone()))
+    Condition::all().add_option((is_mysql && !filter.is_empty()).then(|| filter.clone()))
 }
 
 /// The explanation in errors about a row that was just read but can't be found by its primary key.
@@ -158,8 +201,9 @@ pub(super) const KEY_DIFFERS: &str =
 /// The condition for the rows with these keys.
 pub(super) fn with_keys<E: EntityTrait>(
     tx: &impl ConnectionTrait,
-    keys: impl ExactSizeIterator<Item = ValueTuple>,
+    keys: impl Iterator<Item = ValueTuple>,
 ) -> Condition {
+    let keys = padded(tx, keys.collect(), |key| key.clone().into_iter().collect()).into_iter();
     let columns: Vec<_> = E::PrimaryKey::iter().map(PrimaryKeyToColumn::into_column).collect();
     if let [column] = columns[..] {
         return Condition::all().add(column.is_in(keys.flatten()));

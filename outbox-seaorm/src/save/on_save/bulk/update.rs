@@ -1,8 +1,8 @@
 //! Updates rows with their events.
 
 use super::rows::{
-    KEY_DIFFERS, by_primary_keys, check_snapshot, lock_latest, reserved_column, rows_per_statement,
-    write_condition,
+    KEY_DIFFERS, by_primary_keys, check_snapshot, lock_latest, repeated_filter, reserved_column,
+    rows_per_statement, rows_per_write,
 };
 use crate::save::{
     OutboxConnection, Raising, SaveError,
@@ -64,6 +64,7 @@ impl<E: OnSaveEntity> UpdateWithEvents<E> {
     /// # Errors
     ///
     /// If the update writes the primary key or the version column, the database fails, or an event can't be stored.
+    /// Also if it has a subquery on its own table and matches more than 10,000 rows, or fewer with a composite key.
     /// Then nothing is updated.
     pub async fn exec<C: OutboxConnection>(self, db: &C) -> Result<Vec<E::Model>, DbErr> {
         let Self { mut update, condition } = self;
@@ -91,11 +92,13 @@ async fn write<E: OnSaveEntity>(
 ) -> Result<Vec<E::Model>, SaveError> {
     let before = lock_latest::<E>(tx, condition.clone()).await?;
     check_snapshot(tx, update.clone().filter(condition.clone())).await?;
-    let mut after = Vec::with_capacity(before.len());
+    let update = update.filter(repeated_filter(tx, &condition));
     let mut affected = 0;
+    for part in before.chunks(rows_per_write::<E>(tx, &update, before.len())?) {
+        affected += update.clone().filter(by_primary_keys::<E>(tx, part)).exec(tx).await?.rows_affected;
+    }
+    let mut after = Vec::with_capacity(before.len());
     for part in before.chunks(rows_per_statement::<E>()) {
-        affected +=
-            update.clone().filter(write_condition::<E>(tx, part, &condition)).exec(tx).await?.rows_affected;
         after.extend(lock_latest::<E>(tx, by_primary_keys::<E>(tx, part)).await?);
     }
     let key = E::Model::get_primary_key_value;

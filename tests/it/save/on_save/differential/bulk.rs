@@ -1,7 +1,10 @@
 //! Random bulk writes and upserts of products.
 
 use fastrand::Rng;
-use sea_orm::sea_query::{Expr, ExprTrait, OnConflict};
+use sea_orm::{
+    DbBackend,
+    sea_query::{Expr, ExprTrait, OnConflict},
+};
 
 #[derive(Clone, Debug)]
 pub(super) enum Bulk {
@@ -51,8 +54,11 @@ impl Index {
     }
 }
 
-pub(super) fn clause(index: Index, action: Action) -> OnConflict {
+/// On MySQL, the clause has neither a target nor a condition, because SeaORM would ignore them.
+pub(super) fn clause(backend: DbBackend, index: Index, action: Action) -> OnConflict {
+    let is_mysql = backend == DbBackend::MySql;
     let mut clause = match index {
+        _ if is_mysql => OnConflict::new(),
         Index::Primary => OnConflict::column("id"),
         Index::Composite => OnConflict::columns(["shop", "shelf"]),
         Index::Partial => OnConflict::column("sku").target_and_where(Expr::cust("NOT is_deleted")).to_owned(),
@@ -61,6 +67,9 @@ pub(super) fn clause(index: Index, action: Action) -> OnConflict {
         Action::Nothing => clause.do_nothing_on(["id"]),
         Action::Replace => clause.update_columns(["stock", "is_deleted"]),
         Action::Add => clause.value("stock", Expr::col(("products", "stock")).add(1)),
+        Action::ReplaceIfMore if is_mysql => {
+            clause.value("stock", Expr::cust("GREATEST(stock, VALUES(stock))"))
+        }
         Action::ReplaceIfMore => clause
             .update_column("stock")
             .action_and_where(Expr::cust("excluded.stock > products.stock OR products.is_deleted")),
@@ -77,10 +86,6 @@ pub(super) fn bulk(rng: &mut Rng) -> Bulk {
             let index = rng.choice([Index::Primary, Index::Composite, Index::Partial]).unwrap();
             let mut products: Vec<_> = (0..rng.u8(1..=2)).flat_map(|_| products(rng)).collect();
             rng.shuffle(&mut products);
-            // For a model outside its partial index, MySQL inserts a row, and the others update the existing one.
-            for product in &mut products {
-                product.is_deleted &= !matches!(index, Index::Partial);
-            }
             let updates: [&[&str]; 4] = [&[], &["stock", "is_deleted"], &["stock", "sku"], &["shelf"]];
             Bulk::ByColumns(products, index, rng.choice(updates).unwrap())
         }

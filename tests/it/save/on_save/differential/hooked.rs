@@ -42,7 +42,7 @@ async fn write_many(db: &impl outbox_seaorm::OutboxConnection, bulk: &Bulk) -> R
         Bulk::Insert(products) => Entity::insert_with_events(products.iter().map(new)).exec(db).await,
         Bulk::Upsert(products, index, action) => {
             let insert = Entity::insert_with_events(products.iter().map(new));
-            insert.on_conflict_with(clause(*index, *action)).exec(db).await
+            insert.on_conflict_with(clause(db.get_database_backend(), *index, *action)).exec(db).await
         }
         Bulk::ByColumns(products, index, update) => {
             let columns =

@@ -53,7 +53,11 @@ async fn write_many<C: ConnectionTrait + TransactionTrait>(db: &C, bulk: &Bulk) 
         }
         Bulk::Upsert(products, index, action) => {
             let insert = Entity::insert_many(products.iter().map(new));
-            insert.on_conflict(clause(*index, *action)).exec_without_returning(db).await.map(drop)
+            insert
+                .on_conflict(clause(db.get_database_backend(), *index, *action))
+                .exec_without_returning(db)
+                .await
+                .map(drop)
         }
         Bulk::SoftDelete(shop) => {
             let update = Entity::update_many().col_expr(Column::IsDeleted, true.into());
@@ -81,10 +85,10 @@ async fn upsert(
         same = same.filter(Expr::col(column).eq(value));
     }
     if matches!(index, Index::Partial) {
-        same = same.filter(Column::IsDeleted.eq(false));
+        same = same.filter(Column::IsDeleted.eq(false)).filter(Expr::val(!*model.is_deleted.as_ref()));
     }
     if tx.get_database_backend() != DbBackend::MySql {
-        let mut clause = clause(index, Action::Nothing);
+        let mut clause = clause(tx.get_database_backend(), index, Action::Nothing);
         if update.is_empty() {
             let insert = Entity::insert_many([model.clone()]).on_conflict(clause);
             let inserted = insert.exec_with_returning(tx).await?.pop();

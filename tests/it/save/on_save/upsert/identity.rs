@@ -32,7 +32,7 @@ for_each_database! {
     an_upsert_through_a_view_finds_its_row on [postgres, mysql], // SQLite can't write to a view.
     an_existing_row_is_returned_without_the_privilege_to_update on [postgres],
     a_deferrable_constraint_does_not_prevent_an_upsert on [postgres],
-    the_clause_of_seaorm_takes_any_index_without_user_variables on [mysql],
+    a_clause_without_a_target_takes_any_index_without_user_variables on [mysql],
     an_upsert_of_one_model_takes_no_snapshot_of_the_callers_transaction on [mysql],
 }
 
@@ -90,7 +90,7 @@ async fn only_a_row_inside_a_partial_index_is_updated(database: &TestDatabase) {
     let indexes: &[&str] = match database.backend {
         Backend::MySql => &[
             "ALTER TABLE users ADD live VARCHAR(99) AS (IF(state = 'gone''é', NULL, mail)) STORED UNIQUE",
-            "ALTER TABLE users ADD live INT AS (IF(state = 'live', 0, LENGTH(nick))) VIRTUAL, ADD UNIQUE (mail, live)",
+            "ALTER TABLE users ADD live INT AS (IF(state = 'live', 0, LENGTH(name))) VIRTUAL, ADD UNIQUE (mail, live)",
             "ALTER TABLE users /*!80013 ADD UNIQUE ((IF(state = 'gone''é', NULL, mail))) */ /*M! ADD UNIQUE (mail, state) */",
         ],
         _ => &["CREATE UNIQUE INDEX live ON users (mail) WHERE state <> 'gone''é'"],
@@ -342,14 +342,16 @@ async fn a_deferrable_constraint_does_not_prevent_an_upsert(database: &TestDatab
 }
 
 /// MySQL has deprecated assigning them in an expression.
-async fn the_clause_of_seaorm_takes_any_index_without_user_variables(database: &TestDatabase) {
+async fn a_clause_without_a_target_takes_any_index_without_user_variables(database: &TestDatabase) {
     let index = "ALTER TABLE users ADD live VARCHAR(99) AS (IF(state = 'gone', NULL, lower(mail))) UNIQUE";
     create(database, exact_text(database), index).await;
     let mut db = database.connect().await;
     let statements = Statements::listen(&mut db);
+    // A column of the index that a model omits can only be read from a variable.
+    let user = |mail, nick, name| ActiveModel { state: Set("live".into()), ..user(mail, nick, name) };
     let same_key = ActiveModel { id: Set(1), ..user("z@z", "z", "4") };
     let models = [user("ann@a", "ann", "1"), user("eve@e", "ann", "2"), user("ANN@A", "x", "3"), same_key];
-    let clause = OnConflict::column(Column::Mail).update_column(Column::Name).to_owned();
+    let clause = OnConflict::new().update_column(Column::Name).to_owned();
     Entity::insert_with_events(models).on_conflict_with(clause).exec(&db).await.unwrap();
     assert_eq!(payloads(database).await, ["+ann:1", "ann:1>ann:2", "ann:2>ann:3", "ann:3>ann:4"]);
     let tx = db.begin().await.unwrap();

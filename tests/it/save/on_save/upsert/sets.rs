@@ -13,7 +13,7 @@ use sea_orm::{IntoActiveModel, Iterable, Set, TransactionTrait, entity::prelude:
 
 for_each_database! {
     a_thousand_rows_take_at_most_thirty_statements,
-    the_clause_of_seaorm_is_run_on_sets on [sqlite, postgres], // On MySQL, it can meet the row of any index.
+    the_clause_of_seaorm_is_run_on_sets on [sqlite, postgres], // MySQL's clause has no target.
     rows_events_and_generated_ids_follow_the_order_of_the_models,
     calls_with_the_same_rows_in_opposite_orders_do_not_deadlock on [postgres, mysql], // SQLite has one writer.
     concurrent_calls_with_overlapping_rows_all_succeed,
@@ -223,7 +223,9 @@ async fn large_values_are_split_over_statements(database: &TestDatabase) {
         }
         by_mail(&db, models, &[Column::Name]).await.unwrap();
     }
-    assert!(statements.take_filled().iter().all(|sql| sql.len() < 4 << 20));
+    // PostgreSQL pads three rows to four.
+    let limit = if database.backend == Backend::Postgres { 5 << 20 } else { 4 << 20 };
+    assert!(statements.take_filled().iter().all(|sql| sql.len() < limit));
     assert_eq!(database.count("users WHERE substr(name, 1, 1) = 'b'").await, 5);
     db.close().await.unwrap();
 }

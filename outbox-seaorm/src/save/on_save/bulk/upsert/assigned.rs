@@ -12,12 +12,13 @@ use crate::{
         savepoint,
     },
     sql::{
-        is_null_in, is_out_of_range, lacks_default, rejects_null, rejects_values,
-        upsert::{TableColumn, note_new_values, noted_value, stop_at_conflict},
+        is_out_of_range, rejects_null, rejects_values,
+        upsert::{TableColumn, note_new_values, noted_value},
     },
 };
 use sea_orm::{
     ActiveModelTrait, Condition, ConnectionTrait, DbBackend, DbErr, ModelTrait, QueryFilter, QuerySelect,
+    QueryTrait,
     sea_query::{Expr, ExprTrait},
 };
 
@@ -74,31 +75,52 @@ impl<E: OnSaveEntity> Search<'_, E> {
         self.assigned.iter().position(|assigned| assigned.name == column.name)
     }
 
-    /// Returns the required columns that a model doesn't set.
-    fn missing(&self, model: &E::ActiveModel) -> Vec<&TableColumn> {
+    /// Returns the required columns that a model doesn't set, and whose values another row can lend.
+    fn to_borrow(&self, model: &E::ActiveModel) -> Vec<E::Column> {
         let columns = self.target.catalogue.columns.iter();
-        columns
-            .filter(|column| column.is_required && self.target.given(model, &column.name).is_none())
+        let required = columns.filter(|column| column.is_required && self.position(column).is_none());
+        required
+            .filter_map(|column| self.target.column(&column.name))
+            .filter(|column| model.is_not_set(*column))
             .collect()
     }
 
-    /// Returns the missing columns whose values a candidate can lend.
-    fn to_borrow(&self, model: &E::ActiveModel) -> Vec<E::Column> {
-        let others = self.missing(model).into_iter().filter(|missing| self.position(missing).is_none());
-        others.filter_map(|missing| self.target.column(&missing.name)).collect()
+    /// Returns the rows whose values are tried. A trigger can derive a tenant from a borrowed value, so there are two of
+    /// different tenants if possible, and both have to select the same row.
+    async fn lenders(&self, tx: &impl ConnectionTrait) -> Result<Vec<E::Model>, DbErr> {
+        // Borrowed values would select the lender itself.
+        if self.assigned.iter().any(|column| column.is_computed) {
+            return Ok(Vec::new());
+        }
+        let mut lenders = E::find().filter(self.candidates.clone()).limit(2).all(tx).await?;
+        let differs = |column: &&TableColumn| {
+            let value = || Expr::col(column.name.clone());
+            value().ne(E::find()
+                .select_only()
+                .expr(value())
+                .filter(by_primary_keys::<E>(tx, &lenders))
+                .into_query())
+        };
+        // Other columns, such as the time of a deletion, often have one value, and the query would scan the table.
+        let required = self.assigned.iter().filter(|column| column.is_required);
+        if lenders.len() == 1
+            && let Some(is_other) = required.map(differs).reduce(ExprTrait::or)
+        {
+            lenders.extend(E::find().filter(is_other).one(tx).await?);
+        }
+        Ok(lenders)
     }
 
-    /// Tries the values of two candidates, because a trigger can derive its value from a borrowed one.
     async fn with_borrowed_values(
         &self,
         tx: &impl ConnectionTrait,
         model: &E::ActiveModel,
     ) -> Result<Trial<E::Model>, DbErr> {
         let mut found = None::<E::Model>;
-        for candidate in E::find().filter(self.candidates.clone()).limit(2).all(tx).await? {
+        for lender in self.lenders(tx).await? {
             let mut complete = model.clone();
             for column in self.to_borrow(model) {
-                complete.try_set(column, candidate.get(column))?;
+                complete.try_set(column, lender.get(column))?;
             }
             savepoint::begin(tx).await?;
             let Trial::Met(row) = self.try_insert(tx, &complete).await? else {
@@ -123,11 +145,6 @@ impl<E: OnSaveEntity> Search<'_, E> {
         let mut trial = Trial::New;
         for clause in self.target.clauses() {
             let conflict = conflicting_row::<E>(tx, model, clause, self.target.writable_column(model));
-            let mut is_unset = false;
-            let note = |error: &DbErr| {
-                is_unset = matches!(self.assigned[..], [only] if is_null_in(error, &only.name));
-            };
-            let conflict = async { conflict.await.inspect_err(note) };
             match savepoint::unless_rejected(tx, conflict).await? {
                 Some(Some(row)) => {
                     // The trial's rollback has released the lock, so the row may have changed.
@@ -136,26 +153,10 @@ impl<E: OnSaveEntity> Search<'_, E> {
                     return Ok(lock_latest::<E>(tx, unchanged).await?.pop().map_or(Trial::New, Trial::Met));
                 }
                 Some(None) => {}
-                None if is_unset => return self.of_only_tenant(tx).await,
                 None => trial = Trial::Rejected,
             }
         }
         Ok(trial)
-    }
-
-    /// Finds the row of a model whose assigned column no trigger has set. The trigger may be unrelated, or the session may
-    /// lack its tenant. So a row counts only if all visible rows have one value, as under row-level security.
-    async fn of_only_tenant(&self, tx: &impl ConnectionTrait) -> Result<Trial<E::Model>, DbErr> {
-        let tenants = E::find().select_only().expr(Expr::col(self.assigned[0].name.clone()).count_distinct());
-        if tenants.into_tuple::<i64>().one(tx).await? != Some(1) {
-            return Ok(Trial::New);
-        }
-        let mut rows = lock_latest::<E>(tx, Condition::all().add(self.candidates.clone())).await?;
-        if rows.len() > 1 {
-            Err(several_rows_error::<E>())
-        } else {
-            Ok(rows.pop().map_or(Trial::New, Trial::Met))
-        }
     }
 
     /// Notes the assigned values instead of the conflicting row, because MySQL's conflict can be in any index.
@@ -165,10 +166,6 @@ impl<E: OnSaveEntity> Search<'_, E> {
         model: &E::ActiveModel,
     ) -> Result<Trial<E::Model>, DbErr> {
         let (clause, is_noted) = note_new_values::<E>(&self.assigned);
-        let lacks_only_assigned = matches!(
-            (&self.missing(model)[..], &self.assigned[..]),
-            ([missing], [assigned]) if missing.name == assigned.name
-        );
         let mut nulls = self.assigned.clone();
         nulls.retain(|column| {
             self.target.catalogue.has_implicit_defaults && column.is_required && !column.is_enum
@@ -178,43 +175,16 @@ impl<E: OnSaveEntity> Search<'_, E> {
             _ => self.snapshot.insert_with_nulls::<E>(tx, model, &nulls, clause).await,
         };
         let condition = match inserted {
-            Err(error) if !nulls.is_empty() && rejects_null(&error) => {
-                return Box::pin(self.without_assigned_value(tx, model, error)).await;
-            }
+            // No trigger sets the column. Without strict mode, the caller's own INSERT would store a zero instead of failing.
+            Err(error) if !nulls.is_empty() && rejects_null(&error) => return Err(error),
             Ok(result) => return inserted_row::<E>(tx, model, &result).await.map(Trial::Inserted),
             Err(error) if is_out_of_range(&error) => {
                 let row = self.target.condition_with(model, &|column| self.position(column).map(noted_value));
                 row.map(|row| row.and(is_noted))
             }
-            // No trigger sets the column, so the model means an existing row with any value.
-            Err(error) if lacks_default(&error) && lacks_only_assigned => Some(self.candidates.clone()),
             Err(error) if rejects_values(&error) => return Ok(Trial::Rejected),
             Err(error) => return Err(error),
         };
         Ok(self.snapshot.lock_where::<E>(tx, condition).await?.map_or(Trial::New, Trial::Met))
-    }
-
-    /// Finds the row of a model whose assigned column has stayed NULL without strict mode. As in strict mode, the model means a row
-    /// with any value if no trigger sets the column. A trigger that sets it to NULL, as in a session without a tenant, selects none.
-    async fn without_assigned_value(
-        &self,
-        tx: &impl ConnectionTrait,
-        model: &E::ActiveModel,
-        error: DbErr,
-    ) -> Result<Trial<E::Model>, DbErr> {
-        // Locking a missing row would lock its gap, on which the inserts of new models deadlock.
-        let exists = E::find().filter(self.candidates.clone()).one(tx).await?.is_some();
-        let Some(row) = self.snapshot.lock_where::<E>(tx, exists.then(|| self.candidates.clone())).await?
-        else {
-            return Ok(Trial::New);
-        };
-        if self.assigned.len() > 1 {
-            return Err(error);
-        }
-        let insert = self.snapshot.insert::<E>(tx, model, Some(stop_at_conflict::<E>()));
-        match savepoint::undone(tx, insert).await? {
-            Err(error) if !is_out_of_range(&error) => Err(error),
-            _ => Ok(Trial::Met(row)),
-        }
     }
 }

@@ -6,14 +6,20 @@ use crate::{
         SaveError,
         insert::lock_keys,
         on_save::{
-            bulk::rows::{by_primary_keys, lock_latest, statement_parts},
+            bulk::rows::{by_primary_keys, lock_latest, padded, statement_parts},
             change::OnSaveEntity,
         },
         root::lock_in_key_order,
         savepoint, scope,
         snapshot::despite_snapshot,
     },
-    sql::{Dialect, any_of, refuses_lock},
+    sql::{
+        Dialect, any_of,
+        lists::one_of,
+        names::TableNames,
+        refuses_lock,
+        template::{Params, statement},
+    },
 };
 use sea_orm::{
     ActiveModelTrait, Condition, ConnectionTrait, DbBackend, DbErr, FromQueryResult, Iterable, ModelTrait,
@@ -39,7 +45,7 @@ pub(super) enum Found<M> {
     Outdated,
 }
 
-/// Looks up the rows of models, and locks them. It doesn't lock where a row is missing, because
+/// Looks up the rows of models, and locks them. If the table has an index, it doesn't lock where a row is missing, because
 /// MySQL would lock the gap in the index, and concurrent inserts would deadlock.
 pub(super) async fn find<E: OnSaveEntity>(
     tx: &impl ConnectionTrait,
@@ -48,6 +54,7 @@ pub(super) async fn find<E: OnSaveEntity>(
 ) -> Result<Found<E::Model>, DbErr> {
     let models: Vec<_> = models.iter().collect();
     let lock = match tx.get_database_backend() {
+        DbBackend::MySql if target.scans_with_locks => Lock::Matching,
         DbBackend::MySql => Lock::Found,
         DbBackend::Postgres if !target.catalogue.forbids_locks || target.catalogue.has_fixed_snapshot => {
             Lock::Matching
@@ -89,12 +96,20 @@ pub(super) async fn lock_in_order<E: OnSaveEntity>(
     locks_rows: bool,
 ) -> Result<(), DbErr> {
     let mut models: Vec<_> = models.iter().collect();
-    if tx.get_database_backend() == DbBackend::MySql {
-        return lock_stand_ins(tx, target, &models).await;
+    match tx.get_database_backend() {
+        DbBackend::Postgres => {}
+        DbBackend::MySql => return lock_stand_ins(tx, target, &models).await,
+        // SQLite has one writer.
+        _ => return Ok(()),
     }
-    let mut found = matches(tx, target, &models, Lock::None).await?;
-    let known: HashSet<_> = found.iter().map(|found| target.similarity_key(models[found.first])).collect();
-    models.retain(|model| !known.contains(&target.similarity_key(model)));
+    let mut found = Vec::new();
+    // Without an index, a row that exists needs its key too: it can be deleted before it is locked.
+    if target.has_index() {
+        found = matches(tx, target, &models, Lock::None).await?;
+        let known: HashSet<_> =
+            found.iter().map(|found| target.similarity_key(models[found.first])).collect();
+        models.retain(|model| !known.contains(&target.similarity_key(model)));
+    }
     lock_stand_ins(tx, target, &models).await?;
     if !locks_rows {
         return Ok(());
@@ -124,9 +139,33 @@ async fn lock_stand_ins<E: OnSaveEntity>(
     }
     // A short hash keeps the values, which may be personal data, out of the outbox's tables.
     let key = |values: String| format!("upsert:{:08x}", fnv1a(&format!("{} {values}", E::NAME)));
-    let keys: BTreeSet<_> = models.iter().filter_map(|model| target.similarity_key(model)).map(key).collect();
+    let keys: BTreeSet<_> = if target.lacks_index_on_mysql() {
+        // One key for the table, because two lookups that lock the same gap would deadlock when they insert.
+        [key(String::new())].into()
+    } else {
+        models.iter().filter_map(|model| target.similarity_key(model)).map(key).collect()
+    };
     let keys = keys.iter().map(String::as_str).collect::<Vec<_>>();
-    lock_keys(tx, E::TABLES, &keys).await.map_err(|error| SaveError::of_outbox(error).into())
+    let lock = async {
+        lock_keys(tx, E::TABLES, &keys).await?;
+        if tx.get_database_backend() == DbBackend::Postgres && !target.has_index() {
+            rewrite_keys(tx, E::TABLES, &keys).await?;
+        }
+        Ok(())
+    };
+    lock.await.map_err(|error| SaveError::of_outbox(error).into())
+}
+
+/// Gives locked keys a new row version on PostgreSQL. A transaction whose snapshot misses the rows of this call then gets a
+/// serialisation failure when it locks one of the keys, instead of inserting its row again.
+async fn rewrite_keys(tx: &impl ConnectionTrait, tables: TableNames, keys: &[&str]) -> Result<(), DbErr> {
+    const SQL: &str = "UPDATE {keys} SET locked_at = locked_at WHERE ordering_key IN (:keys)";
+    let names = tables.for_backend(DbBackend::Postgres);
+    for part in keys.chunks(1_024) {
+        let params = Params::default().with("keys", one_of(part.iter().copied()));
+        tx.execute_raw(statement(DbBackend::Postgres, &names, SQL, &params)).await?;
+    }
+    Ok(())
 }
 
 /// A hash that is stable across builds, unlike the standard library's hasher.
@@ -174,6 +213,7 @@ async fn matches<E: OnSaveEntity>(
     };
     let mut found = Vec::new();
     for part in statement_parts(&searched, 3 * target.values_per_condition(), 3, values) {
+        let part = &padded(tx, part.to_vec(), values);
         let mut filter =
             Condition::all().add_option(any_of(part.iter().map(|(_, condition)| condition.clone())));
         if let Lock::Found = lock {

@@ -6,7 +6,8 @@
 //! If a trigger may set a column of the index, a trial INSERT replaces the lookup (`assigned`).
 //!
 //! `on_conflict_with` runs the application's clause, so indexes and triggers work as in SeaORM's upsert: on sets
-//! (`clause_sets`), or for each model (`clause`, `mysql`).
+//! (`clause_sets`), or for each model (`clause`, `mysql`). MySQL's clause has neither a target nor conditions, so there the
+//! row is found as for `on_conflict`, and a condition is refused.
 //!
 //! Ordering keys stand in for the locks of new rows, because sorting the inserts would change generated ids. Two
 //! deprecated features are needed: `:=` on MySQL, for a row that no lookup finds, and several statements in one query
@@ -31,7 +32,7 @@ use crate::{
         root::begin_writing,
         version::{set_first_version, version_column},
     },
-    sql::upsert::ClauseText,
+    sql::upsert::{ClauseText, has_condition},
 };
 use clause::has_updates;
 use outcome::{Upserted, invalid_upsert_error};
@@ -90,7 +91,14 @@ async fn by_columns<E: OnSaveEntity>(
         return Ok(Vec::new());
     }
     begin_writing::<E>(tx).await?;
-    let target = Target::<E>::read(tx, models, unique, update).await?;
+    let mut target = Target::<E>::read(tx, models, unique, update).await?;
+    // The snapshot of our own transaction begins after the locks below.
+    target.scans_with_locks = target.lacks_index_on_mysql() && !owns_transaction;
+    // Without an index, only these locks keep two calls from inserting the same row.
+    if models.len() > 1 || !target.has_index() {
+        let locks_rows = models.len() > 1 && !target.catalogue.forbids_locks;
+        Box::pin(lookup::lock_in_order(tx, &target, models, locks_rows)).await?;
+    }
     let snapshot = if owns_transaction { mysql::Snapshot::Ignored } else { mysql::Snapshot::Checked };
     match models {
         [model] => Ok(vec![single::upsert(tx, &target, model, snapshot).await?]),
@@ -107,6 +115,12 @@ async fn by_clause<E: OnSaveEntity>(
     let text = ClauseText::new(&clause, backend);
     if !text.has_action() {
         return Err(invalid_upsert_error::<E>("has no action", "add `do_nothing` or a column to update"));
+    }
+    if backend == DbBackend::MySql && has_condition(&clause) {
+        return Err(invalid_upsert_error::<E>(
+            "has a condition, which MySQL and MariaDB would ignore",
+            "remove a condition of the target, and move one of the action into each value, as in `IF(condition, VALUES(price), price)`",
+        ));
     }
     let updates = has_updates(&clause);
     if updates && let Some(version) = version_column::<Raising<E>>()? {
@@ -126,7 +140,16 @@ async fn by_clause<E: OnSaveEntity>(
     let with_target = ClauseText::new(&clause, DbBackend::Postgres);
     let unique = E::Column::iter().filter(|column| with_target.targets(*column)).collect::<Vec<_>>();
     let target = Target::<E>::read(tx, models, unique, Vec::new()).await?;
-    if models.len() > 1 && backend != DbBackend::Sqlite {
+    if backend == DbBackend::MySql
+        && with_target.has_target()
+        && (target.unique.is_empty() || target.lacks_index_on_mysql())
+    {
+        return Err(invalid_upsert_error::<E>(
+            "has a target whose index isn't found on MySQL or MariaDB",
+            "name the columns of a unique index, and instead of a generated column those of its formula",
+        ));
+    }
+    if models.len() > 1 {
         lookup::lock_in_order(tx, &target, models, updates).await?;
     }
     if backend != DbBackend::MySql {
@@ -134,7 +157,7 @@ async fn by_clause<E: OnSaveEntity>(
     }
     let mut results = Vec::with_capacity(models.len());
     for model in models {
-        results.push(mysql::with_clause(tx, &target, model, &clause).await?);
+        results.push(single::with_clause_on_mysql(tx, &target, model, &clause).await?);
     }
     Ok(results)
 }

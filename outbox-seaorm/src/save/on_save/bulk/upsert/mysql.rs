@@ -3,7 +3,6 @@
 //! All reads lock. A plain read would take a snapshot, and MariaDB can refuse to write rows that are newer.
 
 use super::{
-    clause::has_updates,
     lookup::several_rows_error,
     outcome::{Upserted, key_changed_error, updated},
     target::Target,
@@ -94,38 +93,16 @@ impl Snapshot {
     }
 }
 
-/// The conflicts that select a row. Any other is an error.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum Conflict {
-    InNamedColumns,
-    InAnyIndex,
-}
-
-/// Runs the application's clause, for which a conflict in any unique index counts.
-pub(super) async fn with_clause<E: OnSaveEntity>(
-    tx: &impl ConnectionTrait,
-    target: &Target<E>,
-    model: &E::ActiveModel,
-    clause: &OnConflict,
-) -> Result<Upserted<E::Model>, DbErr> {
-    match insert_or_lock(tx, target, model, Conflict::InAnyIndex, Snapshot::Checked).await? {
-        Ok(inserted) => Ok(Upserted::Inserted(inserted)),
-        Err(existing) if has_updates(clause) => {
-            update::<E>(tx, model, existing, clause, Snapshot::Checked).await
-        }
-        Err(_) => Ok(Upserted::Skipped(None)),
-    }
-}
-
 /// Inserts a model and returns its row as `Ok`, or locks the existing row and returns it as `Err`.
+///
+/// A conflict outside the named columns is an error. If the caller has named none, a conflict in any index selects its row.
 pub(super) async fn insert_or_lock<E: OnSaveEntity>(
     tx: &impl ConnectionTrait,
     target: &Target<E>,
     model: &E::ActiveModel,
-    conflict: Conflict,
     snapshot: Snapshot,
 ) -> Result<Result<E::Model, E::Model>, DbErr> {
-    let is_named = conflict == Conflict::InNamedColumns;
+    let is_named = !target.unique.is_empty();
     let error = match snapshot.insert::<E>(tx, model, Some(stop_at_conflict::<E>())).await {
         Ok(result) => return inserted_row::<E>(tx, model, &result).await.map(Ok),
         Err(error) if is_out_of_range(&error) => error,

@@ -1,7 +1,7 @@
 //! Writes the models of `on_conflict` in sets, with the result of writing them one after the other.
 
 use super::{
-    lookup::{Found, find, lock_in_order},
+    lookup::{Found, find},
     mysql::Snapshot,
     outcome::Upserted,
     single,
@@ -15,7 +15,7 @@ use crate::save::{
     },
     savepoint,
 };
-use sea_orm::{ActiveModelTrait, ConnectionTrait, DbBackend, DbErr, Iterable, ModelTrait};
+use sea_orm::{ActiveModelTrait, ConnectionTrait, DbErr, Iterable, ModelTrait};
 use std::collections::HashSet;
 
 type Outcomes<M> = Result<Vec<Upserted<M>>, DbErr>;
@@ -25,10 +25,6 @@ pub(super) async fn upsert<E: OnSaveEntity>(
     target: &Target<E>,
     models: &[E::ActiveModel],
 ) -> Outcomes<E::Model> {
-    // SQLite has one writer.
-    if tx.get_database_backend() != DbBackend::Sqlite {
-        Box::pin(lock_in_order(tx, target, models, !target.catalogue.forbids_locks)).await?;
-    }
     let mut results = Vec::with_capacity(models.len());
     for distinct in target.distinct_runs(models) {
         results.extend(Box::pin(upsert_distinct(tx, target, distinct)).await?);
@@ -44,12 +40,13 @@ async fn upsert_distinct<E: OnSaveEntity>(
     let mut results = Vec::with_capacity(models.len());
     if models.len() > 1
         && let Found::Rows(rows) = find(tx, target, models).await?
-        && models.iter().zip(&rows).all(|(model, row)| row.is_none() || target.has_all_updates(model))
     {
         while results.len() < models.len() {
             let start = results.len();
-            let end = start + independent_models(target, &models[start..], &rows[start..]);
-            results.extend(write_in_order(tx, target, &models[start..end], &rows[start..end]).await?);
+            results.extend(match start + models_in_set(target, &models[start..], &rows[start..]) {
+                end if end == start => one_by_one(tx, target, &models[start..=start]).await?,
+                end => write_in_order(tx, target, &models[start..end], &rows[start..end]).await?,
+            });
         }
         return Ok(results);
     }
@@ -68,9 +65,10 @@ async fn one_by_one<E: OnSaveEntity>(
     Ok(results)
 }
 
-/// Counts the models before the first that may take a unique value which an earlier one gives up, or the reverse. The
-/// order of the rows within a statement isn't defined, and the databases check each row immediately.
-fn independent_models<E: OnSaveEntity>(
+/// Counts the models that one set can write. It ends before a model that leaves an updated column of its row to the
+/// database, and before one that may take a unique value which an earlier one gives up, or the reverse. The order of the
+/// rows within a statement isn't defined, and the databases check each row immediately.
+fn models_in_set<E: OnSaveEntity>(
     target: &Target<E>,
     models: &[E::ActiveModel],
     rows: &[Option<E::Model>],
@@ -78,6 +76,9 @@ fn independent_models<E: OnSaveEntity>(
     let with_sets = |column| (column, HashSet::new(), HashSet::new());
     let mut contested: Vec<_> = target.contested_columns().into_iter().map(with_sets).collect();
     for (position, (model, row)) in models.iter().zip(rows).enumerate() {
+        if row.is_some() && !target.has_all_updates(model) {
+            return position;
+        }
         for (column, taken, given_up) in &mut contested {
             let new = model.get(*column).into_value();
             let old = row.as_ref().map(|row| row.get(*column));
@@ -152,7 +153,7 @@ async fn insert_all<E: OnSaveEntity>(
 ) -> Outcomes<E::Model> {
     let mut results = Vec::with_capacity(models.len());
     for part in insert_parts::<E>(models) {
-        // With an implicit default in the index, the INSERT of a set wouldn't notice the existing rows.
+        // Without strict mode, only the INSERT of a single model can reject a missing column of the index.
         let is_single = part.len() == 1 || target.catalogue.has_implicit_defaults;
         let rows = if is_single { vec![None; part.len()] } else { write::insert(tx, target, part).await? };
         for (model, row) in part.iter().zip(rows) {

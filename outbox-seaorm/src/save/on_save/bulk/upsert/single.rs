@@ -1,10 +1,10 @@
-//! Writes one model of `on_conflict`.
+//! Writes one model of `on_conflict`, or on MySQL of `on_conflict_with`.
 
 use super::{
     assigned::{self, Trial},
     clause,
     lookup::{Found, find},
-    mysql::{self, Conflict, Snapshot},
+    mysql::{self, Snapshot},
     outcome::Upserted,
     target::Target,
     write,
@@ -66,16 +66,16 @@ async fn on_mysql<E: OnSaveEntity>(
     mut found: Option<E::Model>,
     snapshot: Snapshot,
 ) -> Outcome<E::Model> {
-    // Without an index, or with an implicit default in it, the INSERT wouldn't notice the row.
+    // Without an index, the INSERT wouldn't notice the row.
     if found.is_none()
-        && (snapshot == Snapshot::Ignored || !target.has_index() || target.catalogue.has_implicit_defaults)
+        && (snapshot == Snapshot::Ignored || !target.has_index())
         && let Found::Rows(mut rows) = lookup(tx, target, model).await?
     {
         found = rows.pop().flatten();
     }
     let row = match found {
         Some(row) => row,
-        None => match mysql::insert_or_lock(tx, target, model, Conflict::InNamedColumns, snapshot).await? {
+        None => match mysql::insert_or_lock(tx, target, model, snapshot).await? {
             Ok(inserted) => return Ok(Upserted::Inserted(inserted)),
             Err(existing) => existing,
         },
@@ -84,6 +84,28 @@ async fn on_mysql<E: OnSaveEntity>(
         return apply(tx, target, model, row).await;
     }
     mysql::update::<E>(tx, model, row, &target.with_updates(OnConflict::new())?, snapshot).await
+}
+
+/// Runs the application's clause on MySQL, for the row that its target selects.
+pub(super) async fn with_clause_on_mysql<E: OnSaveEntity>(
+    tx: &impl ConnectionTrait,
+    target: &Target<E>,
+    model: &E::ActiveModel,
+    clause: &OnConflict,
+) -> Outcome<E::Model> {
+    let snapshot = Snapshot::Checked;
+    let written = match Box::pin(assigned::find(tx, target, model, snapshot)).await? {
+        Trial::Inserted(row) => Ok(row),
+        Trial::Met(row) => Err(row),
+        Trial::New | Trial::Rejected => mysql::insert_or_lock(tx, target, model, snapshot).await?,
+    };
+    match written {
+        Ok(inserted) => Ok(Upserted::Inserted(inserted)),
+        Err(existing) if clause::has_updates(clause) => {
+            mysql::update::<E>(tx, model, existing, clause, snapshot).await
+        }
+        Err(_) => Ok(Upserted::Skipped(None)),
+    }
 }
 
 /// Upserts on PostgreSQL or SQLite. The second lookup finds a row that another transaction has just inserted.

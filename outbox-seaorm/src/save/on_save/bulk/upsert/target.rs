@@ -34,6 +34,8 @@ pub(super) struct Target<E: OnSaveEntity> {
     pub(super) unique: Vec<E::Column>,
     pub(super) update: Vec<E::Column>,
     pub(super) catalogue: Catalogue,
+    /// Whether a lookup on MySQL has to lock what it scans, in order to see rows that are newer than the snapshot.
+    pub(super) scans_with_locks: bool,
     backend: DbBackend,
     /// The best fit of any index, and the positions of the indexes that have it.
     fit: Option<Fit>,
@@ -76,7 +78,15 @@ impl<E: OnSaveEntity> Target<E> {
             seen.insert(column.as_str())
                 && (!is_key::<E>(*column) || unique.iter().all(|other| other.as_str() != column.as_str()))
         });
-        let mut target = Self { unique, update, catalogue, backend, fit: None, chosen: Vec::new() };
+        let mut target = Self {
+            unique,
+            update,
+            catalogue,
+            scans_with_locks: false,
+            backend,
+            fit: None,
+            chosen: Vec::new(),
+        };
         let fits: Vec<_> = target.catalogue.indexes.iter().map(|index| target.fit_of(index)).collect();
         target.fit = fits.iter().flatten().min().copied();
         target
@@ -138,6 +148,12 @@ impl<E: OnSaveEntity> Target<E> {
         self.fit.is_some()
     }
 
+    /// Whether MySQL shows the table's definition, and no index in it has a bearing on the named columns. A view can hide one.
+    pub(super) fn lacks_index_on_mysql(&self) -> bool {
+        let is_shown = self.backend == DbBackend::MySql && !self.catalogue.columns.is_empty();
+        is_shown && !self.unique.is_empty() && !self.has_index()
+    }
+
     /// Whether the chosen indexes decide which row a model means. Otherwise the row has the model's values in the named
     /// columns. A further column of an index can name a tenant, or imitate a partial index on MySQL.
     fn follows_indexes(&self) -> bool {
@@ -161,8 +177,10 @@ impl<E: OnSaveEntity> Target<E> {
             Some(ColumnTrait::eq(column, value))
         };
         let equal: Vec<_> = self.unique.iter().map(equals).collect::<Option<_>>()?;
-        let conditions: Option<Vec<_>> = self.indexes().map(|index| index.condition.as_ref()).collect();
-        let is_indexed = conditions.into_iter().flatten().map(Formula::of_row).reduce(ExprTrait::or);
+        let mut is_indexed = None;
+        if self.has_index() && self.indexes().all(|index| index.condition.is_some()) {
+            is_indexed = Some(self.condition_with(model, &|_| None)?);
+        }
         equal.into_iter().chain(is_indexed).reduce(ExprTrait::and)
     }
 
@@ -177,12 +195,7 @@ impl<E: OnSaveEntity> Target<E> {
 
     /// Returns the condition for the row with which a model conflicts in one index.
     pub(super) fn conflict_in(&self, index: &UniqueIndex, model: &E::ActiveModel) -> Option<Expr> {
-        let is_missing = |name| {
-            self.given(model, name).is_none()
-                && self.table_column(name).is_some_and(|column| column.is_required)
-        };
-        let is_certain = !index.is_inexact && !formulas(index).flat_map(Formula::names).any(is_missing);
-        self.equal_in(index, model, &|_| None).filter(|_| is_certain)
+        self.equal_in(index, model, &|_| None).filter(|_| !index.is_inexact)
     }
 
     fn equal_in(
@@ -192,8 +205,7 @@ impl<E: OnSaveEntity> Target<E> {
         assigned: AssignedValues<'_>,
     ) -> Option<Expr> {
         let of_model = |formula: &Formula| {
-            let value =
-                |name: &str| self.value(model, formula, name).or_else(|| assigned(self.table_column(name)?));
+            let value = |name: &str| self.value(model, name).or_else(|| assigned(self.table_column(name)?));
             let is_keyword = |name| {
                 self.backend != DbBackend::MySql
                     && self.column(name).is_none()
@@ -213,50 +225,33 @@ impl<E: OnSaveEntity> Target<E> {
             });
         }
         if let Some(condition) = &index.condition {
-            conditions.push(condition.of_row());
-            // Of several partial indexes, the model means the one that it belongs to.
-            if self.chosen.len() > 1 {
-                conditions.push(of_model(condition)?);
-            }
+            // A model outside a partial index conflicts with no row in it.
+            conditions.extend([condition.of_row(), of_model(condition)?]);
         }
         conditions.into_iter().reduce(ExprTrait::and)
     }
 
     /// Returns a model's value for a column of a formula, unless only an INSERT can determine it.
-    fn value(&self, model: &E::ActiveModel, formula: &Formula, name: &str) -> Option<Expr> {
+    fn value(&self, model: &E::ActiveModel, name: &str) -> Option<Expr> {
         if let Some((column, value)) = self.given(model, name) {
             return Some(column.save_as(Expr::val(value)));
         }
-        let column = self.table_column(name)?;
-        // Otherwise MySQL would write each model of a table with soft deletes alone.
-        let may_be_set = self.catalogue.may_have_trigger && !formula.imitates_condition();
-        match &column.default {
-            Some(default) if !may_be_set => Some(Expr::cust(default.clone())),
-            // Such a model can't be inserted, so it means an existing row with any value.
-            None if column.is_required && !may_be_set && !self.names(name) => {
-                Some(Expr::col(column.name.clone()))
-            }
-            _ => None,
-        }
+        let default = self.table_column(name)?.default.clone();
+        default.filter(|_| !self.catalogue.may_have_trigger).map(Expr::cust)
     }
 
     /// The formulas of the chosen indexes that a lookup computes for a model.
     fn identifying(&self) -> impl Iterator<Item = &Formula> {
-        self.indexes().filter(|_| self.follows_indexes()).flat_map(|index| {
-            let condition = index.condition.as_ref().filter(|_| self.chosen.len() > 1);
-            index.parts.iter().map(|part| &part.formula).chain(condition)
-        })
+        self.indexes().filter(|index| self.follows_indexes() || index.condition.is_some()).flat_map(formulas)
     }
 
     /// Returns the columns of the chosen indexes that a model leaves to a trigger, or to a default that no lookup can
-    /// compute. A named column without a default, such as a generated id, identifies no existing row.
+    /// compute. A named column that is generated, such as an id, identifies no existing row.
     pub(super) fn assigned_columns(&self, model: &E::ActiveModel) -> Vec<&TableColumn> {
         let is_assigned = |column: &&TableColumn| {
-            let is_unknown_in = |formula: &Formula| {
-                formula.names().any(|name| self.is_same_name(name, &column.name))
-                    && self.value(model, formula, &column.name).is_none()
-            };
-            self.identifying().any(is_unknown_in) && (column.default.is_some() || !self.names(&column.name))
+            self.identifying().flat_map(Formula::names).any(|name| self.is_same_name(name, &column.name))
+                && self.value(model, &column.name).is_none()
+                && (column.default.is_some() || column.is_required || !self.names(&column.name))
         };
         self.catalogue.columns.iter().filter(is_assigned).collect()
     }

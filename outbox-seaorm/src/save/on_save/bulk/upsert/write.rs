@@ -10,7 +10,7 @@ use crate::{
         on_save::{
             bulk::{
                 new_rows::insert_and_read,
-                rows::{KEY_DIFFERS, by_primary_keys, has_key, lock_latest},
+                rows::{KEY_DIFFERS, by_primary_keys, has_key, lock_latest, padded},
             },
             change::OnSaveEntity,
         },
@@ -35,6 +35,10 @@ pub(super) async fn update<E: OnSaveEntity>(
 ) -> Result<Vec<Upserted<E::Model>>, DbErr> {
     let before: Vec<_> = pairs.iter().map(|(_, row)| row.clone()).collect();
     let mut update = E::update_many().filter(by_primary_keys::<E>(tx, &before));
+    let values = |(model, _): &&(&E::ActiveModel, _)| {
+        target.update.iter().filter_map(|column| model.get(*column).into_value()).collect()
+    };
+    let cases = padded(tx, pairs.iter().collect(), values);
     for &column in &target.update {
         let value = |model: &E::ActiveModel| model.get(column).into_value();
         if is_key::<E>(column) {
@@ -50,7 +54,7 @@ pub(super) async fn update<E: OnSaveEntity>(
         };
         let new = match pairs {
             [(model, _)] => new(*model),
-            _ => pairs.iter().fold(CaseStatement::new(), add).into(),
+            _ => cases.iter().copied().fold(CaseStatement::new(), add).into(),
         };
         update = update.col_expr(column, new);
     }
