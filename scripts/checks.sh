@@ -6,7 +6,7 @@
 #   scripts/checks.sh repeats                 the tests that `.ci/run` runs on fewer databases, on the others
 #   scripts/checks.sh seeds                   further seeds of the simulation, in memory and on each database, and of backfills
 #   scripts/checks.sh handlers                2,000 random handlers with `Tx` on each database
-#   scripts/checks.sh saves                   2,000 random programs of saves on each database, and each form of save cancelled at each wait
+#   scripts/checks.sh saves                   2,000 random programs of saves and 1,000 random tables for bulk writes on each database, and each form of save cancelled at each wait
 #   scripts/checks.sh models                  600 random histories of each SQL store, and 3,000 random pairs of schemas
 #   scripts/checks.sh interleavings           every interleaving of ordered claims, in the larger models
 #   scripts/checks.sh interruptions           the conversion of table format 1, interrupted at each point on each database
@@ -92,6 +92,7 @@ handlers() {
 saves() {
   OUTBOX_TEST_SAVE_SEEDS=2000 scripts/test.sh databases random_saves
   OUTBOX_TEST_ALL_SAVE_FORMS=1 scripts/test.sh databases plain_transactions::
+  OUTBOX_TEST_BULK_SEEDS=1000 scripts/test.sh databases random_bulk_writes
 }
 
 models() {

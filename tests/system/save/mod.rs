@@ -9,6 +9,9 @@ mod conversion;
 /// Writes of more rows than usually share a statement, and the order of their locks.
 mod many_rows;
 
+/// Random bulk writes and upserts, compared with those of SeaORM.
+mod random;
+
 /// Triggers that keep rows, generated columns, and migrations of a running service.
 mod schemas;
 
