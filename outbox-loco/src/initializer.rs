@@ -164,6 +164,7 @@ impl Initializer for OutboxInitializer {
     }
 
     async fn after_routes(&self, router: axum::Router, ctx: &AppContext) -> Result<axum::Router> {
+        let router = if is_mysql(&ctx.config.database) { routes::finishing_requests(router) } else { router };
         let router = routes::with_health(router, ctx.shared_store.get());
         let Some((path, login)) = &self.console else { return Ok(router) };
         if !path.starts_with('/') || path.ends_with('/') {
@@ -208,6 +209,10 @@ fn warnings(ctx: &AppContext) -> impl Iterator<Item = &'static str> {
         ),
     ];
     warnings.into_iter().filter_map(|(applies, warning)| applies.then_some(warning))
+}
+
+fn is_mysql(database: &Database) -> bool {
+    database.uri.starts_with("mysql:")
 }
 
 fn is_sqlite(database: &Database) -> bool {

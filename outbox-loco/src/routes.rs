@@ -1,4 +1,4 @@
-//! The relay's health and the console, as routes of the application.
+//! The relay's health and the console, as routes of the application, and the middleware for MySQL.
 
 use axum::{
     Json, Router,
@@ -9,9 +9,11 @@ use axum::{
     routing::get,
 };
 use loco_rs::{Result, app::AppContext};
-use outbox_seaorm::{RelayHandle, relay::HealthStatus};
+use outbox_seaorm::{EventMetadata, RelayHandle, relay::HealthStatus};
 use outbox_web::Operator;
 use serde_json::json;
+use std::panic::resume_unwind;
+use tracing::Instrument;
 
 /// Adds the route `/_outbox/health`. The route is public, so it exposes no error details, and it fails only
 /// if a restart can help.
@@ -23,6 +25,18 @@ pub(crate) fn with_health(router: Router, relay: Option<RelayHandle>) -> Router 
         (code, Json(json!({ "relay": status.as_ref().map_or("off", HealthStatus::as_str) })))
     };
     router.route("/_outbox/health", get(health))
+}
+
+/// Runs each request in a task of its own, so that a client that disconnects cancels no query. MySQL's driver would
+/// return a broken connection to the pool.
+pub(crate) fn finishing_requests(router: Router) -> Router {
+    router.layer(from_fn(async |request: Request, next: Next| {
+        let task = tokio::spawn(EventMetadata::current().scope(next.run(request)).in_current_span());
+        task.await.map_err(|error| match error.try_into_panic() {
+            Ok(panic) => resume_unwind(panic),
+            Err(_) => StatusCode::SERVICE_UNAVAILABLE, // The runtime shuts down.
+        })
+    }))
 }
 
 /// Wraps the console in a middleware that admits only requests for which `operator` returns an [`Operator`].

@@ -2,12 +2,15 @@
 
 mod site;
 
+use axum::{Router, body::Body, extract::Request, routing::get};
 use loco_app::App;
 use loco_rs::{app::Initializer, doctor::CheckStatus, testing::prelude::*};
 use outbox_loco::OutboxInitializer;
 use sea_orm::ConnectionTrait;
 use site::{Site, until};
-use std::net::TcpListener;
+use std::{net::TcpListener, sync::Arc};
+use tokio::sync::Notify;
+use tower::ServiceExt;
 
 #[tokio::test]
 async fn a_test_decides_when_the_mail_is_sent() {
@@ -44,6 +47,31 @@ async fn the_doctor_reports_a_wrong_router_and_missing_tables() {
     }
     ctx.db.execute_unprepared("DROP TABLE outbox_attempts").await.unwrap();
     assert!(!check(OutboxInitializer::new()).await.valid());
+}
+
+#[tokio::test]
+async fn only_on_mysql_a_request_outlives_its_client() {
+    let mut ctx = boot_test::<App>().await.unwrap().app_context;
+    for (uri, outlives) in [("mysql://localhost/shop", true), ("postgres://localhost/shop", false)] {
+        // Nothing connects to this address.
+        uri.clone_into(&mut ctx.config.database.uri);
+        let (begun, resume) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+        let (end, mut ended) = tokio::sync::mpsc::unbounded_channel();
+        let steps = (begun.clone(), resume.clone());
+        let page = async move || {
+            steps.0.notify_one();
+            steps.1.notified().await;
+            end.send(()).unwrap();
+        };
+        let routes = Router::new().route("/", get(page));
+        let routes = OutboxInitializer::new().after_routes(routes, &ctx).await.unwrap();
+        tokio::select! {
+            response = routes.oneshot(Request::new(Body::empty())) => panic!("{response:?}"),
+            () = begun.notified() => {}
+        }
+        resume.notify_one();
+        assert_eq!(ended.recv().await.is_some(), outlives, "{uri}");
+    }
 }
 
 #[tokio::test]
