@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, time::Duration};
 /// Selects the unfinished rows whose locks are checked, claimed rows first.
 const ROWS: &str =
     "SELECT id FROM {outbox} WHERE finished_at IS NULL ORDER BY lease_token IS NULL, id LIMIT 500";
-const FREE_ROWS: &str = "SELECT id FROM {outbox}{by_id} WHERE id {ids}{skip_locked}";
+const FREE_ROWS: &str = "SELECT id FROM {with_ids outbox}{skip_locked}";
 const FREE_LANES: &str = "SELECT {bigint lane} AS id FROM {lanes}{by_id} WHERE lane {ids}{skip_locked}";
 
 /// The delay between the two checks for locked rows. A working relay releases its locks within this time.

@@ -4,7 +4,7 @@ use crate::sql::{Dialect, is_unknown_variable};
 use sea_orm::{DbErr, Statement};
 
 /// Runs a statement that locks rows which may be newer than the snapshot of its transaction.
-pub(super) async fn despite_snapshot<T, F: Future<Output = Result<T, DbErr>>>(
+pub(crate) async fn despite_snapshot<T, F: Future<Output = Result<T, DbErr>>>(
     dialect: &Dialect,
     statement: Statement,
     run: impl Fn(Statement) -> F,

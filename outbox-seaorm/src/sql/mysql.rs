@@ -3,6 +3,11 @@
 //! There is no `UPDATE … RETURNING`, and no `LIMIT` in subqueries, so a claim takes several statements. sqlx counts the
 //! rows that an UPDATE matched, not those that it changed.
 //!
+//! **No locking statement of a relay or an operator may meet a row of an open save,** not even with `SKIP LOCKED`. The
+//! server records a lock for a new index entry only when such a statement meets it. If the page is later split at that entry, a
+//! REPEATABLE READ transaction also gets the gap before it, and unrelated saves wait. So rows are found without locks, and
+//! locked by their primary key: `and_lock_row` and `with_ids`.
+//!
 //! The collation ignores spaces at the end of a text, so comparisons of keys include their lengths.
 
 use super::{Dialect, probe::ServerProbeSql};
@@ -71,7 +76,7 @@ pub(super) const DIALECT: Dialect = Dialect {
                o.last_error = COALESCE(m.error, o.last_error),
                o.failing_since = CASE WHEN m.failing = 1 THEN COALESCE(o.failing_since, :now) ELSE o.failing_since END
          WHERE o.lease_token = :token",
-    finish_handler: "UPDATE {outbox}
+    finish_handler: "UPDATE {outbox}{by_id}
            SET handler_progress = JSON_MERGE_PATCH(COALESCE(handler_progress, '{}'), CONVERT(:done USING utf8mb4))
          WHERE id {ids} AND lease_token = :token
            AND JSON_EXTRACT(COALESCE(handler_progress, '{}'), CONCAT('$.\"', CONVERT(:handler USING utf8mb4), '\"')) IS NULL",
@@ -115,6 +120,24 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("ids", "IN (:ids)"),
         ("lock", " FOR UPDATE"),
         ("skip_locked", " FOR UPDATE SKIP LOCKED"),
+        // Ends the conditions of a scan that takes no locks itself. Locks each row that they select, unless another
+        // transaction has locked it or has changed its state since the scan began. RAND turns off MariaDB's subquery cache.
+        (
+            "and_lock_row",
+            " AND (SELECT 1 FROM {outbox} AS latest FORCE INDEX (PRIMARY) \
+                WHERE latest.id = @.id AND latest.status = @.status AND latest.claims = @.claims \
+                  AND latest.crashes = @.crashes AND latest.turn_at = @.turn_at AND latest.available_at = @.available_at \
+                  AND latest.lease_expires_at <=> @.lease_expires_at AND latest.error_class <=> @.error_class \
+                  AND latest.resolved_at <=> @.resolved_at AND RAND() < 2 FOR UPDATE SKIP LOCKED) IS NOT NULL",
+        ),
+        (
+            "and_lock_key",
+            " AND (SELECT 1 FROM {keys} AS latest FORCE INDEX (PRIMARY) \
+                WHERE latest.ordering_key = {keys}.ordering_key AND latest.locked_at = {keys}.locked_at \
+                  AND RAND() < 2 FOR UPDATE SKIP LOCKED) IS NOT NULL",
+        ),
+        // Ends the same scans. Other databases take the locks here.
+        ("lock_scanned", ""),
         // Reads what is committed now, not what the transaction saw first.
         ("latest", " LOCK IN SHARE MODE"),
         ("share", " LOCK IN SHARE MODE"),

@@ -18,6 +18,7 @@ pub(crate) mod upkeep;
 use crate::{
     connection::{GuardedTransaction, OwnPools, TransactionTimeouts, WatchedPool},
     handler_pool::HandlerPool,
+    save::snapshot::despite_snapshot,
     setup::CheckTarget,
     sql::{
         Dialect,
@@ -254,6 +255,17 @@ impl SeaOrmStore {
         let rows = tx.query_all_raw(self.statement(sql, params)).await?;
         tx.commit().await?;
         Ok(rows)
+    }
+
+    /// Runs a scan that locks the rows it returns, and skips those that are locked. On MySQL, it reads a snapshot, and skips
+    /// the rows that have changed since; see the fragment `and_lock_row`.
+    async fn scan_and_lock(
+        &self,
+        tx: &GuardedTransaction,
+        sql: &str,
+        params: &Params,
+    ) -> Result<Vec<QueryResult>, DbErr> {
+        despite_snapshot(self.dialect, self.statement(sql, params), |scan| tx.query_all_raw(scan)).await
     }
 
     /// Begins a transaction with a lock timeout of one second.

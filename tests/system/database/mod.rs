@@ -32,6 +32,9 @@ mod failover;
 /// Rows that another transaction has locked.
 mod locks;
 
+/// The locks that relays and operators can add to the application's transactions on MySQL.
+mod gap_locks;
+
 /// What the transactions of the store lock and change.
 mod transactions;
 

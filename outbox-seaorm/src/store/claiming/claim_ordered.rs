@@ -108,7 +108,7 @@ const STATE: &str = "id, ordering_key, event_type, event_version, payload_bytes,
         COALESCE(lease_expires_at <= :now, FALSE) AS expired";
 
 /// Locks the listed rows and selects their current state. Skips rows that another transaction has locked.
-const LOCK_ROWS: &str = "SELECT :columns FROM {outbox}{by_id} WHERE id {ids} ORDER BY id{skip_locked}";
+const LOCK_ROWS: &str = "SELECT :columns FROM {with_ids outbox} ORDER BY id{skip_locked}";
 
 pub(in crate::store) async fn claim(
     store: &SeaOrmStore,
@@ -404,7 +404,7 @@ async fn first_rows(
             wanted.insert(row.try_get::<i64>("", "id")?, row.try_get::<String>("", "k")?);
         }
     }
-    let ids: Vec<_> = replays.chain(wanted.keys().copied()).collect();
+    let ids: BTreeSet<_> = replays.chain(wanted.keys().copied()).collect();
     if ids.is_empty() {
         return Ok(<_>::default());
     }

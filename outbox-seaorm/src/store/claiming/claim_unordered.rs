@@ -30,8 +30,8 @@ pub(super) const DUE_EVENTS: &str = "SELECT n, head FROM (SELECT {bigint r.n} AS
 
 const PICK: &str = "SELECT id, payload_bytes, turn_at FROM {outbox} {live_index}
      WHERE finished_at IS NULL AND event_type = :event_type AND event_version = :event_version
-       AND turn_at >= :since AND turn_at <= :now AND :state
-     ORDER BY turn_at, id LIMIT :limit{skip_locked}";
+       AND turn_at >= :since AND turn_at <= :now AND :state{and_lock_row outbox}
+     ORDER BY turn_at, id LIMIT :limit{lock_scanned}";
 
 const CLAIM: &str = "UPDATE {outbox}{by_id}
        SET status = 'claimed', attempts = attempts + 1, claims = claims + 1, claimed_by = :claimed_by,
@@ -86,7 +86,7 @@ async fn claim_in_steps(store: &SeaOrmStore, request: &ClaimRequest<'_>) -> Resu
             break;
         }
         let params = event_params(store, request, event, FREE, capacity);
-        for row in tx.query_all_raw(store.statement(PICK, &params)).await? {
+        for row in store.scan_and_lock(&tx, PICK, &params).await? {
             let due: DateTime<Utc> = row.try_get("", "turn_at")?;
             picked.push((due, row.try_get::<i64>("", "id")?, bytes(&row)?));
         }

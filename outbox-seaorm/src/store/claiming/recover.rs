@@ -42,8 +42,8 @@ const FIRST_FREE: &str = "SELECT turn_at FROM {outbox} {live_index}
 /// claimed first. `:until` is a bound value, because MariaDB would read all rows for a subquery.
 const PICK: &str = "SELECT id, crashes, lease_token IS NOT NULL AS expired FROM {outbox} {live_index}
      WHERE finished_at IS NULL AND event_type = :event_type AND event_version = :event_version
-       AND turn_at >= :since AND turn_at <= :until AND :state
-     ORDER BY turn_at, id LIMIT :limit{skip_locked}";
+       AND turn_at >= :since AND turn_at <= :until AND :state{and_lock_row outbox}
+     ORDER BY turn_at, id LIMIT :limit{lock_scanned}";
 
 /// Resets rows that a crashed relay had claimed and not started.
 pub(super) const RESET: &str = "UPDATE {outbox}{by_id}
@@ -78,7 +78,7 @@ pub(in crate::store) async fn recover(
             None => Param::Each(":now", vec![store.now()]),
         };
         let params = params.with("until", until);
-        for row in tx.query_all_raw(store.statement(PICK, &params)).await.map_err(failed)? {
+        for row in store.scan_and_lock(&tx, PICK, &params).await.map_err(failed)? {
             let get = || {
                 Ok::<_, DbErr>((
                     row.try_get("", "id")?,

@@ -21,8 +21,7 @@ use std::{
 /// The longest wait for one of the relay's connections before a renewal also requests one of the application.
 const MAX_CONNECTION_WAIT: Duration = Duration::from_millis(500);
 
-const LOCK: &str =
-    "SELECT id FROM {outbox}{by_id} WHERE id {ids} AND lease_token = :token ORDER BY id{skip_locked}";
+const LOCK: &str = "SELECT id FROM {with_ids outbox} AND lease_token = :token ORDER BY id{skip_locked}";
 const RENEW: &str =
     "UPDATE {outbox}{by_id} SET lease_expires_at = :lease_ends WHERE id {ids} AND lease_token = :token";
 const HELD: &str = "SELECT id FROM {outbox} WHERE id {ids} AND lease_token = :token";

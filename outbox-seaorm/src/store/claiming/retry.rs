@@ -5,7 +5,7 @@ use outbox_core::{
     EventName, StoreError,
     spi::{RetryFailing, RetryReport},
 };
-use sea_orm::{ConnectionTrait, DbErr};
+use sea_orm::DbErr;
 
 /// Locks the rows in backoff that can be retried early. It omits rows that wait behind another row of their key
 /// (`turn_at` is later than `available_at`), and rows of error class `delayed`, whose handler chose the delay. Rows of
@@ -16,8 +16,8 @@ const PICK: &str = "SELECT id FROM {outbox} {live_index}
        AND turn_at > :now AND turn_at <= :latest AND turn_at = available_at AND lease_token IS NULL
        AND ((failing_since >= :since AND error_class <> 'delayed') OR error_class IN ('paused', 'unavailable'))
        AND ({text handler_progress} IS NULL OR {text handler_progress} NOT LIKE :done
-            OR {text handler_progress} LIKE '%\"again\"%')
-     ORDER BY turn_at, id LIMIT :limit{skip_locked}";
+            OR {text handler_progress} LIKE '%\"again\"%'){and_lock_row outbox}
+     ORDER BY turn_at, id LIMIT :limit{lock_scanned}";
 
 /// Makes rows due immediately, and refunds an attempt. Rows that began to fail during the handler's outage that has
 /// just ended regain their original position in the claim order. Rows that failed earlier may fail again, so they come
@@ -62,7 +62,7 @@ async fn retry_event(
         .with("done", format!("%\"{}\"%", request.handler))
         .with("limit", i64::from(limit));
     let tx = store.begin().await?;
-    let picked = tx.query_all_raw(store.statement(PICK, &params)).await?;
+    let picked = store.scan_and_lock(&tx, PICK, &params).await?;
     let ids = picked.iter().map(|row| row.try_get::<i64>("", "id")).collect::<Result<Vec<_>, _>>()?;
     let mut rows = 0;
     if !ids.is_empty() {

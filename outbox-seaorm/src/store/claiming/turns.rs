@@ -14,7 +14,7 @@ const NEXT: &str = "SELECT {bigint r.n} AS n, (
          ORDER BY ordering_key, id LIMIT 1) AS id
       FROM {key_list}";
 
-const LOCK_FREE: &str = "SELECT id FROM {outbox}{by_id} WHERE id {ids} ORDER BY id{skip_locked}";
+const LOCK_FREE: &str = "SELECT id FROM {with_ids outbox} ORDER BY id{skip_locked}";
 
 const GIVE_TURN: &str =
     "UPDATE {outbox}{by_id} SET turn_at = CASE WHEN available_at > :now THEN available_at ELSE :now END

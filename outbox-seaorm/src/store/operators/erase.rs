@@ -2,10 +2,7 @@
 
 use crate::{
     connection::GuardedTransaction,
-    sql::{
-        lists::one_of,
-        template::{Param, Params},
-    },
+    sql::{lists::one_of, template::Params},
     store::{SeaOrmStore, control::deletions},
 };
 use outbox_core::{
@@ -21,7 +18,10 @@ use uuid::Uuid;
 /// event can share its message id with another aggregate's event.
 const ROWS: &str =
     "SELECT id, message_id, ordering_key, COALESCE(lease_expires_at > :now, FALSE) AS is_held FROM {outbox}
-     WHERE message_id IN (:messages) AND aggregate_type = :type AND aggregate_id = :id :lock";
+     WHERE message_id IN (:messages) AND aggregate_type = :type AND aggregate_id = :id";
+
+/// Locks rows by their ids. With a lock in [`ROWS`], MySQL could scan the table, and wait for each open save.
+const LOCK_ROWS: &str = "SELECT id FROM {with_ids outbox}{lock}";
 
 const DELETE_ROWS: &str = "{delete outbox} FROM {with_ids outbox}";
 const DELETE_ATTEMPTS: &str = "DELETE FROM {attempts} WHERE outbox_id {ids}";
@@ -53,11 +53,11 @@ pub(in crate::store) async fn erase(
         .with("id", request.aggregate_id);
     let tx = store.begin().await?;
     // Like claims, lock the lanes first.
-    let seen = rows(store, &tx, &params.clone().with("lock", Param::Sql(""))).await?;
+    let seen = rows(store, &tx, &params).await?;
     store
         .lock_lanes(&tx, seen.iter().flatten().filter_map(|row| row.key.as_deref()).map(lane).collect())
         .await?;
-    let locked = rows(store, &tx, &params.with("lock", Param::Sql("{lock}"))).await?;
+    let locked = lock_rows(store, &tx, &params, seen).await?;
     let held: BTreeSet<_> =
         locked.iter().flatten().filter(|row| row.is_held).map(|row| row.message).collect();
     let mut erased = BTreeSet::new();
@@ -90,6 +90,32 @@ async fn delete_other_attempts(
         store.execute(tx, DELETE_ATTEMPTS, &params).await?;
     }
     Ok(())
+}
+
+/// Locks the rows in `seen`, and returns the current rows to erase. A replay or a hand-over can add rows until then, which
+/// are locked too.
+async fn lock_rows(
+    store: &SeaOrmStore,
+    tx: &GuardedTransaction,
+    params: &Params,
+    mut seen: Vec<Vec<RowToErase>>,
+) -> Result<Vec<Vec<RowToErase>>, DbErr> {
+    let mut locked = Table::ALL.map(|_| BTreeSet::new());
+    loop {
+        let mut is_complete = true;
+        for ((table, rows), locked) in Table::ALL.into_iter().zip(&seen).zip(&mut locked) {
+            let new: Vec<_> = rows.iter().map(|row| row.id).filter(|id| locked.insert(*id)).collect();
+            if !new.is_empty() {
+                is_complete = false;
+                let ids = Params::default().with("ids", store.dialect.ids(new.into_iter()));
+                tx.query_all_raw(store.of(table).statement(LOCK_ROWS, &ids)).await?;
+            }
+        }
+        if is_complete {
+            return Ok(seen);
+        }
+        seen = rows(store, tx, params).await?;
+    }
 }
 
 /// Selects the rows to erase, with one list for each table of `Table::ALL`.

@@ -31,7 +31,7 @@ fn old_rows(target: PurgeTarget) -> (&'static str, &'static str) {
     match target {
         PurgeTarget::Dispatched => (
             "SELECT id FROM {outbox} WHERE finished_at < :before AND (status = 'dispatched' OR error_class = 'too-late'
-                OR (error_class = 'skipped' AND last_error = :cancelled AND available_at < :before)):only
+                OR (error_class = 'skipped' AND last_error = :cancelled AND available_at < :before)):only:and_lock
              ORDER BY finished_at LIMIT :limit",
             "{delete outbox} FROM {with_ids outbox}",
         ),
@@ -41,7 +41,7 @@ fn old_rows(target: PurgeTarget) -> (&'static str, &'static str) {
             "SELECT d.id FROM {outbox} AS d WHERE d.resolved_at < :before AND d.status = 'dead'
                AND (d.claims > 0 OR d.available_at < :before) AND (
                 SELECT{by_message r} r.id FROM {outbox} AS r
-                 WHERE r.message_id = d.message_id AND r.event_type = d.event_type AND r.resolved_at IS NULL LIMIT 1) IS NULL:only
+                 WHERE r.message_id = d.message_id AND r.event_type = d.event_type AND r.resolved_at IS NULL LIMIT 1) IS NULL:only:and_lock
              ORDER BY d.resolved_at LIMIT :limit",
             "{delete outbox} FROM {with_ids outbox}",
         ),
@@ -54,9 +54,20 @@ fn old_rows(target: PurgeTarget) -> (&'static str, &'static str) {
             "{delete attempts} FROM {with_ids attempts}",
         ),
         PurgeTarget::Keys => (
-            "SELECT ordering_key FROM {keys} WHERE locked_at < :before ORDER BY locked_at LIMIT :limit",
+            "SELECT ordering_key FROM {keys} WHERE locked_at < :before:and_lock ORDER BY locked_at LIMIT :limit",
             "{delete keys} FROM {with_keys keys}",
         ),
+    }
+}
+
+/// Returns the condition and the ending with which the query of [`old_rows`] locks its rows, and skips locked ones.
+fn locks(target: PurgeTarget) -> (&'static str, &'static str) {
+    match target {
+        PurgeTarget::Dispatched => ("{and_lock_row outbox}", "{lock_scanned}"),
+        PurgeTarget::Resolved => ("{and_lock_row d}", "{lock_scanned}"),
+        PurgeTarget::Keys => ("{and_lock_key}", "{lock_scanned}"),
+        // No save writes to the history.
+        PurgeTarget::History => ("", "{skip_locked}"),
     }
 }
 
@@ -151,7 +162,7 @@ async fn waits_for_catch_up(
     Ok(Archive::covers(purge.target) && store.names.table == Table::Outbox && jobs::any(store, db).await?)
 }
 
-fn params(store: &SeaOrmStore, purge: &Purge, only: Option<&[i64]>) -> Params {
+fn params(store: &SeaOrmStore, purge: &Purge, only: Option<&[i64]>, and_lock: &'static str) -> Params {
     let only = only.map_or(Param::Sql(""), |ids| {
         Param::Each(
             " AND id {ids}",
@@ -163,11 +174,12 @@ fn params(store: &SeaOrmStore, purge: &Purge, only: Option<&[i64]>) -> Params {
         .with("limit", i64::from(purge.limit))
         .with("cancelled", CANCELLED)
         .with("only", only)
+        .with("and_lock", Param::Sql(and_lock))
 }
 
 /// Returns the ids of the rows that a purge would delete.
 async fn old_ids(store: &SeaOrmStore, purge: &Purge) -> Result<Vec<i64>, DbErr> {
-    first_column(&store.search(old_rows(purge.target).0, &params(store, purge, None)).await?)
+    first_column(&store.search(old_rows(purge.target).0, &params(store, purge, None, "")).await?)
 }
 
 /// Deletes old rows of one table. If `archived` is set, it deletes only those rows, and waits for a concurrent purge,
@@ -178,7 +190,8 @@ async fn purge(
     archived: Option<&[i64]>,
 ) -> Result<PurgeReport, StoreError> {
     let (find, delete) = old_rows(purge.target);
-    let params = params(store, purge, archived);
+    let (and_lock, ending) = locks(purge.target);
+    let params = params(store, purge, archived, and_lock);
     let purged: Result<Option<PurgeReport>, DbErr> = async {
         let tx = store.begin().await?;
         let lock = if archived.is_some() { jobs::LOCK_PURGES } else { LOCK };
@@ -189,7 +202,7 @@ async fn purge(
             return Ok(Some(PurgeReport { rows: 0, busy: true }));
         }
         // A transaction that skips locked rows waits for no other, so it can't deadlock.
-        let found = tx.query_all_raw(store.statement(&format!("{find}{{skip_locked}}"), &params)).await?;
+        let found = store.scan_and_lock(&tx, &[find, ending].concat(), &params).await?;
         let loses_events = !found.is_empty() && archived.is_none() && Archive::covers(purge.target);
         if loses_events && archive::is_required(store, &tx).await? {
             tx.rollback().await?;
@@ -246,7 +259,7 @@ impl SeaOrmStore {
 
     async fn count_old(&self, purge: &Purge) -> Result<u64, StoreError> {
         let (find, _) = old_rows(purge.target);
-        let params = params(self, purge, None);
+        let params = params(self, purge, None, "");
         let sql = format!("SELECT COUNT(*) AS n FROM ({find}) AS finished");
         let counted = self.db.query_one_raw(self.statement(&sql, &params)).await;
         let counted = counted.and_then(|row| row.map_or(Ok(0), |row| row.try_get::<i64>("", "n")));

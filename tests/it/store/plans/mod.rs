@@ -54,6 +54,12 @@ async fn no_statement_scans_a_table_with_outdated_statistics(database: &TestData
     let (subject, statements) = Sql::heard(database).await;
     send_all_statements(database, &subject).await;
     let mut sent = statements.take_each();
+    for sql in &mut sent {
+        // MariaDB's settings for one statement can't follow EXPLAIN.
+        if let Some((_, statement)) = sql.strip_prefix("/*M!").and_then(|rest| rest.split_once("*/ ")) {
+            *sql = statement.to_owned();
+        }
+    }
     sent.retain(|sql| {
         ["SELECT", "WITH", "UPDATE", "DELETE", "INSERT"].iter().any(|word| sql.starts_with(word))
     });
