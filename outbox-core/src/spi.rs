@@ -10,8 +10,8 @@ pub use crate::{
         decode_json, field_key, lane, named_key,
     },
     handler::{
-        BatchArguments, Deadline, DeadlinePause, Dispatch, Finish, HandledRow, HandlerFuture, HandlerOutput,
-        States, Verdict, Verdicts,
+        BatchArguments, Canceller, Deadline, DeadlinePause, Dispatch, Finish, HandledRow, HandlerFuture,
+        HandlerOutput, States, Verdict, Verdicts,
     },
     observe::{
         count_written, dead_letter_observer,

@@ -6,8 +6,8 @@ use outbox_core::{
     EventName, MessageId, OutboxRow, OutboxStore, RowId, StoreError, StoreErrorKind,
     operate::{Purge, PurgeReport},
     spi::{
-        Announcement, ClaimRequest, Claimed, Control, Mark, MarkReport, Origin, OutboxName, PermitRequest,
-        Permits, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
+        Announcement, Canceller, ClaimRequest, Claimed, Control, Mark, MarkReport, Origin, OutboxName,
+        PermitRequest, Permits, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
         ScheduleAdvance, ScheduleCursors, States,
     },
 };
@@ -272,6 +272,10 @@ impl<S: OutboxStore> OutboxStore for Interposed<S> {
 
     fn outbox_name(&self) -> Option<OutboxName> {
         self.store.outbox_name()
+    }
+
+    fn canceller(&self) -> Canceller {
+        self.store.canceller()
     }
 
     fn has_archive(&self) -> bool {

@@ -1,7 +1,7 @@
 //! Arguments of handlers.
 
 use super::{
-    AtMostOnce, Deadline, Dispatch, Finish, HandledRow, HandlerError, MessageContext, Verdicts,
+    AtMostOnce, Canceller, Deadline, Dispatch, Finish, HandledRow, HandlerError, MessageContext, Verdicts,
     finish::StepSlot,
 };
 use std::{
@@ -19,6 +19,7 @@ pub struct Call {
     /// All messages, if the handler takes batches. `context` is the first.
     batch: Option<Arc<[MessageContext]>>,
     states: Arc<States>,
+    canceller: Canceller,
     slot: StepSlot,
     verdicts: Verdicts,
     once: Option<AtMostOnce>,
@@ -31,12 +32,14 @@ impl Call {
         context: MessageContext,
         batch: Option<Arc<[MessageContext]>>,
         states: Arc<States>,
+        canceller: Canceller,
     ) -> Self {
         Self {
             handler,
             context,
             batch,
             states,
+            canceller,
             slot: StepSlot::default(),
             verdicts: Verdicts::default(),
             once: None,
@@ -54,6 +57,10 @@ impl Call {
 
     pub(crate) fn once(&self) -> Option<&AtMostOnce> {
         self.once.as_ref()
+    }
+
+    pub(crate) fn canceller(&self) -> Canceller {
+        self.canceller
     }
 
     pub(super) fn batch(&self) -> Option<&Arc<[MessageContext]>> {

@@ -1,6 +1,6 @@
 //! Runs a handler with a timeout, catches its panics, and completes its last step.
 
-use super::{AtMostOnce, Call, HandlerError, HandlerFuture, MessageContext};
+use super::{AtMostOnce, Call, Cancellable, HandlerError, HandlerFuture, MessageContext};
 use crate::{
     panics,
     raise::cause::{Cause, scope_sync},
@@ -37,9 +37,10 @@ pub(crate) async fn run_handler(run: &ErasedHandler, call: Call) -> CallResult {
     let lease_end = wait_for_lease_end(&mut lease_ends, batch.as_deref().unwrap_or_default());
     let started = catch_panic(|| scope_sync(&cause, || run(&call).map_err(HandlerError::into_failure)))?;
     let verdicts = call.verdicts().clone();
+    let canceller = call.canceller();
     drop(call);
 
-    let mut future = CatchUnwind { future: Some(started?), cause };
+    let mut future = CatchUnwind { future: Cancellable::new(started?, canceller), cause };
     let ended = tokio::select! {
         biased;
         ended = &mut future => Ok(ended),
@@ -88,7 +89,7 @@ pub(crate) fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, Failure> {
 }
 
 struct CatchUnwind {
-    future: Option<HandlerFuture>,
+    future: Cancellable<Result<(), HandlerError>>,
     cause: Arc<Cause>,
 }
 
@@ -97,10 +98,8 @@ impl Future for CatchUnwind {
     type Output = Result<CallResult, Failure>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let Self { future: Some(future), cause } = &mut *self else {
-            return Poll::Pending;
-        };
-        let poll = || future.as_mut().poll(cx).map(|result| result.map_err(HandlerError::into_failure));
+        let Self { future, cause } = &mut *self;
+        let poll = || Pin::new(future).poll(cx).map(|result| result.map_err(HandlerError::into_failure));
         match catch_panic(|| scope_sync(cause, poll)) {
             Ok(poll) => poll.map(Ok),
             Err(panic) => Poll::Ready(Err(panic)),

@@ -1,6 +1,7 @@
 //! Handlers: async functions with extractors, or structs.
 
 mod batch;
+mod cancel;
 mod context;
 mod deadline;
 mod error;
@@ -14,6 +15,7 @@ mod verdict;
 pub(crate) use batch::FromBatch;
 pub use batch::batch_argument;
 pub use batch::{Batch, BatchArgument, BatchArguments};
+pub use cancel::Canceller;
 pub use context::MessageContext;
 pub use deadline::{Deadline, DeadlinePause};
 pub use error::{HandlerError, ResultExt};
@@ -23,6 +25,7 @@ pub use once::AtMostOnce;
 pub use set::{EventSet, SetVariant};
 pub use verdict::{Verdict, Verdicts};
 
+pub(crate) use cancel::Cancellable;
 pub(crate) use context::ActiveLease;
 #[cfg(feature = "tower")]
 pub(crate) use error::MAX_SOURCES;

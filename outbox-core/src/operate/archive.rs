@@ -1,6 +1,7 @@
 //! Hands rows to an archive before a purge deletes them.
 
 use crate::{
+    handler::{Cancellable, Canceller},
     operate::ListedRow,
     origin::log,
     store::{PurgeTarget, StoreError, StoreErrorKind},
@@ -96,13 +97,13 @@ impl Archive {
     ///
     /// If the function fails.
     #[doc(hidden)]
-    pub async fn store(&self, rows: Vec<ListedRow>) -> Result<bool, StoreError> {
+    pub async fn store(&self, rows: Vec<ListedRow>, canceller: Canceller) -> Result<bool, StoreError> {
         let function = self.function.clone();
         let count = rows.len();
         let started = Instant::now();
         // In a task of its own, a function that panics or blocks its thread doesn't stop the relay's renewals of leases.
         let mut task = JoinSet::new();
-        task.spawn(async move { function(rows).await });
+        task.spawn(async move { Cancellable::new(function(rows), canceller).await });
         let error = match timeout(CALL_TIMEOUT, task.join_next()).await {
             Ok(Some(Ok(Ok(())))) => {
                 if started.elapsed() < CALL_TIMEOUT / 4 {
@@ -152,7 +153,7 @@ mod tests {
         for _ in 0..6 {
             let rows: Vec<_> = archive.next_part(&vec![(1, 1); 2_000]).into_iter().map(row).collect();
             calls.push(rows.len());
-            archive.store(rows).await?;
+            archive.store(rows, drop).await?;
         }
         Ok(calls)
     }

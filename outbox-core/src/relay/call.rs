@@ -25,7 +25,7 @@ use super::{
     span::{call_span, end_span},
 };
 use crate::{
-    handler::{Call, catch_panic, run_handler},
+    handler::{catch_panic, run_handler},
     observe::Observed,
     router::{Entry, age_limit::AgeBudget},
     row::last_error::mark_tenant,
@@ -258,7 +258,7 @@ async fn invoke<'a>(
         Box::pin(AtMostOnceCall { shared, entry, message: &message }.call().instrument(span.clone())).await
     } else {
         let batch = entry.batch_size.map(|_| [message.clone()].into());
-        let call = Call::new(entry.id.clone(), message, batch, shared.router.states().clone());
+        let call = shared.new_call(entry, message, batch);
         (run_handler(&*entry.run, call).instrument(span.clone()).await, false)
     };
     end_span(span, &result);

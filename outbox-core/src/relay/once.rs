@@ -5,7 +5,7 @@
 
 use super::shared::RelayShared;
 use crate::{
-    handler::{AtMostOnce, Call, ErasedHandler, Happened, MessageContext, run_handler},
+    handler::{AtMostOnce, ErasedHandler, Happened, MessageContext, run_handler},
     origin::log,
     router::Entry,
     row::{ClaimedRow, ErrorClass, Failure, HandlerReport, LeaseToken, NOT_CALLED},
@@ -146,7 +146,7 @@ impl AtMostOnceCall<'_> {
     async fn invoke(&self, function: &ErasedHandler, once: &AtMostOnce) -> Result<(), Failure> {
         // The timeout counts from now.
         let message = self.message.restarted();
-        let call = Call::new(self.entry.id.clone(), message, None, self.shared.router.states().clone());
+        let call = self.shared.new_call(self.entry, message, None);
         run_handler(function, call.with_once(once.clone())).await
     }
 

@@ -5,8 +5,9 @@ use super::{
     outage::OutageBackoff,
 };
 use crate::{
+    handler::{Call, MessageContext},
     observe::{Observed, Observers},
-    router::Router,
+    router::{Entry, Router},
     store::{OutboxStore, StoreError},
 };
 use chrono::{DateTime, Utc};
@@ -29,6 +30,16 @@ pub(super) struct RelayShared {
 }
 
 impl RelayShared {
+    /// Creates a call of a handler. `batch` has all messages if the handler takes batches.
+    pub(super) fn new_call(
+        &self,
+        entry: &Entry,
+        message: MessageContext,
+        batch: Option<Arc<[MessageContext]>>,
+    ) -> Call {
+        Call::new(entry.id.clone(), message, batch, self.router.states().clone(), self.store.canceller())
+    }
+
     /// Reports the result of a store operation to health, outage detection, log and observers.
     pub(super) fn record<T>(&self, operation: &'static str, result: Result<T, StoreError>) -> Option<T> {
         self.outage.record(&result);

@@ -3,7 +3,7 @@
 use super::RouterError;
 use crate::{
     event::safe_message,
-    handler::{Call, ErasedHandler, HandlerError, HandlerFuture, MAX_SOURCES},
+    handler::{Call, Cancellable, ErasedHandler, HandlerError, MAX_SOURCES},
     router::CodeLocation,
     row::ErrorClass,
 };
@@ -105,7 +105,8 @@ impl Service<Call> for HandlerService {
     }
 
     fn call(&mut self, call: Call) -> Self::Future {
-        let started: Result<HandlerFuture, _> = (self.run)(&call);
+        // A layer can cancel the call too, for example with a timeout.
+        let started = (self.run)(&call).map(|future| Cancellable::new(future, call.canceller()));
         Box::pin(async move { started.map_err(CallError)?.await.map_err(CallError) })
     }
 }

@@ -37,7 +37,7 @@ pub use schedules::{ScheduleAdvance, ScheduleCursors};
 
 use crate::{
     event::{EventName, MessageId},
-    handler::States,
+    handler::{Canceller, States},
     origin::Origin,
     row::{OutboxRow, Recovery, RowId},
     wake::OutboxName,
@@ -89,6 +89,10 @@ pub trait OutboxStore: Send + Sync + 'static {
 
     /// The name under which commits wake the relays of this store. With `None`, all commits wake them.
     fn outbox_name(&self) -> Option<OutboxName>;
+
+    /// Returns the function that drops a handler call after a timeout, a lost lease or a shutdown. It is `drop`, unless
+    /// the driver would return a broken connection to its pool.
+    fn canceller(&self) -> Canceller;
 
     /// Claims due rows without an ordering key: counts the attempt and sets the lease.
     ///

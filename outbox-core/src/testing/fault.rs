@@ -3,7 +3,7 @@
 use super::Inspect;
 use crate::{
     event::{EventName, MessageId},
-    handler::{Call, ErasedHandler, States},
+    handler::{Call, Canceller, ErasedHandler, States},
     origin::Origin,
     row::{OutboxRow, Recovery, RowId},
     store::{
@@ -194,6 +194,10 @@ impl<S: Inspect> OutboxStore for FaultyStore<S> {
     /// Declined: a pass waits for no wake-up, and must not take the name of a running relay.
     fn outbox_name(&self) -> Option<OutboxName> {
         None
+    }
+
+    fn canceller(&self) -> Canceller {
+        self.store.canceller()
     }
 
     /// Declined: a test may give its handlers any pool.

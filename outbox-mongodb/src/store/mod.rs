@@ -32,9 +32,10 @@ use outbox_core::{
     Archive, EventName, MessageId, OutboxRow, OutboxStore, RowId, StoreError, StoreErrorKind,
     operate::{Effect, Purge, PurgeReport},
     spi::{
-        Announcement, ClaimRequest, Claimed, Control, EffectChange, Mark, MarkReport, Origin, OutboxName,
-        PermitRequest, Permits, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
-        ScheduleAdvance, ScheduleCursors, States, catch_up::Step, delivery::Table, store_rules::age,
+        Announcement, Canceller, ClaimRequest, Claimed, Control, EffectChange, Mark, MarkReport, Origin,
+        OutboxName, PermitRequest, Permits, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
+        RetryReport, ScheduleAdvance, ScheduleCursors, States, catch_up::Step, delivery::Table,
+        store_rules::age,
     },
 };
 use std::{
@@ -225,6 +226,10 @@ impl OutboxStore for MongoStore {
 
     fn outbox_name(&self) -> Option<OutboxName> {
         Some(self.db.outbox_name())
+    }
+
+    fn canceller(&self) -> Canceller {
+        drop
     }
 
     fn claims_at_once(&self) -> bool {

@@ -160,7 +160,7 @@ async fn purge_rows(
             // No transaction is open while the archive writes. If no rows are left, a concurrent purge has
             // deleted them.
             let rows = for_archive(db, table, part.clone()).await?;
-            if !rows.is_empty() && !archive.store(rows).await? {
+            if !rows.is_empty() && !archive.store(rows, drop).await? {
                 continue;
             }
         }

@@ -1,6 +1,7 @@
 //! Closes the connection that a transaction or a future holds, instead of returning it to its pool.
 
 use crate::sql::{explain_begin, immediate};
+use outbox_core::spi::Canceller;
 use sea_orm::{ConnectionTrait, DbBackend, DbErr, TransactionTrait};
 use std::{future::Future, ops::Deref, sync::LazyLock};
 use tokio::runtime::{Builder, Handle};
@@ -13,14 +14,27 @@ static ENDED: LazyLock<Option<Handle>> = LazyLock::new(|| {
     Some(handle)
 });
 
-/// Drops a value and closes the pooled connection in it. The server then rolls back, and the pool can open another one.
+tokio::task_local! {
+    /// The runtime that [`close`] has replaced with [`ENDED`].
+    static REPLACED: Handle;
+}
+
+/// Drops a value and closes the pooled connections in it. The server then rolls back, and the pool can open another one.
 ///
-/// SeaORM gives no access to that connection. But sqlx returns it in a task, and closes it if this task is dropped. All tasks
-/// that the drop spawns are lost, so the value must not contain code of the application.
+/// SeaORM gives no access to that connection. But sqlx returns it in a task, and closes it if this task is dropped. Other tasks
+/// that the drop spawns are lost too, unless they are spawned on [`runtime`] or on a handle that was obtained earlier.
 pub(super) fn close<T>(value: T) {
     // Entering another runtime can panic while the current one shuts down. It then drops the task anyway.
-    let _entered = Handle::try_current().ok().filter(is_running).and(ENDED.as_ref()).map(Handle::enter);
-    drop(value);
+    let Some((current, ended)) = Handle::try_current().ok().filter(is_running).zip(ENDED.as_ref()) else {
+        return drop(value);
+    };
+    let _entered = ended.enter();
+    REPLACED.sync_scope(current, || drop(value));
+}
+
+/// Returns the runtime on which a destructor can spawn a task, also while [`close`] drops it.
+pub(crate) fn runtime() -> Option<Handle> {
+    REPLACED.try_with(Handle::clone).ok().or_else(|| Handle::try_current().ok())
 }
 
 fn is_running(runtime: &Handle) -> bool {
@@ -88,6 +102,14 @@ impl<T> Drop for Closing<T> {
 /// limit, and an in-memory SQLite database would be lost.
 pub(super) fn breaks_when_dropped(backend: DbBackend) -> bool {
     backend == DbBackend::MySql
+}
+
+/// Returns the function that drops a cancelled handler call. On MySQL, it closes the connections that the call holds.
+///
+/// That also loses the tasks that the application's destructors spawn. A hook of the pool wouldn't, but it can't be added
+/// to the application's pools, and would replace the application's own hook in ours.
+pub(crate) fn canceller(backend: DbBackend) -> Canceller {
+    if breaks_when_dropped(backend) { close } else { drop }
 }
 
 /// Awaits statements on a pool. If the future is cancelled on MySQL, their connection is closed instead of returning to

@@ -22,7 +22,7 @@ mod writer;
 pub(crate) use budget::{
     ConnectionBudget, ConnectionUsage, LiveDemands, STATE_KEEPS_POOL, STATE_REMEDY, STATE_SHARES,
 };
-pub(crate) use close::{Closing, begin_on, cancel_safe};
+pub(crate) use close::{Closing, begin_on, cancel_safe, canceller, runtime};
 pub(crate) use demand::{ConnectionDemand, ConnectionLimit, LimitScope, Sharing, Shortage};
 pub(crate) use driver::{login, open_connections};
 #[cfg(feature = "testing")]

@@ -1,11 +1,14 @@
 //! Runs the library's statements outside transactions, on a [`WatchedPool`].
 
-use super::{close::breaks_when_dropped, pool::WatchedPool};
+use super::{
+    close::{breaks_when_dropped, runtime},
+    pool::WatchedPool,
+};
 use crate::sql::probe::sql_prefix;
 use sea_orm::{ConnectionTrait, DbBackend, DbErr, ExecResult, QueryResult, Statement};
 use sea_orm_migration::async_trait;
 use std::{pin::Pin, time::Duration};
-use tokio::{runtime::Handle, time::Instant};
+use tokio::time::Instant;
 
 /// The time without a response after which a query is assumed to wait for a table lock.
 const BLOCKED_AFTER: Duration = Duration::from_secs(10);
@@ -72,7 +75,7 @@ impl<T: Send + 'static> Drop for PendingRead<T> {
     fn drop(&mut self) {
         if let Some(query) = self.query.take()
             && self.started_at.elapsed() >= BLOCKED_AFTER
-            && let Ok(runtime) = Handle::try_current()
+            && let Some(runtime) = runtime()
         {
             runtime.spawn(query);
         }

@@ -1,7 +1,7 @@
 //! A transaction that never returns a broken connection to its pool, and that the server ends if this process vanishes.
 
 use super::{
-    close::{Closing, breaks_when_dropped, cancel_safe, close},
+    close::{Closing, breaks_when_dropped, cancel_safe, close, runtime},
     depth::DepthWatch,
     own_pools::Reservation,
     pool::{WatchedPool, is_unresponsive},
@@ -28,7 +28,6 @@ use std::{
     },
     time::Duration,
 };
-use tokio::runtime::Handle;
 
 /// The timeouts that the server enforces for a transaction of the library.
 #[derive(Clone, Copy, Debug)]
@@ -353,7 +352,7 @@ impl Drop for GuardedTransaction {
     fn drop(&mut self) {
         let Some(inner) = self.inner.take() else { return };
         let is_waiting = self.was_interrupted() && !self.is_savepoint && self.session.tag.lock().is_some();
-        if is_waiting && let Ok(runtime) = Handle::try_current() {
+        if is_waiting && let Some(runtime) = runtime() {
             // The server doesn't detect a closed connection while a statement waits. So the connection counts against
             // the pool's limit until its session is terminated.
             let session = self.session.clone();
@@ -366,7 +365,7 @@ impl Drop for GuardedTransaction {
         }
         // Closing a connection to SQLite could delete a database in memory.
         if self.has_lost_savepoint() && self.session.backend == DbBackend::Sqlite {
-            if let (0, Ok(runtime)) = (self.savepoints(), Handle::try_current()) {
+            if let (0, Some(runtime)) = (self.savepoints(), runtime()) {
                 let write_guard = self.write_guard.take();
                 runtime.spawn(async move {
                     drop(inner.execute_unprepared("ROLLBACK").await);

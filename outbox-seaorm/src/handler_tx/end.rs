@@ -8,7 +8,7 @@
 
 use super::call_transaction::CallTransaction;
 use crate::{
-    connection::GuardedTransaction,
+    connection::{GuardedTransaction, runtime},
     sql::{handler::RETURN_TO_GUARD, has_no_savepoint, tag::Tag},
 };
 use outbox_core::{
@@ -17,7 +17,7 @@ use outbox_core::{
 };
 use sea_orm::{ConnectionTrait, DbBackend};
 use std::{sync::Arc, time::Duration};
-use tokio::{runtime::Handle, time::timeout};
+use tokio::time::timeout;
 
 const STILL_IN_USE: &str = "a task spawned by the handler still uses its transaction, so it was rolled back; await the \
     task in the handler";
@@ -79,7 +79,7 @@ impl Drop for TransactionFinisher {
         if call.is_waiting() {
             verdict.explain_timeout(WAITED);
         }
-        if let (Some(_), Ok(runtime)) = (call.open(), Handle::try_current()) {
+        if let (Some(_), Some(runtime)) = (call.open(), runtime()) {
             runtime.spawn(roll_back(call, verdict));
         }
     }

@@ -1,7 +1,7 @@
 //! Runs a database request to completion even if its handler call is cancelled.
 
+use crate::connection::runtime;
 use std::{future::Future, pin::Pin};
-use tokio::runtime::Handle;
 
 /// Awaits `work`. If this future is dropped, a background task runs `work` to completion.
 ///
@@ -20,9 +20,7 @@ struct SpawnOnDrop<T: Send + 'static>(Option<Pin<Box<dyn Future<Output = T> + Se
 impl<T: Send> Drop for SpawnOnDrop<T> {
     fn drop(&mut self) {
         // The work itself may have panicked, and then it can't be polled again.
-        if let (Some(work), Ok(runtime), false) =
-            (self.0.take(), Handle::try_current(), std::thread::panicking())
-        {
+        if let (Some(work), Some(runtime), false) = (self.0.take(), runtime(), std::thread::panicking()) {
             runtime.spawn(work);
         }
     }

@@ -10,16 +10,19 @@ use super::{
     operators::{catch_up, signals},
     upkeep::{ahead, check, pool_check, purge},
 };
-use crate::sql::{NEWEST, template::Params};
+use crate::{
+    connection::canceller,
+    sql::{NEWEST, template::Params},
+};
 use async_trait::async_trait;
 use chrono::{DateTime, Utc};
 use outbox_core::{
     EventName, MessageId, OutboxRow, OutboxStore, RowId, StoreError,
     operate::{Effect, Purge, PurgeReport},
     spi::{
-        Announcement, ClaimRequest, Claimed, Control, EffectChange, Mark, MarkReport, Origin, OutboxName,
-        PermitRequest, Permits, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
-        ScheduleAdvance, ScheduleCursors, catch_up::Step, delivery::Table,
+        Announcement, Canceller, ClaimRequest, Claimed, Control, EffectChange, Mark, MarkReport, Origin,
+        OutboxName, PermitRequest, Permits, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
+        RetryReport, ScheduleAdvance, ScheduleCursors, catch_up::Step, delivery::Table,
     },
 };
 use sea_orm::DbBackend;
@@ -52,6 +55,10 @@ impl OutboxStore for SeaOrmStore {
 
     fn outbox_name(&self) -> Option<OutboxName> {
         Some(self.names.names().outbox_name())
+    }
+
+    fn canceller(&self) -> Canceller {
+        canceller(self.dialect.backend)
     }
 
     async fn claim(&self, request: &ClaimRequest<'_>) -> Result<Claimed, StoreError> {

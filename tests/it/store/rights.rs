@@ -8,9 +8,9 @@ use outbox_core::{
         Pause, PublishAgain, Purge, PurgeReport, PurgeTarget, RowDetails, Signals,
     },
     spi::{
-        Announcement, ClaimRequest, Claimed, Control, EffectChange, Mark, MarkReport, Origin, OutboxName,
-        PermitRequest, Permits, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
-        ScheduleAdvance, ScheduleCursors, States, catch_up::Step,
+        Announcement, Canceller, ClaimRequest, Claimed, Control, EffectChange, Mark, MarkReport, Origin,
+        OutboxName, PermitRequest, Permits, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
+        RetryReport, ScheduleAdvance, ScheduleCursors, States, catch_up::Step,
     },
     testing::{HistoryEntry, Inspect},
 };
@@ -62,6 +62,9 @@ macro_rules! with_role {
 
 with_role! {
     OutboxStore {
+        fn canceller(&self) -> Canceller {
+            self.relay.canceller()
+        }
         fn origin(&self) -> Origin {
             self.relay.origin()
         }

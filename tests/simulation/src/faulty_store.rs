@@ -17,9 +17,9 @@ use outbox_core::{
         BlockedKey, Effect, Erase, ListPage, ListRequest, Pause, Purge, PurgeReport, RowDetails, Signals,
     },
     spi::{
-        Announcement, ClaimRequest, Claimed, Control, EffectChange, HandledRow, Mark, MarkReport, Origin,
-        OutboxName, PermitRequest, Permits, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
-        RetryReport, ScheduleAdvance, ScheduleCursors, States, Transition, catch_up::Step,
+        Announcement, Canceller, ClaimRequest, Claimed, Control, EffectChange, HandledRow, Mark, MarkReport,
+        Origin, OutboxName, PermitRequest, Permits, Recovery, RegistryUpdate, Renewal, RenewalReport,
+        RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, States, Transition, catch_up::Step,
         delivery::split_queue_name,
     },
 };
@@ -366,6 +366,10 @@ impl<D: Database> OutboxStore for FaultyStore<D> {
 
     fn outbox_name(&self) -> Option<OutboxName> {
         self.tables.outbox_name()
+    }
+
+    fn canceller(&self) -> Canceller {
+        self.tables.canceller()
     }
 
     fn has_archive(&self) -> bool {

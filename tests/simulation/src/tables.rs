@@ -18,9 +18,9 @@ use outbox_core::{
         RowDetails, Signals,
     },
     spi::{
-        Announcement, ClaimRequest, Claimed, Control, EffectChange, LeaseToken, Mark, MarkReport, Origin,
-        OutboxName, PermitRequest, Permits, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
-        RetryReport, ScheduleAdvance, ScheduleCursors, States, catch_up::Step,
+        Announcement, Canceller, ClaimRequest, Claimed, Control, EffectChange, LeaseToken, Mark, MarkReport,
+        Origin, OutboxName, PermitRequest, Permits, Recovery, RegistryUpdate, Renewal, RenewalReport,
+        RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, States, catch_up::Step,
     },
 };
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -201,6 +201,10 @@ impl<D: Database> OutboxStore for Tables<D> {
     /// Declined: the simulation wakes all relays.
     fn outbox_name(&self) -> Option<OutboxName> {
         None
+    }
+
+    fn canceller(&self) -> Canceller {
+        drop
     }
 
     /// Declined: the scenario decides this, in `FaultyStore`.

@@ -20,6 +20,9 @@ mod plain_transactions;
 #[path = "../../../upstream/seaorm_nested_transactions.rs"]
 mod upstream;
 
+/// Handler calls that are cancelled while they use a pool.
+mod cancelled_calls;
+
 /// Connections that fall silent, and machines that vanish.
 mod silent;
 

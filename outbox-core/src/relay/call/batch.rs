@@ -104,7 +104,8 @@ impl<'a> BatchCall<'a, '_> {
         let deadline = rows[0].deadline(shared, entry);
         let messages: Arc<[MessageContext]> =
             rows.iter().map(|owned| owned.message_until(deadline.clone(), shared, entry)).collect();
-        Call::new(entry.id.clone(), messages[0].clone(), Some(messages), shared.router.states().clone())
+        shared
+            .new_call(entry, messages[0].clone(), Some(messages))
             .with_dispatch(rows[0].row.results().dispatch.clone())
     }
 

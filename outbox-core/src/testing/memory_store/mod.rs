@@ -17,7 +17,7 @@ mod signals;
 use crate::{
     consume::Positions,
     event::{EventName, MessageId},
-    handler::States,
+    handler::{Canceller, States},
     origin::Origin,
     row::{ErrorClass, OutboxRow, Recovery, RowId, Status},
     store::{
@@ -386,6 +386,10 @@ impl OutboxStore for MemoryStore {
 
     fn outbox_name(&self) -> Option<OutboxName> {
         None
+    }
+
+    fn canceller(&self) -> Canceller {
+        drop
     }
 
     fn claims_at_once(&self) -> bool {

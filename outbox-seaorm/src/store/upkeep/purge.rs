@@ -1,6 +1,7 @@
 //! Deletes finished rows.
 
 use crate::{
+    connection::canceller,
     save::schedule::CANCELLED,
     sql::{
         lists::one_of,
@@ -131,7 +132,7 @@ async fn archive_and_purge(
         let ids = archive.next_part(left);
         let rows = with_time_limit(STORE_TIMEOUT, list::rows_with_contents(store, &ids)).await?;
         // If no rows are left, another purge has deleted them.
-        if rows.is_empty() || archive.store(rows).await? {
+        if rows.is_empty() || archive.store(rows, canceller(store.dialect.backend)).await? {
             let purged =
                 with_time_limit(STORE_TIMEOUT, retried(|| purge(store, request, Some(&ids)))).await?;
             report = PurgeReport { rows: report.rows + purged.rows, ..purged };
