@@ -45,6 +45,7 @@ pub mod operate;
 
 mod handler;
 pub mod publish;
+mod risk;
 mod router;
 
 mod relay;
@@ -98,6 +99,7 @@ pub use relay::{
     ConfigError, DestinationErrors, HealthStatus, PassReport, Relay, RelayConfig, RelayError, RelayHandle,
     RelayHealth, Retention,
 };
+pub use risk::{SetupRisk, SetupRisks};
 #[cfg(feature = "tower")]
 pub use router::{CallError, HandlerService};
 pub use router::{

@@ -8,7 +8,7 @@ use mongodb::{
 #[cfg(feature = "testing")]
 use outbox_core::testing::TestRelay;
 use outbox_core::{
-    OutboxTools, RelayError, RelayHandle, RouterBuilder, RouterErrors, SetupWarning, StoreError,
+    OutboxTools, RelayError, RelayHandle, RouterBuilder, RouterErrors, SetupRisks, SetupWarning, StoreError,
     consume::ConsumerError,
     spi::{Assembled, Startup, Stores, log},
 };
@@ -27,7 +27,8 @@ use std::fmt;
 ///
 /// # Errors
 ///
-/// If the handlers are invalid, the collections can't be migrated, or the relay's checks fail. Then no relay runs.
+/// If the handlers are invalid, the collections can't be migrated, the set-up has a [risk](crate::SetupRisk), or the relay's
+/// checks fail. Then no relay runs.
 pub async fn start(store: &MongoStore) -> Result<RelayHandle, StartError> {
     start_with(store, |router| router).await
 }
@@ -117,13 +118,13 @@ impl StartOptions {
     ///
     /// # Errors
     ///
-    /// If the handlers or the settings are invalid.
+    /// If the handlers or the settings are invalid, or the set-up has a [risk](crate::SetupRisk).
     pub fn warnings(
         self,
         store: &MongoStore,
     ) -> impl Future<Output = Result<Vec<SetupWarning>, StartError>> + Send + use<> {
         let store = store.clone();
-        Box::pin(async move { Ok(self.shared_pool().assemble(&store, false)?.warnings) })
+        Box::pin(async move { Ok(self.shared_pool().assemble(&store, false)?.check_risks().await?.warnings) })
     }
 
     /// Creates the collections, and returns a relay that a test controls, with the same handlers, states, settings and observers as
@@ -131,7 +132,7 @@ impl StartOptions {
     ///
     /// # Errors
     ///
-    /// If the handlers or the settings are invalid, or the collections can't be created.
+    /// If the handlers or the settings are invalid, the collections can't be created, or the set-up has a [risk](crate::SetupRisk).
     #[cfg(feature = "testing")]
     pub fn test_relay(
         self,
@@ -162,7 +163,7 @@ impl StartOptions {
         self.shared_pool()
     }
 
-    /// Checks the options, opens the clients, and creates the collections.
+    /// Checks the options, opens the clients, creates the collections, and checks for risks.
     async fn prepare(self, store: &MongoStore) -> Result<Assembled<MongoStore>, StartError> {
         let (migrates, has_consumers) = (self.startup.migrates, self.startup.has_consumers());
         let is_sharded = if self.startup.runs_handlers { store.db().is_sharded().await } else { Ok(false) };
@@ -177,7 +178,7 @@ impl StartOptions {
             let result = store.received().migrate().await;
             assembled.check_received_migration(result).map_err(StartError::Migration)?;
         }
-        Ok(assembled)
+        Ok(assembled.check_risks().await?)
     }
 
     fn assemble(self, store: &MongoStore, is_sharded: bool) -> Result<Assembled<MongoStore>, StartError> {
@@ -259,6 +260,9 @@ pub enum StartError {
     /// The collections couldn't be created.
     #[error("the outbox collections can't be migrated: {0}")]
     Migration(#[source] StoreError),
+    /// The set-up can lose, repeat or reorder events.
+    #[error(transparent)]
+    Risks(#[from] SetupRisks),
     /// The relay failed to start.
     #[error(transparent)]
     Relay(#[from] RelayError),

@@ -5,5 +5,5 @@ pub use crate::start::StartError;
 pub use outbox_core::CallError;
 pub use outbox_core::{
     CodeLocation, ConfigError, DecodeError, DestinationErrors, EventError, InvalidEventName, RelayError,
-    RouterError, RouterErrors, SetupWarning, StoreError, StoreErrorKind, UnknownValue,
+    RouterError, RouterErrors, SetupRisk, SetupRisks, SetupWarning, StoreError, StoreErrorKind, UnknownValue,
 };

@@ -383,7 +383,7 @@ pub use outbox_derive::SeaOrmEventSet as EventSet;
 /// | `version = column` | [`OutboxEntity::VERSION_COLUMN`] |
 /// | `tables = TABLES` | [`OutboxEntity::TABLES`] |
 /// | `numbered` | [`OutboxEntity::NUMBERED`] |
-/// | `accept_cascades` | [`start()`] doesn't warn of foreign keys that change this entity's rows without an event |
+/// | `accept_cascades` | [`start()`] accepts foreign keys that change this entity's rows without an event |
 /// | `unique_id` | the column `id` has `#[sea_orm(unique)]`, so SeaORM defines `delete_by_id` itself |
 /// | `crate = ::path` | the path of `outbox_seaorm`, if you renamed or re-export it |
 ///

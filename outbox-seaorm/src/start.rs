@@ -4,19 +4,24 @@ use crate::{
     backfill::{self, Backfill},
     connection::is_same_pool,
     handler_pool::HandlerPool,
-    save::on_save::{cascade_warning, log_shared_names},
+    save::on_save::{duplicate_names, table_risks},
     setup::temporary_folder,
     sql::names::TableNames,
-    store::{SeaOrmStore, control::backfills::BackfillFeed},
+    store::{
+        SeaOrmStore,
+        control::backfills::BackfillFeed,
+        upkeep::risks::{self, RiskScope},
+    },
 };
 #[cfg(feature = "testing")]
 use crate::{connection::MemoryDatabaseGuard, testing::TestRelay};
 use outbox_core::{
-    Relay, RelayError, RelayHandle, RouterBuilder, RouterErrors, SetupWarning, StoreError, StoreErrorKind,
+    Relay, RelayError, RelayHandle, RouterBuilder, RouterErrors, SetupRisks, SetupWarning, StoreError,
+    StoreErrorKind,
     consume::ConsumerError,
     spi::{Assembled, Startup, Stores},
 };
-use sea_orm::{DatabaseConnection, DbErr};
+use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr};
 use std::{fmt, future::Future};
 
 /// Creates or updates the outbox tables, and starts a relay with all functions that have [`#[handler]`](crate::handler).
@@ -45,7 +50,8 @@ use std::{fmt, future::Future};
 ///
 /// # Errors
 ///
-/// If the handlers are invalid, the tables can't be migrated, or the relay's checks fail. Then no relay runs.
+/// If the handlers are invalid, the tables can't be migrated, the set-up has a [risk](crate::errors::SetupRisk), or the relay's
+/// checks fail. Then no relay runs.
 // It isn't generic over pools, because `start(&pool.clone().into())` would then not compile.
 #[rustfmt::skip] // The compiler shows the next line to a caller who passes another type.
 pub async fn start(db: &DatabaseConnection) -> Result<RelayHandle, StartError> { // for sqlx: `&pool.clone().into()`
@@ -175,7 +181,7 @@ impl StartOptions {
         let db = db.clone();
         // Boxed, because it would make the future of each `main` large.
         Box::pin(self.startup.origin().scope(async move {
-            let assembled = self.prepare(&db).await?;
+            let assembled = self.prepare(&db, Preparation::Run).await?;
             Ok(assembled.check_archive(SeaOrmStore::requires_archive).await.spawn().await?)
         }))
     }
@@ -185,13 +191,15 @@ impl StartOptions {
     ///
     /// # Errors
     ///
-    /// If the handlers or the settings are invalid.
+    /// If the handlers or the settings are invalid, or the set-up has a [risk](crate::errors::SetupRisk).
     pub fn warnings(
         self,
         db: &DatabaseConnection,
     ) -> impl Future<Output = Result<Vec<SetupWarning>, StartError>> + Send + use<> {
         let db = db.clone();
-        Box::pin(async move { Ok(self.shared_pool().without_migration().prepare(&db).await?.warnings) })
+        Box::pin(async move {
+            Ok(self.shared_pool().without_migration().prepare(&db, Preparation::Inspect).await?.warnings)
+        })
     }
 
     /// Returns the outbox of these options on the application's pool, for the console and for your own requests.
@@ -211,10 +219,11 @@ impl StartOptions {
     ///
     /// # Errors
     ///
-    /// If the handlers or the settings are invalid, or the tables can't be migrated.
+    /// If the handlers or the settings are invalid, the tables can't be migrated, or the set-up has a
+    /// [risk](crate::errors::SetupRisk).
     #[doc(hidden)]
     pub async fn into_relay(self, db: &DatabaseConnection) -> Result<Relay<SeaOrmStore>, StartError> {
-        Ok(Box::pin(self.shared_pool().prepare(db)).await?.into_relay())
+        Ok(Box::pin(self.shared_pool().prepare(db, Preparation::Save)).await?.into_relay())
     }
 
     /// Creates the tables, and returns a relay that a test controls, with the same handlers, states, settings and observers as
@@ -224,7 +233,8 @@ impl StartOptions {
     ///
     /// # Errors
     ///
-    /// If the handlers or the settings are invalid, or the tables can't be migrated.
+    /// If the handlers or the settings are invalid, the tables can't be migrated, or the set-up has a
+    /// [risk](crate::errors::SetupRisk).
     #[cfg(feature = "testing")]
     pub fn test_relay(
         self,
@@ -256,11 +266,15 @@ impl StartOptions {
         self.startup.migrates = true;
         // A simulated crash can close the pool's only connection. As a state, the guard lives as long as the test's relay.
         let options = self.shared_pool().state(MemoryDatabaseGuard::open(db).await);
-        Self { wakes_across_processes: false, ..options }.prepare(db).await
+        Self { wakes_across_processes: false, ..options }.prepare(db, Preparation::Run).await
     }
 
-    /// Checks the options, chooses the pools, and migrates the tables.
-    async fn prepare(self, db: &DatabaseConnection) -> Result<Assembled<SeaOrmStore>, StartError> {
+    /// Checks the options, chooses the pools, migrates the tables, and checks for risks.
+    async fn prepare(
+        self,
+        db: &DatabaseConnection,
+        preparation: Preparation,
+    ) -> Result<Assembled<SeaOrmStore>, StartError> {
         self.startup.validate().map_err(RelayError::from)?;
         let received_tables = self.tables_of_consumers().map_err(RelayError::from)?;
         backfill::check_all(&self.backfills, self.tables).map_err(StartError::Backfill)?;
@@ -304,12 +318,14 @@ impl StartOptions {
             let result = received_tables.migrate(db).await;
             assembled.check_received_migration(result).map_err(StartError::Migration)?;
         }
-        log_shared_names(tables);
-        assembled.warnings.extend(cascade_warning(db).await.map(|text| SetupWarning::new("cascades", text)));
         for problem in temporary_folder(db).await.unwrap_or_default() {
             assembled.warnings.push(SetupWarning::new(problem.code, problem.to_string()));
         }
-        Ok(assembled)
+        assembled.add_risks(duplicate_names(tables));
+        if !db.is_mock_connection() {
+            add_risk_checks(&mut assembled, stores, preparation);
+        }
+        Ok(assembled.check_risks().await?)
     }
 
     /// The tables of received events. Without consumers, they are never used.
@@ -324,6 +340,38 @@ impl StartOptions {
             StoreError::new(StoreErrorKind::Setup, text)
         })
     }
+}
+
+/// What a process is prepared for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Preparation {
+    /// It runs what its options describe.
+    Run,
+    /// It only reports what a run would meet, and repairs nothing.
+    Inspect,
+    /// It saves, and has a relay that it may never run.
+    Save,
+}
+
+fn add_risk_checks(
+    assembled: &mut Assembled<SeaOrmStore>,
+    Stores { own, received, .. }: Stores<SeaOrmStore, DatabaseConnection>,
+    preparation: Preparation,
+) {
+    let repairs = preparation == Preparation::Run;
+    let may_deliver = preparation != Preparation::Save;
+    let scope = RiskScope { repairs, delivers: may_deliver && assembled.runs_relay };
+    let store = own.clone();
+    assembled.add_risk_check("the outbox's tables", move || risks::find(store.clone(), scope));
+    if may_deliver && assembled.runs_consumers() {
+        let scope = RiskScope { repairs, delivers: true };
+        assembled
+            .add_risk_check("the tables of received events", move || risks::find(received.clone(), scope));
+    }
+    assembled.add_risk_check("the tables of entities", move || {
+        let store = own.clone();
+        async move { risks::unless_skipped(&store, table_risks(&store.db).await) }
+    });
 }
 
 /// Adds the tasks that send and receive wake-ups. They log their errors, after which relays still poll.
@@ -369,6 +417,9 @@ pub enum StartError {
     /// The tables couldn't be created or updated.
     #[error("the outbox tables can't be migrated: {0}")]
     Migration(#[source] DbErr),
+    /// The set-up can lose, repeat or reorder events.
+    #[error(transparent)]
+    Risks(#[from] SetupRisks),
     /// The relay has refused to start.
     #[error(transparent)]
     Relay(#[from] RelayError),

@@ -101,6 +101,8 @@ async fn start_gives_the_relay_and_its_handlers_clients_of_their_own() {
         StartOptions::new().router(|router| router.state(store.clone()).on("billing.bill", use_all_states))
     };
     assert!(matches!(options().start(&store).await, Err(StartError::Router(_))));
+    let mistyped = options().accept_risk("cascades").start(&store).await.unwrap_err().to_string();
+    assert!(mistyped.contains("the code and the subject"), "{mistyped}");
     assert!(!store.is_migrated().await.unwrap());
 
     let options = options().handler_connections(1).state_with(|store| AppState(store.database().clone()));

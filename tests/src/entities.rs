@@ -219,7 +219,7 @@ pub struct Seat {
 
 /// A ticket.
 #[derive(Debug, Aggregate)]
-#[aggregate(name = "ticket", version = version)]
+#[aggregate(name = "support-ticket", version = version)]
 pub struct Ticket {
     #[aggregate(root)]
     root: tickets::ActiveModel,
@@ -229,7 +229,7 @@ pub struct Ticket {
 
 /// A ticket on SeaORM's extended model.
 #[derive(Debug, Aggregate)]
-#[aggregate(name = "ticket", version = version)]
+#[aggregate(name = "support-ticket", version = version)]
 pub struct FullTicket {
     #[aggregate(root)]
     root: tickets::ActiveModelEx,

@@ -24,7 +24,8 @@ pub enum HealthStatus {
     Working,
     /// The relay isn't running: it wasn't started, was stopped, or its task was dropped or panicked.
     Stopped,
-    /// A database operation fails, or a consumer can't receive messages. The relay keeps retrying.
+    /// A database operation fails, or a consumer can't receive messages. The relay keeps retrying. It is also the status while
+    /// the check for [risks](crate::SetupRisk) is incomplete, or has found one since the start.
     Failing {
         /// When the failures began.
         since: Instant,
@@ -121,6 +122,8 @@ struct HealthState {
     /// The relays and consumers that this health combines. If there are any, the other fields are unused.
     parts: Vec<RelayHealth>,
     shard: Option<String>,
+    /// Whether it belongs to a task that delivers nothing, so that only its failures count in a combined health.
+    is_only_for_failures: bool,
 }
 
 #[derive(Debug)]
@@ -142,10 +145,24 @@ impl RelayHealth {
         })))
     }
 
+    /// Creates the health of a task that delivers nothing.
+    pub(crate) fn only_for_failures() -> Self {
+        Self(Arc::new(Mutex::new(HealthState { is_only_for_failures: true, ..HealthState::default() })))
+    }
+
+    /// The status that this part contributes to a combined health.
+    fn status_of_part(&self) -> Option<HealthStatus> {
+        let status = self.status();
+        (matches!(status, HealthStatus::Failing { .. }) || !self.0.lock().is_only_for_failures)
+            .then_some(status)
+    }
+
     /// The current health. For a relay that was started with consumers, it is the worst status among them.
     pub fn status(&self) -> HealthStatus {
         let state = self.0.lock();
-        if let Some(worst) = state.parts.iter().map(Self::status).max_by_key(HealthStatus::severity) {
+        if let Some(worst) =
+            state.parts.iter().filter_map(Self::status_of_part).max_by_key(HealthStatus::severity)
+        {
             return worst;
         }
         if state.running == 0 {

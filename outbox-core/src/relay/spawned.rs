@@ -166,7 +166,8 @@ impl<S: OutboxStore> Relay<S> {
 }
 
 impl RelayHandle {
-    /// The health of the relay and its consumers, for alerts and status pages. It is `Stopped` in a process that runs neither.
+    /// The health of the relay and its consumers, for alerts and status pages. It is `Stopped` in a process that runs neither,
+    /// unless the check for [risks](crate::SetupRisk) has something to report.
     pub fn health(&self) -> RelayHealth {
         self.health.clone()
     }

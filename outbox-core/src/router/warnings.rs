@@ -7,7 +7,8 @@ use crate::{
 };
 use std::{collections::BTreeSet, fmt};
 
-/// A set-up that can lose or reorder events. A start logs it, and `StartOptions::warnings` returns it for a test.
+/// A set-up that is probably a mistake, but no [risk](crate::SetupRisk) that fails a start. A start logs it, and
+/// `StartOptions::warnings` returns it for a test.
 ///
 /// Its text names the fix, and how to accept the set-up in the code.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,11 +1,13 @@
 //! The parts of a process, before they run.
 
+use super::risk_watch::RiskWatch;
 use crate::{
     consume::ConsumerError,
     observe::Monitor,
     operate::OutboxOperator,
     origin::log,
     relay::{Relay, RelayError, RelayHandle, Task, spawn_all},
+    risk::{SetupRisk, SetupRisks},
     router::SetupWarning,
     store::{LOCK_TIMEOUT, OutboxStore, StoreError, with_time_limit},
 };
@@ -20,6 +22,7 @@ use std::{fmt, future::pending};
 pub struct Assembled<S> {
     /// The warnings about the set-up, which a start logs.
     pub warnings: Vec<SetupWarning>,
+    pub(super) risks: RiskWatch,
     /// The relay of the service's own events.
     pub(super) relay: Relay<S>,
     /// Whether that relay runs.
@@ -65,6 +68,35 @@ impl<S: OutboxStore + OutboxOperator> Assembled<S> {
         self
     }
 
+    /// Whether this process runs a consumer.
+    pub fn runs_consumers(&self) -> bool {
+        !self.consumers.is_empty()
+    }
+
+    /// Adds risks that are in the program itself.
+    pub fn add_risks(&mut self, risks: impl IntoIterator<Item = SetupRisk>) {
+        self.risks.of_program.extend(risks);
+    }
+
+    /// Adds a search for risks in the database. `what` is a plural, such as "the outbox's tables". It has its own timeout at the
+    /// start, and is repeated in the background.
+    pub fn add_risk_check<F>(&mut self, what: &'static str, check: impl Fn() -> F + Send + 'static)
+    where
+        F: Future<Output = Result<Vec<SetupRisk>, StoreError>> + Send + 'static,
+    {
+        self.risks.add_check(what, move || Box::pin(check()));
+    }
+
+    /// Runs the checks for risks. One that fails or times out is logged, and [`spawn`](Self::spawn) repeats it.
+    ///
+    /// # Errors
+    ///
+    /// All risks that aren't accepted.
+    pub async fn check_risks(mut self) -> Result<Self, SetupRisks> {
+        self.risks.check_at_start().await?;
+        Ok(self)
+    }
+
     /// Adds work that runs in a task of its own until the shutdown.
     pub fn add_task(&mut self, work: impl Future<Output = ()> + Send + 'static) {
         self.background.push(Task::background(work));
@@ -98,6 +130,7 @@ impl<S: OutboxStore + OutboxOperator> Assembled<S> {
     async fn into_tasks(self) -> Result<Vec<Task<ConsumerError>>, ConsumerError> {
         let Self {
             warnings,
+            risks,
             relay,
             runs_relay,
             relay_of_consumers,
@@ -120,6 +153,8 @@ impl<S: OutboxStore + OutboxOperator> Assembled<S> {
         } else {
             with_time_limit(LOCK_TIMEOUT, relay.store().check()).await.map_err(RelayError::from)?;
         }
+        let is_periodic = !tasks.is_empty();
+        tasks.extend(risks.into_task(is_periodic));
         tasks.extend(monitors.into_iter().map(|monitor| Task::background(monitor.run(pending()))));
         tasks.extend(background);
         Ok(tasks)

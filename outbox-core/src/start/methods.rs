@@ -126,6 +126,15 @@ macro_rules! __start_options_methods {
             self
         }
 
+        /// Lets the process start despite a risk of its set-up: `.accept_risk("cascades:books")`. The start's error has the code and
+        /// the subject of each risk. In the subject, `*` stands for any characters.
+        ///
+        /// The environment variable `OUTBOX_ACCEPT_RISKS` accepts further ones, separated by commas.
+        pub fn accept_risk(mut self, risk: impl Into<String>) -> Self {
+            self.startup.accepted_risks.push(risk.into());
+            self
+        }
+
         /// Adds an observer, which is called for everything that the relay and the consumers do.
         pub fn observe(
             mut self,

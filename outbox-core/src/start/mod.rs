@@ -1,10 +1,12 @@
 //! The part of `StartOptions` that all stores share: it assembles the relay, the consumers and the monitors of a process.
 //!
 //! A store's crate keeps a [`Startup`] in its `StartOptions`, and gets the public methods from the macro in `methods`. It opens its
-//! connections, calls [`Startup::assemble`], migrates its tables, and [spawns](Assembled::spawn) the result.
+//! connections, calls [`Startup::assemble`], migrates its tables, [checks for risks](Assembled::check_risks), and
+//! [spawns](Assembled::spawn) the result.
 
 mod assembled;
 mod methods;
+mod risk_watch;
 
 pub use assembled::Assembled;
 
@@ -15,10 +17,12 @@ use crate::{
     operate::{OutboxOperator, archive::Archive},
     origin::Origin,
     relay::{ConfigError, Relay, RelayConfig, Task},
+    risk::AcceptedRisks,
     router::{
         CodeLocation, IdPattern, Purpose, Router, RouterBuilder, RouterError, RouterErrors, SetupWarning,
     },
 };
+use risk_watch::RiskWatch;
 use std::fmt;
 
 type RelayFn<S> = Box<dyn FnOnce(Relay<S>) -> Relay<S> + Send>;
@@ -48,6 +52,8 @@ pub struct Startup<S, C> {
     pub shard: Option<String>,
     /// Whether the user has confirmed that no other shard reads the subscriptions.
     pub has_own_subscriptions: bool,
+    /// The risks that the code accepts, as `code:subject`.
+    pub accepted_risks: Vec<String>,
     /// The name that `only_handlers` has set. It replaces `config.program`.
     program: Option<String>,
     router: RouterBuilder,
@@ -86,6 +92,7 @@ impl<S, C> Default for Startup<S, C> {
             archive: None,
             shard: None,
             has_own_subscriptions: false,
+            accepted_risks: Vec::new(),
             program: None,
             router: RouterBuilder::discovering_by_default(),
             chosen: None,
@@ -190,6 +197,9 @@ impl<S: InboundStore + Clone + OutboxOperator, C: Clone> Startup<S, C> {
         if self.shard.as_ref().is_some_and(|name| name.is_empty() || name.contains(char::is_control)) {
             return Err(ConfigError::of("`shard` needs a name without control characters, such as \"eu\""));
         }
+        if let Some(mistake) = AcceptedRisks::with_environment(&self.accepted_risks).mistake() {
+            return Err(ConfigError::of(&mistake));
+        }
         self.final_config().validate()
     }
 
@@ -261,6 +271,7 @@ impl<S: InboundStore + Clone + OutboxOperator, C: Clone> Startup<S, C> {
         );
         Ok(Assembled {
             warnings,
+            risks: RiskWatch::new(AcceptedRisks::with_environment(&self.accepted_risks)),
             monitors: watched.map(monitor_of).collect(),
             relay: relay_steps.into_iter().fold(relay_on(&stores.own, &own), |relay, step| step(relay)),
             runs_relay,

@@ -72,8 +72,9 @@ pub trait OutboxStore: Send + Sync + 'static {
     /// [`StoreErrorKind::Setup`] keeps a relay from starting. Any error makes the relay unhealthy.
     async fn check_setup(&self) -> Result<(), StoreError>;
 
-    /// Logs warnings about a risky setup, from checks that [`check_setup`](Self::check_setup) omits to keep startup
-    /// fast. A relay calls it after its first claim and then every ten seconds, so it should log each risk once.
+    /// Logs warnings about the setup, from checks that [`check_setup`](Self::check_setup) omits to keep startup fast, and
+    /// the risks if no `start` has checked for them. A relay calls it after its first claim and then every ten seconds, so it
+    /// should log each problem once.
     async fn warn_of_setup(&self);
 
     /// Checks that a router's state values, such as the connection pool for handlers, work with this store. A relay

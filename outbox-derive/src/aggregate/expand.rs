@@ -31,6 +31,8 @@ pub(super) fn expand(aggregate: &Aggregate<'_>) -> TokenStream {
             #traits
             #agrees
 
+            __o::inventory::submit!(__o::on_save::RegisteredAggregate::of::<#ident>());
+
             // Few aggregates use all methods.
             #[allow(dead_code)]
             impl #ident {

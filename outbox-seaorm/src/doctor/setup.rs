@@ -32,9 +32,10 @@ pub(super) async fn check_tables(cx: &SqlDoctorContext<'_>, diagnosis: &mut Diag
 }
 
 fn findings(cx: &SqlDoctorContext<'_>, problems: SetupResult) -> CheckResult {
-    let finding = |SetupProblem { code, impact, what, why, fix }| {
+    let finding = |SetupProblem { code, impact, what, why, fix, .. }| {
         let fix: String = fix.replace("outbox migrate up", &cx.store.command("migrate up"));
-        let finding = if impact == Impact::Warning { Finding::warning } else { Finding::error };
+        // A service may have accepted a risk.
+        let finding = if impact >= Impact::Risk { Finding::warning } else { Finding::error };
         finding(code, what, why, fix)
     };
     Ok(problems?.into_iter().map(finding).collect())

@@ -8,8 +8,8 @@ use super::{
 };
 use crate::{
     connection::cancel_safe,
-    setup::{CheckTarget, behind_sequences, lacks_rows},
-    sql::{Fault, fault, is_read_only, names::TableNames},
+    setup::{CheckTarget, lacks_rows, read_sequences},
+    sql::{Fault, fault, is_read_only, names::TableNames, setup::without_cache},
 };
 use outbox_core::spi::{delivery::Table, log};
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr};
@@ -34,8 +34,8 @@ const RENUMBER: &str = "
          WHERE outbox_id = old AND message_id = (SELECT message_id FROM {outbox} WHERE id = new);
     END LOOP;";
 
-/// Restores the rows that relays use as locks if they are missing, and advances id sequences that lag behind their
-/// tables, as far as this login's privileges allow. The checks run on `reader`; `db` is used only for repairs.
+/// Restores the rows that relays use as locks if they are missing, advances id sequences that lag behind their tables, and
+/// turns off their caches, as far as this login's privileges allow. The checks run on `reader`; `db` is used only for repairs.
 pub(crate) async fn repair(
     db: &DatabaseConnection,
     reader: &impl ConnectionTrait,
@@ -48,7 +48,9 @@ pub(crate) async fn repair(
         let statements = statements.map(|sql| target.fill(&sql)).collect();
         apply(db, target, statements, "rows that relays lock were deleted, and are inserted again").await?;
     }
-    for table in ignore_failed_check(behind_sequences(&check_target).await)? {
+    let sequences = ignore_failed_check(read_sequences(&check_target).await)?;
+    for sequence in sequences.iter().filter(|sequence| sequence.is_behind == Some(true)) {
+        let table = sequence.table;
         let quoted = tables.for_backend(target.backend).qualified(table);
         let rows = [("outbox", Table::Outbox), ("outbox_deliveries", Table::Deliveries)];
         let rows = rows.into_iter().find(|(name, _)| *name == table).map(|(_, rows)| rows);
@@ -63,6 +65,16 @@ pub(crate) async fn repair(
             });
         let done = format!("the sequence of {quoted} was behind its ids, and continues after them");
         apply(db, target, vec![format!("DO {}", target.literal(&body))], &done).await?;
+    }
+    for sequence in sequences.iter().filter(|sequence| sequence.has_repairable_cache()) {
+        let done =
+            format!("the sequence {} had a cache, which reorders events, and now has none", sequence.name);
+        // It makes one attempt, because the retries of a migration would delay a start for minutes.
+        match report(db.execute_unprepared(&without_cache(&sequence.name)).await.map(drop), &done) {
+            // A long transaction uses the sequence. The cache stays, and is reported as a risk.
+            Err(error) if fault(&error) == Fault::Conflict => {}
+            applied => applied?,
+        }
     }
     Ok(())
 }
@@ -80,7 +92,11 @@ async fn apply(
         let result = run(&tx, target, &[block]).await;
         end_locked(tx, result).await
     };
-    match cancel_safe(target.backend, write).await {
+    report(cancel_safe(target.backend, write).await, done)
+}
+
+fn report(written: Result<(), DbErr>, done: &str) -> Result<(), DbErr> {
+    match written {
         // A relay reports what this login can't repair.
         Err(error) if fault(&error) == Fault::Denied || is_read_only(&error) => Ok(()),
         written => written.inspect(|()| log!(warn, "{done}")),

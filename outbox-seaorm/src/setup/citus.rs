@@ -17,6 +17,7 @@ pub(crate) async fn citus(target: &CheckTarget<'_, impl ConnectionTrait>) -> Set
     let tables = TABLES.map(|(_, table)| table);
     let managed = |(table, _)| SetupProblem {
         code: "citus-table",
+        subject: target.tables.raw(table),
         impact: Impact::Fatal,
         what: format!("Citus manages the table {}", target.quoted(table)),
         why: "claims fail, and events can be lost or reordered",
@@ -27,7 +28,8 @@ pub(crate) async fn citus(target: &CheckTarget<'_, impl ConnectionTrait>) -> Set
     if target.finds(CITUS_DISTRIBUTES).await? {
         problems.push(SetupProblem {
             code: "citus",
-            impact: Impact::Warning,
+            subject: "database".to_owned(),
+            impact: Impact::Risk,
             what: "the database has distributed tables of Citus, which isn't supported".to_owned(),
             why: "a lost reply to a commit can leave a change without its event, or repeat an effect of `Tx`: Citus commits on one \
                 worker and on the coordinator separately",

@@ -1,17 +1,20 @@
-//! Finds setups of a database with which events would be hidden, stuck or out of order. Relays and `outbox doctor` report them.
+//! Finds setups of a database with which events would be hidden, stuck or out of order. A start, relays and `outbox doctor` report
+//! them, according to their [`Impact`].
 //!
-//! A relay runs the checks when it starts; those that only warn run a second later. It repeats the checks for truncated tables,
-//! sequences and row-level security every ten seconds. To repair a sequence, it locks the table, advances the sequence, and gives
-//! new ids to the ordered rows that were stored meanwhile.
+//! `store/upkeep/risks.rs` has the checks of a start, and `store/upkeep/check.rs` those of a relay, which repeats the checks for
+//! truncated tables, sequences and row-level security every ten seconds. To repair a sequence that is behind, it locks the table,
+//! advances the sequence, and gives new ids to the ordered rows that were stored meanwhile.
 
 mod citus;
 mod postgres;
+mod sequence;
 mod server;
 mod tables;
 
 pub(crate) use citus::citus;
-pub(crate) use postgres::{
-    SequenceReport, behind_sequences, encoding, ids, is_only_in_later_schema, row_security, search_path,
+pub(crate) use postgres::{encoding, is_only_in_later_schema, row_security, search_path};
+pub(crate) use sequence::{
+    CheckingSession, Sequence, SequenceReport, cached_sequences, has_grown_since, ids, read_sequences,
     sequences,
 };
 pub(crate) use server::{server_kind, temporary_folder};
@@ -31,7 +34,9 @@ pub(crate) enum Impact {
     Fatal,
     /// The relay runs, but probably sees no rows, so it is unhealthy.
     Unhealthy,
-    /// The relay works, and logs a warning.
+    /// Events can be lost, repeated or reordered. A start fails unless that is accepted, and a running relay continues.
+    Risk,
+    /// Nothing is lost. The relay logs a warning.
     Warning,
 }
 
@@ -39,6 +44,8 @@ pub(crate) enum Impact {
 #[derive(Clone, Debug)]
 pub(crate) struct SetupProblem {
     pub(crate) code: &'static str,
+    /// What has the problem, for accepting it as a risk.
+    pub(crate) subject: String,
     pub(crate) impact: Impact,
     pub(crate) what: String,
     pub(crate) why: &'static str,

@@ -1,7 +1,7 @@
 //! Detects tables that other tools have changed or emptied.
 
 use super::{CheckTarget, Impact, SetupProblem, SetupResult};
-use crate::sql::{Dialect, setup};
+use crate::sql::{Dialect, names::TABLES, setup};
 use outbox_core::spi::code;
 use sea_orm::{ConnectionTrait, DbBackend, DbErr};
 
@@ -20,6 +20,7 @@ pub(crate) async fn lacks_rows(target: &CheckTarget<'_, impl ConnectionTrait>) -
 pub(crate) async fn lanes(target: &CheckTarget<'_, impl ConnectionTrait>) -> SetupResult {
     let problem = || SetupProblem {
         code: "lanes-missing",
+        subject: target.tables.raw("outbox_lanes"),
         impact: Impact::Fatal,
         what: format!("rows of {} were deleted", target.quoted("outbox_lanes")),
         why: "ordered events are never claimed",
@@ -41,6 +42,7 @@ pub(crate) async fn unique_index(target: &CheckTarget<'_, impl ConnectionTrait>)
         if !columns.is_empty() && !columns.contains(&Some(unique.to_owned())) {
             problems.push(SetupProblem {
                 code: "index-missing",
+                subject: target.tables.raw(table),
                 impact: Impact::Fatal,
                 what: format!("{} has lost its unique index on ({unique})", target.quoted(table)),
                 why: "a message can be stored and handled twice",
@@ -56,7 +58,7 @@ pub(crate) async fn other_engines(target: &CheckTarget<'_, impl ConnectionTrait>
     if target.is_postgres() { Ok(Vec::new()) } else { storage(target).await }
 }
 
-/// Reports unlogged PostgreSQL tables, which only cause a warning.
+/// Reports unlogged PostgreSQL tables.
 pub(crate) async fn unlogged_tables(target: &CheckTarget<'_, impl ConnectionTrait>) -> SetupResult {
     if target.is_postgres() { storage(target).await } else { Ok(Vec::new()) }
 }
@@ -65,7 +67,7 @@ pub(crate) async fn unlogged_tables(target: &CheckTarget<'_, impl ConnectionTrai
 pub(crate) async fn storage(target: &CheckTarget<'_, impl ConnectionTrait>) -> SetupResult {
     let (sql, impact, why, change) = match target.db.get_database_backend() {
         DbBackend::Postgres => {
-            (setup::UNLOGGED, Impact::Warning, "a crash or a failover empties it", "SET LOGGED")
+            (setup::UNLOGGED, Impact::Risk, "a crash or a failover empties it", "SET LOGGED")
         }
         DbBackend::MySql => {
             (setup::OTHER_ENGINE, Impact::Fatal, "it has no rollback and no row locks", "ENGINE = InnoDB")
@@ -73,14 +75,19 @@ pub(crate) async fn storage(target: &CheckTarget<'_, impl ConnectionTrait>) -> S
         _ => return Ok(Vec::new()),
     };
     let mut problems = Vec::new();
-    let tables =
-        ["outbox", "outbox_deliveries", "outbox_inbox", "outbox_keys", "outbox_lanes", "outbox_control"];
-    for (name, row) in target.query_each(sql, &tables).await? {
+    for (name, row) in target.query_each(sql, &TABLES.map(|(_, table)| table)).await? {
         let table = target.quoted(name);
         let kind = row.try_get_by_index::<String>(0)?;
         let what = format!("table {table} is {kind}");
         let fix = format!("run {}", code(&format!("ALTER TABLE {table} {change}")));
-        problems.push(SetupProblem { code: "table-unsafe", impact, what, why, fix });
+        problems.push(SetupProblem {
+            code: "table-unsafe",
+            subject: target.tables.raw(name),
+            impact,
+            what,
+            why,
+            fix,
+        });
     }
     Ok(problems)
 }

@@ -3,13 +3,18 @@
 //! Each query returns a key's table, its name, its parent table, and its actions on delete and on update. The last is NULL if
 //! it refers to the parent's primary key: migrations often set that action, but such keys don't change.
 
-use super::entity_table::EntityTable;
-use sea_orm::{ConnectionTrait, DbBackend, DbErr, Statement, Value};
+use super::{
+    Fault,
+    entity_table::{EntityTable, query_catalogue, quoted},
+    fault,
+    upsert::formula::{is_blank, name_of, split_list, tokens},
+};
+use sea_orm::{ConnectionTrait, DbBackend, DbErr, Statement};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A key that refers to a partitioned table has a further entry for each partition.
 const POSTGRES: &str = "WITH actions (code, name) AS (VALUES ('c', 'CASCADE'), ('n', 'SET NULL'), ('d', 'SET DEFAULT'))
-    SELECT f.conrelid::regclass::text, f.conname::text, f.confrelid::regclass::text,
+    SELECT t.name, f.conname::text, f.confrelid::regclass::text,
            (SELECT name FROM actions WHERE code = f.confdeltype::text),
            (SELECT name FROM actions WHERE code = f.confupdtype::text AND NOT i.indisprimary)
       FROM pg_constraint AS f JOIN pg_index AS i ON i.indexrelid = f.conindid
@@ -18,8 +23,6 @@ const POSTGRES: &str = "WITH actions (code, name) AS (VALUES ('c', 'CASCADE'), (
         ON c.relname = t.name AND COALESCE(n.nspname = t.schema, pg_table_is_visible(c.oid))
      WHERE f.contype = 'f' AND NOT EXISTS (SELECT FROM pg_constraint WHERE oid = f.conparentid AND conrelid = f.conrelid)";
 
-/// The query for one schema. Unless the schema is a constant, MariaDB opens the tables of all schemas.
-///
 /// MariaDB can hide the actions from a login with privileges only for tables. The second part lists each key again, without
 /// its parent, to detect that.
 const MYSQL: &str =
@@ -38,54 +41,133 @@ const SQLITE: &str = r#"SELECT t.column2, group_concat(f."from", ', '), f."table
       LEFT JOIN pragma_table_xinfo(f."table", COALESCE(d.name, 'main')) AS p ON p.name = f."to" COLLATE NOCASE
      WHERE t.column1 IS NULL OR d.name IS NOT NULL GROUP BY t.column1, t.column2, f.id"#;
 
-/// Describes each foreign key of these tables that changes their rows, in alphabetical order.
-pub(crate) async fn read(db: &impl ConnectionTrait, tables: &[EntityTable]) -> Result<Vec<String>, DbErr> {
-    let mut cascades = BTreeSet::new();
-    let mut is_visible = BTreeMap::<_, bool>::new();
-    for row in db.query_all_raw(query(db.get_database_backend(), tables)).await? {
-        let (table, name, parent, on_delete, on_update): (
-            String,
-            String,
-            String,
-            Option<String>,
-            Option<String>,
-        ) = row.try_get_many_by_index()?;
-        for (event, action) in [("DELETE", on_delete), ("UPDATE", on_update)] {
-            if let Some(action @ ("CASCADE" | "SET NULL" | "SET DEFAULT")) = action.as_deref() {
-                cascades.insert(format!("{table} ({name}) REFERENCES {parent} ON {event} {action}"));
-            }
-        }
-        *is_visible.entry((table, name)).or_default() |= !parent.is_empty();
-    }
-    if cascades.is_empty() && is_visible.values().any(|is_visible| !is_visible) {
-        return Err(DbErr::Custom(
-            "the server shows their actions only to a login that may write to the whole database".to_owned(),
-        ));
-    }
-    Ok(Vec::from_iter(cascades))
+/// The actions that change rows.
+const ACTIONS: [&str; 3] = ["CASCADE", "SET NULL", "SET DEFAULT"];
+
+/// A foreign key, with those of its actions that can run.
+struct ForeignKey {
+    name: String,
+    parent: String,
+    on_delete: Option<String>,
+    on_update: Option<String>,
 }
 
-fn query(backend: DbBackend, tables: &[EntityTable]) -> Statement {
-    let mut parts = Vec::new();
-    let mut values = Vec::<Value>::new();
-    if backend == DbBackend::MySql {
-        let mut schemas = BTreeMap::<_, Vec<Value>>::new();
-        for table in tables {
-            schemas.entry(table.schema.clone()).or_default().push(table.name.into());
-        }
-        for (schema, names) in schemas {
-            parts.push(MYSQL.replace("{tables}", &vec!["?"; names.len()].join(", ")));
-            for _ in MYSQL.matches("{tables}") {
-                values.push(schema.clone().into());
-                values.extend_from_slice(&names);
-            }
-        }
-        return Statement::from_sql_and_values(backend, parts.join(" UNION ALL "), values);
+impl ForeignKey {
+    fn cascades(self) -> impl Iterator<Item = String> {
+        let Self { name, parent, on_delete, on_update } = self;
+        [("DELETE", on_delete), ("UPDATE", on_update)].into_iter().filter_map(move |(event, action)| {
+            let action = action.filter(|action| ACTIONS.contains(&&**action))?;
+            Some(format!("({name}) REFERENCES {parent} ON {event} {action}"))
+        })
     }
-    for table in tables {
-        values.extend([table.schema.clone().into(), table.name.into()]);
-        parts.push(format!("(${}, ${})", values.len() - 1, values.len()));
+}
+
+/// Returns the tables whose rows a foreign key changes, with a description of each such key.
+pub(crate) async fn read<'a>(
+    db: &impl ConnectionTrait,
+    tables: &'a BTreeSet<EntityTable>,
+) -> Result<BTreeMap<&'a EntityTable, BTreeSet<String>>, DbErr> {
+    let sql = match db.get_database_backend() {
+        DbBackend::Postgres => POSTGRES,
+        DbBackend::MySql => MYSQL,
+        _ => SQLITE,
+    };
+    let mut cascades = BTreeMap::<_, BTreeSet<_>>::new();
+    let mut is_visible = BTreeMap::<_, bool>::new();
+    for (table, row) in query_catalogue(db, sql, tables).await? {
+        let (_, name, parent, on_delete, on_update): (String, String, String, _, _) =
+            row.try_get_many_by_index()?;
+        *is_visible.entry((table, name.clone())).or_default() |= !parent.is_empty();
+        cascades
+            .entry(table)
+            .or_default()
+            .extend(ForeignKey { name, parent, on_delete, on_update }.cascades());
     }
-    let sql = if backend == DbBackend::Postgres { POSTGRES } else { SQLITE };
-    Statement::from_sql_and_values(backend, sql.replace("{tables}", &parts.join(", ")), values)
+    let hidden: BTreeSet<_> =
+        is_visible.into_iter().filter(|(_, is_visible)| !is_visible).map(|((table, _), _)| table).collect();
+    for table in hidden {
+        cascades.entry(table).or_default().extend(from_definition(db, table).await?);
+    }
+    cascades.retain(|_, keys| !keys.is_empty());
+    Ok(cascades)
+}
+
+/// Reads the cascades from a table's definition, which MariaDB shows to a login with any privilege for the whole table.
+async fn from_definition(db: &impl ConnectionTrait, table: &EntityTable) -> Result<Vec<String>, DbErr> {
+    let Some(items) = definition(db, &table.quoted(DbBackend::MySql)).await? else {
+        return Ok(vec![
+            "possibly any, because this login needs SELECT for the whole table to see their actions"
+                .to_owned(),
+        ]);
+    };
+    let mut cascades = Vec::new();
+    for item in &items {
+        let words: Vec<_> = item.iter().map(String::as_str).collect();
+        let ["CONSTRAINT", name, "FOREIGN", "KEY", rest @ ..] = &words[..] else { continue };
+        let ["REFERENCES", reference @ ..] = split_list(rest).1 else { continue };
+        let (columns, actions) = split_list(reference);
+        let parent: Vec<_> =
+            reference.iter().take_while(|word| **word != "(").step_by(2).map(|word| unquoted(word)).collect();
+        let action = |event| {
+            let actions = actions.join(" ");
+            ACTIONS
+                .into_iter()
+                .find(|action| actions.contains(&format!("ON {event} {action}")))
+                .map(str::to_owned)
+        };
+        let mut on_update = action("UPDATE");
+        if on_update.is_some() && is_primary_key(db, table, &parent, &names(&columns)).await? {
+            on_update = None;
+        }
+        let key = ForeignKey {
+            name: unquoted(name),
+            parent: parent.join("."),
+            on_delete: action("DELETE"),
+            on_update,
+        };
+        cascades.extend(key.cascades());
+    }
+    Ok(cascades)
+}
+
+/// Whether the columns are the parent's primary key. If the login may not see the parent, a single `id` is taken to be that.
+async fn is_primary_key(
+    db: &impl ConnectionTrait,
+    child: &EntityTable,
+    parent: &[String],
+    columns: &[String],
+) -> Result<bool, DbErr> {
+    let schema = if parent.len() == 1 { child.prefix(DbBackend::MySql) } else { String::new() };
+    let parent: Vec<_> = parent.iter().map(|name| quoted(DbBackend::MySql, name)).collect();
+    let Some(items) = definition(db, &(schema + &parent.join("."))).await? else {
+        return Ok(columns == ["id"]);
+    };
+    Ok(items.iter().any(|item| {
+        let words: Vec<_> = item.iter().map(String::as_str).collect();
+        words.starts_with(&["PRIMARY", "KEY"]) && names(&split_list(&words).0) == columns
+    }))
+}
+
+/// Returns the words of each column and constraint of a MySQL table. `None` if the login may not see it, or it is gone.
+async fn definition(db: &impl ConnectionTrait, table: &str) -> Result<Option<Vec<Vec<String>>>, DbErr> {
+    let show = Statement::from_string(DbBackend::MySql, format!("SHOW CREATE TABLE {table}"));
+    let text: Vec<u8> = match db.query_one_raw(show).await {
+        Ok(Some(row)) => row.try_get_by_index(1)?,
+        Err(error) if !matches!(fault(&error), Fault::Denied | Fault::Schema) => return Err(error),
+        _ => return Ok(None),
+    };
+    let text = String::from_utf8_lossy(&text);
+    let words = |item: &[&str]| {
+        item.iter().filter(|token| !is_blank(token)).map(|token| (*token).to_owned()).collect()
+    };
+    Ok(Some(split_list(&tokens(DbBackend::MySql, &text)).0.into_iter().map(words).collect()))
+}
+
+fn unquoted(word: &str) -> String {
+    name_of(DbBackend::MySql, word).unwrap_or_else(|| word.to_owned())
+}
+
+/// The names in a list of columns, in lower case.
+fn names(columns: &[&[&str]]) -> Vec<String> {
+    columns.iter().filter_map(|column| column.first()).map(|word| unquoted(word).to_lowercase()).collect()
 }

@@ -1,10 +1,22 @@
 //! The names of an application's tables, for queries of the database's catalogue.
 
-use sea_orm::{DbBackend, EntityTrait};
-use std::fmt;
+use outbox_core::spi::code;
+use sea_orm::{ConnectionTrait, DbBackend, DbErr, EntityTrait, QueryResult, Statement, Value};
+use std::{collections::BTreeSet, fmt};
+
+const OTHER_ENGINES: &str =
+    "SELECT CAST(t.TABLE_NAME AS CHAR), CAST(t.ENGINE AS CHAR) FROM information_schema.TABLES AS t
+     WHERE t.TABLE_SCHEMA = COALESCE(?, DATABASE()) AND t.TABLE_NAME IN ({tables})
+       AND t.ENGINE IN (SELECT e.ENGINE FROM information_schema.ENGINES AS e WHERE e.TRANSACTIONS = 'NO')";
+
+/// The other server commits a foreign table's changes separately.
+const FOREIGN_TABLES: &str =
+    "SELECT t.name, 'a foreign table'::text FROM (VALUES {tables}) AS t (schema, name)
+      JOIN pg_class AS c ON c.relname = t.name JOIN pg_namespace AS n ON n.oid = c.relnamespace
+     WHERE c.relkind = 'f' AND COALESCE(n.nspname = t.schema, pg_table_is_visible(c.oid))";
 
 /// The table of an entity.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct EntityTable {
     pub(super) schema: Option<String>,
     pub(crate) name: &'static str,
@@ -33,13 +45,71 @@ impl fmt::Display for EntityTable {
     }
 }
 
+/// Runs a query of the catalogue once for each schema, and returns each row with the table that its first column names.
+///
+/// On MySQL, each `{tables}` is a list of names, and follows a `?` for the schema. Unless the schema is a constant, MariaDB opens
+/// the tables of all schemas. Elsewhere, `{tables}` is a list of pairs of a schema and a name.
+pub(super) async fn query_catalogue<'a>(
+    db: &impl ConnectionTrait,
+    sql: &str,
+    tables: &'a BTreeSet<EntityTable>,
+) -> Result<Vec<(&'a EntityTable, QueryResult)>, DbErr> {
+    let backend = db.get_database_backend();
+    let tables = Vec::from_iter(tables);
+    let mut found = Vec::new();
+    for tables in tables.chunk_by(|first, second| first.schema == second.schema) {
+        let mut values = vec![Value::from(tables[0].schema.clone())];
+        values.extend(tables.iter().map(|table| Value::from(table.name)));
+        let item = |index| {
+            if backend == DbBackend::MySql { "?".to_owned() } else { format!("($1, ${})", index + 2) }
+        };
+        let list: Vec<_> = (0..tables.len()).map(item).collect();
+        let repeats = if backend == DbBackend::MySql { sql.matches("{tables}").count() } else { 1 };
+        let values: Vec<_> = std::iter::repeat_n(values, repeats).flatten().collect();
+        let statement =
+            Statement::from_sql_and_values(backend, sql.replace("{tables}", &list.join(", ")), values);
+        for row in db.query_all_raw(statement).await? {
+            let name: String = row.try_get_by_index(0)?;
+            // MySQL can be set to store names in lower case.
+            let similar = || tables.iter().find(|table| table.name.to_lowercase() == name.to_lowercase());
+            let table = tables.iter().find(|table| table.name == name).or_else(similar);
+            found.extend(table.map(|table| (*table, row)));
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the tables that don't commit together with the outbox, each with a text that names the fix.
+pub(crate) async fn without_transactions<'a>(
+    db: &impl ConnectionTrait,
+    tables: &'a BTreeSet<EntityTable>,
+) -> Result<Vec<(&'a EntityTable, String)>, DbErr> {
+    let backend = db.get_database_backend();
+    let sql = match backend {
+        DbBackend::MySql => OTHER_ENGINES,
+        DbBackend::Postgres => FOREIGN_TABLES,
+        _ => return Ok(Vec::new()),
+    };
+    let mut found = Vec::new();
+    for (table, row) in query_catalogue(db, sql, tables).await? {
+        let kind: String = row.try_get_by_index(1)?;
+        let fix = if backend == DbBackend::MySql {
+            format!("run {}", code(&format!("ALTER TABLE {} ENGINE = InnoDB", table.quoted(backend))))
+        } else {
+            "save its rows on the server that stores them, with an outbox there".to_owned()
+        };
+        found.push((
+            table,
+            format!("table {table} is {kind}, so a change can be stored without its event; {fix}"),
+        ));
+    }
+    Ok(found)
+}
+
 /// Returns whether a table exists. It neither fails a transaction of PostgreSQL, nor takes the snapshot of one on MySQL, as a query
 /// of its catalogue can.
 #[cfg(feature = "testing")]
-pub(crate) async fn exists(
-    tx: &impl sea_orm::ConnectionTrait,
-    table: &'static str,
-) -> Result<bool, sea_orm::DbErr> {
+pub(crate) async fn exists(tx: &impl ConnectionTrait, table: &'static str) -> Result<bool, DbErr> {
     use super::{Fault, fault};
     let backend = tx.get_database_backend();
     let sql = match backend {
@@ -47,7 +117,7 @@ pub(crate) async fn exists(
         DbBackend::MySql => format!("SELECT 1 FROM {table} WHERE FALSE"),
         _ => format!("SELECT 1 FROM sqlite_master WHERE name = '{table}'"),
     };
-    match tx.query_all_raw(sea_orm::Statement::from_string(backend, sql)).await {
+    match tx.query_all_raw(Statement::from_string(backend, sql)).await {
         Ok(rows) => Ok(backend == DbBackend::MySql || !rows.is_empty()),
         Err(error) if matches!(fault(&error), Fault::Schema | Fault::Denied) => Ok(false),
         Err(error) => Err(error),

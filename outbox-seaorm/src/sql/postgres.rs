@@ -96,12 +96,13 @@ pub(super) const DIALECT: Dialect = Dialect {
         RETURNING {claimed}",
     ),
     // The released function doesn't disable sorting. Its arguments are evaluated before it plans its statements, so one of them
-    // changes that setting until the statement has committed.
+    // changes that setting until the statement has committed. Unless `:is_checked` holds, it gets no event types to claim.
     claim_function: Some(
-        "SELECT * FROM {index:outbox_claim}(
-            CASE WHEN set_config('enable_sort', 'off', true) IS NOT NULL THEN CAST(:routes AS json) END, :since, :now, :recent, :window,
+        "SELECT claimed.*, is_checked FROM (SELECT :is_checked AS is_checked OFFSET 0) AS server LEFT JOIN LATERAL {index:outbox_claim}(
+            CASE WHEN set_config('enable_sort', 'off', true) IS NOT NULL AND is_checked THEN CAST(:routes AS json) ELSE '[]' END,
+            :since, :now, :recent, :window,
             CAST(LEAST(:limit, 1000000) AS integer), CAST(LEAST(:event_limit, 1000000) AS integer), :max_bytes, :run,
-            :claimed_by, :token, :lease_ends)",
+            :claimed_by, :token, :lease_ends) AS claimed ON TRUE",
     ),
     queue: Some(
         "WITH queue AS (

@@ -4,14 +4,14 @@ pub(crate) const VERSION: &str = "SELECT version()";
 
 // MySQL and MariaDB.
 
-/// Returns a row for Galera, and for Group Replication with several primaries.
+/// Selects the variables that show Galera, and Group Replication with several primaries.
 pub(crate) const CLUSTER: &str = "SHOW VARIABLES
-     WHERE (Variable_name = 'wsrep_provider' AND Value NOT IN ('', 'none'))
-        OR (Variable_name = 'group_replication_single_primary_mode' AND Value = 'OFF')";
+     WHERE Variable_name IN ('wsrep_on', 'wsrep_provider', 'group_replication_single_primary_mode')";
 
+/// Selects the engine of a table that has no transactions. A view has no engine.
 pub(crate) const OTHER_ENGINE: &str = "SELECT CAST(t.ENGINE AS CHAR) FROM information_schema.TABLES AS t
      WHERE t.TABLE_SCHEMA = COALESCE(:schema, DATABASE()) AND t.TABLE_NAME = :bare
-       AND t.ENGINE IN ('Aria', 'MEMORY', 'MyISAM')";
+       AND t.ENGINE IN (SELECT e.ENGINE FROM information_schema.ENGINES AS e WHERE e.TRANSACTIONS = 'NO')";
 
 // PostgreSQL.
 
@@ -47,9 +47,27 @@ pub(crate) const ROW_SECURITY: &str = "SELECT quote_ident(r.rolname) AS login, r
 pub(crate) const ALL_HIDDEN: &str =
     "SELECT 1 WHERE pg_relation_size(to_regclass(:table)) > 0 AND NOT EXISTS (SELECT 1 FROM {outbox})";
 
+/// Selects a table's sequence, and the session that reads it. `session` is NULL if the login can't evaluate [`SESSION_LASTS`].
 pub(crate) const SEQUENCE: &str =
-    "SELECT name, seqcache AS cache, has_sequence_privilege(name, 'SELECT') AS is_readable
+    "SELECT name, seqcache AS cache, has_sequence_privilege(name, 'SELECT') AS is_readable,
+           (SELECT pg_has_role(relowner, 'USAGE') FROM pg_class WHERE oid = seqrelid) AS is_owned,
+           CASE WHEN has_function_privilege('pg_stat_get_activity(integer)', 'EXECUTE') THEN pg_backend_pid() END AS session,
+           pg_postmaster_start_time() AS server_started_at, statement_timestamp() AS read_at
       FROM pg_get_serial_sequence(:table, 'id') AS name JOIN pg_sequence ON seqrelid = to_regclass(name)";
+
+/// A condition that holds if this server still has a session. Every login sees which sessions exist.
+pub(crate) const SESSION_LASTS: &str = "pg_postmaster_start_time() = :server_started_at AND EXISTS (SELECT 1 FROM pg_stat_get_activity(:session))";
+
+/// Turns off the cache of a sequence, in one implicit transaction. Other sessions then discard the ids that they have cached. Saves
+/// queue behind the lock, so the wait for it is short.
+pub(crate) fn without_cache(sequence: &str) -> String {
+    format!("SET LOCAL lock_timeout = '1s'; ALTER SEQUENCE {sequence} CACHE 1")
+}
+
+/// A condition that holds if the row with the highest id was stored after a time.
+pub(crate) fn has_grown_since(table: &str, time: chrono::DateTime<chrono::Utc>) -> String {
+    format!("(SELECT created_at FROM {table} ORDER BY id DESC LIMIT 1) > '{}'", time.to_rfc3339())
+}
 
 /// A condition that holds if the next id of the sequence isn't above all ids of the table.
 pub(crate) fn is_behind(sequence: &str, table: &str) -> String {
@@ -77,10 +95,14 @@ pub(crate) const NEWER_ROWS_FIRST: &str = "SELECT 1
      LIMIT 1";
 
 /// Selects the schemas in the search path that contain the table, in path order, along with the path's first schema.
-pub(crate) const SCHEMAS: &str = "SELECT quote_ident(s.name) AS name, quote_ident(current_schema()) AS first
+///
+/// `has_tenants` is false for the default path if no other login has a schema, because nobody then has another path.
+pub(crate) const SCHEMAS: &str = r#"SELECT quote_ident(s.name) AS name, quote_ident(current_schema()) AS first, CAST(s.name AS text) AS bare,
+           current_setting('search_path') NOT LIKE '"$user"%' OR EXISTS (
+               SELECT 1 FROM pg_namespace JOIN pg_roles ON rolname = nspname WHERE nspname <> current_schema()) AS has_tenants
       FROM unnest(current_schemas(FALSE)) WITH ORDINALITY AS s (name, place)
      WHERE to_regclass(quote_ident(s.name) || '.' || :table) IS NOT NULL
-     ORDER BY s.place";
+     ORDER BY s.place"#;
 
 /// Returns a row if the first schema of the search path lacks the table, and the login can create it. The default path doesn't
 /// count: a schema with the name of the login can appear there at any time.

@@ -8,6 +8,7 @@ pub(crate) mod control;
 pub(crate) mod convert;
 pub(crate) mod finishing;
 mod history;
+mod id_order;
 mod inbound;
 pub(crate) mod operators;
 mod outbox_store;
@@ -60,6 +61,7 @@ pub struct SeaOrmStore {
     /// Whether received events are recorded in the inbox, to detect duplicates after their rows are deleted.
     keeps_records: Arc<AtomicBool>,
     setup: Arc<upkeep::check::SetupState>,
+    ids: Arc<id_order::IdState>,
     control_cache: Arc<control::control_rows::ControlCache>,
     /// A fixed time that replaces the database's clock, for tests.
     pinned: Option<DateTime<Utc>>,
@@ -113,6 +115,7 @@ impl SeaOrmStore {
                     is_read_committed,
                     keeps_records: Arc::default(),
                     setup: Arc::default(),
+                    ids: Arc::default(),
                     control_cache: Arc::default(),
                     pinned: None,
                     claims: Arc::default(),

@@ -80,7 +80,7 @@ impl OutboxStore for SeaOrmStore {
         request: &ClaimRequest<'_>,
         recovery: Recovery,
     ) -> Result<Claimed, StoreError> {
-        if request.routes.is_empty() || request.limit == 0 || self.setup.has_wrong_ids() {
+        if request.routes.is_empty() || request.limit == 0 {
             return Ok(Claimed::default());
         }
         let table = Table::of_events(request.routes);

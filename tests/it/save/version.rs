@@ -61,7 +61,7 @@ async fn saving_a_stale_root_is_refused(database: &TestDatabase) {
         };
         let error = saved.unwrap_err();
         assert!(
-            matches!(error, SaveError::Stale { aggregate_type: "ticket", loaded: 1, stored: 2 }),
+            matches!(error, SaveError::Stale { aggregate_type: "support-ticket", loaded: 1, stored: 2 }),
             "{error}"
         );
     }
@@ -78,7 +78,7 @@ async fn deleting_a_stale_root_is_refused(database: &TestDatabase) {
     ticket.save(db).await.unwrap();
     assert!(matches!(stale.delete(db).await, Err(SaveError::Stale { .. })));
     ticket.delete(db).await.unwrap();
-    assert!(matches!(stale.save(db).await, Err(SaveError::Gone { aggregate_type: "ticket" })));
+    assert!(matches!(stale.save(db).await, Err(SaveError::Gone { aggregate_type: "support-ticket" })));
     assert_eq!(database.count("tickets").await, 0);
 }
 

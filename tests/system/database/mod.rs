@@ -56,7 +56,13 @@ mod sessions;
 /// Setups with which events could be hidden, stuck or out of order.
 mod setups;
 
-/// The same for the search path and row-level security of PostgreSQL.
+/// Setups that make a start fail.
+mod risks;
+
+/// Relays that meet a sequence of ids that is behind.
+mod switches;
+
+/// The search path and row-level security of PostgreSQL.
 mod tenants;
 
 /// The writers of one SQLite file.

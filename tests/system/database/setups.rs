@@ -1,6 +1,7 @@
 use super::{
-    accepting, booked, booking, claim_ordered, execute, findings, keyed, mixed, refusal, texts,
-    until_unfinished,
+    accepting, booked, booking, claim_ordered, execute, findings, keyed, mixed, refusal,
+    risks::{producer, risks},
+    texts, until_unfinished,
 };
 use outbox_core::{
     ErrorClass, HandlerError, HealthStatus, MessageId, OutboxOperator, OutboxStore, OutboxTools, Relay,
@@ -296,7 +297,7 @@ async fn a_failure_is_stored_in_any_encoding_of_postgres() {
 /// The tests have none of these servers, so PostgreSQL answers with their versions.
 #[outbox_tests::test]
 #[ignore = "needs PostgreSQL"]
-async fn servers_that_lock_differently_get_a_warning() {
+async fn servers_that_lock_differently_are_a_risk() {
     let database = TestDatabase::ready(Backend::Postgres, "other_servers").await;
     for (version, name) in [
         ("CockroachDB CCL v24.3.0 (x86_64-pc-linux-gnu)", "CockroachDB"),
@@ -310,6 +311,7 @@ async fn servers_that_lock_differently_get_a_warning() {
         execute(&db, &format!("{function}; SET search_path = public, pg_catalog")).await;
         let found = findings(&db, "server-untested").await;
         assert!(found[0].what.ends_with(name) && found[0].why.contains("order of a key"), "{found:?}");
+        assert_eq!(risks(producer(), &db).await, [format!("server-untested:{}", name.to_lowercase())]);
         accepting(&db).pass().await.unwrap();
         db.close().await.unwrap();
     }
@@ -318,7 +320,7 @@ async fn servers_that_lock_differently_get_a_warning() {
 
 #[outbox_tests::test]
 #[ignore = "needs MariaDB or MySQL"]
-async fn a_cluster_with_several_writers_gets_a_warning() {
+async fn a_cluster_with_several_writers_is_a_risk() {
     let server = OwnServer::start_with("mysql", vec![("OWN_CLUSTER_PORT", free_port().to_string())]);
     let setup = connect(&server.url, 1).await;
     until("the node is ready", async || setup.execute_unprepared("CREATE DATABASE shop").await.is_ok()).await;
@@ -326,6 +328,9 @@ async fn a_cluster_with_several_writers_gets_a_warning() {
     migrate(&db).await.unwrap();
     let found = findings(&db, "server-untested").await;
     assert!(found[0].why.contains("one node takes all writes"), "{found:?}");
+    let found = risks(producer(), &db).await.concat();
+    assert!(["server-untested:galera", "server-untested:group-replication"].contains(&&*found), "{found}");
+    assert_eq!(risks(producer().accept_risk(found), &db).await, [""; 0]);
     append(&db, &mixed(0..4)).await;
     assert_eq!(accepting(&db).pass().await.unwrap().dispatched, 4);
 }
@@ -333,12 +338,13 @@ async fn a_cluster_with_several_writers_gets_a_warning() {
 /// The tests have no Citus, so a table imitates its catalogue.
 #[outbox_tests::test]
 #[ignore = "needs PostgreSQL"]
-async fn distributed_tables_get_a_warning_and_a_distributed_outbox_is_refused() {
+async fn distributed_tables_are_a_risk_and_a_distributed_outbox_is_refused() {
     let (database, log) = (TestDatabase::ready(Backend::Postgres, "citus").await, Log::of_all_threads());
     let db = &database.db;
     execute(db, r#"CREATE TABLE pg_dist_partition (logicalrelid regclass, partmethod "char")"#).await;
     assert_eq!(findings(db, "citus").await, []);
     execute(db, "INSERT INTO pg_dist_partition VALUES ('orders', 'h')").await;
+    assert_eq!(risks(producer(), db).await, ["citus:database"]);
     accepting(db).pass().await.unwrap();
     assert!(log.text().contains(findings(db, "citus").await[0].why), "{}", log.text());
     execute(db, "INSERT INTO pg_dist_partition VALUES ('outbox_keys', 'n')").await;

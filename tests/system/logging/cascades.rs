@@ -1,6 +1,7 @@
-use outbox_seaorm::{StartOptions, prelude::*};
+use outbox_core::HealthStatus;
+use outbox_seaorm::{StartError, StartOptions, prelude::*};
 use outbox_tests::{
-    database::{Backend, TestDatabase, connect, count},
+    database::{Backend, TestDatabase, connect},
     events::CodeRequested,
     for_each_database,
     log::Log,
@@ -11,10 +12,11 @@ use outbox_tests::{
 use sea_orm::{ConnectionTrait, DatabaseConnection, TransactionTrait};
 
 for_each_database! {
-    one_warning_lists_the_foreign_keys_that_change_rows,
+    a_start_fails_with_the_foreign_keys_that_change_rows,
     a_table_is_found_in_the_schema_of_its_entity on [sqlite, postgres], // On MySQL, it would be a shared database.
-    a_login_for_single_tables_gets_the_warning_or_its_reason on [postgres, mysql],
-    a_check_without_an_answer_does_not_fail_the_start on [sqlite], // The database makes no difference.
+    a_login_for_single_tables_finds_the_same_foreign_keys on [postgres, mysql],
+    a_table_outside_the_transaction_of_its_saves_is_a_risk on [postgres, mysql],
+    a_check_without_an_answer_is_repeated_and_shows_in_the_health on [sqlite], // The database makes no difference.
 }
 
 /// Defines an entity that declares no relation.
@@ -64,23 +66,24 @@ fn producer() -> StartOptions {
     StartOptions::new().without_relay().without_migration()
 }
 
-/// Starts a process, and returns the list of foreign keys from each of its warnings.
-async fn listed(log: &Log, options: StartOptions, db: &DatabaseConnection) -> Vec<String> {
-    log.clear();
-    options.start(db).await.unwrap().shutdown().await.unwrap();
-    let list = |line: &str| Some(line.split_once("without an event: ")?.1.split_once(". ")?.0.to_owned());
-    log.text().lines().filter(|line| line.contains("WARN")).filter_map(list).collect()
+/// Starts a process, and returns each risk that prevents that, with its list of foreign keys if it has one.
+async fn listed(options: StartOptions, db: &DatabaseConnection) -> Vec<String> {
+    let risks = match options.start(db).await {
+        Ok(started) => return started.shutdown().await.map(|()| Vec::new()).unwrap(),
+        Err(StartError::Risks(risks)) => risks,
+        Err(error) => panic!("{error}"),
+    };
+    let keys = |text: &str| Some(text.split_once("without an event:")?.1.split_once(". ")?.0.to_owned());
+    let risks = risks.risks().iter();
+    risks
+        .map(|risk| {
+            format!("{}:{}{}", risk.code(), risk.subject(), keys(&risk.to_string()).unwrap_or_default())
+        })
+        .collect()
 }
 
-async fn one_warning_lists_the_foreign_keys_that_change_rows(database: &TestDatabase) {
-    let log = Log::of_all_threads();
-    let mut db = database.connect().await;
-    let statements = Statements::listen(&mut db);
-    create(&db, "shelves", &[]).await;
-    create(&db, "bookmarks", &[("accepted", "(id) ON DELETE CASCADE")]).await;
-    create(&db, "maps", &[("no_entity", "(id) ON DELETE CASCADE")]).await;
-    assert_eq!(listed(&log, producer(), &db).await, [""; 0]);
-    assert!(!log.text().contains("foreign keys"), "{}", log.text());
+/// Creates `books` with foreign keys of each kind, and returns its risk.
+async fn create_books(database: &TestDatabase) -> [String; 1] {
     // InnoDB has no SET DEFAULT.
     let last = if database.backend == Backend::MySql { "SET NULL" } else { "SET DEFAULT" };
     let keys = [
@@ -91,24 +94,43 @@ async fn one_warning_lists_the_foreign_keys_that_change_rows(database: &TestData
         ("e", "(id) ON DELETE RESTRICT ON UPDATE CASCADE"),
         ("f", "(code)"),
     ];
-    create(&db, "books", &keys).await;
-    let expected = [format!(
-        "books (a) REFERENCES shelves ON DELETE CASCADE, books (b) REFERENCES shelves ON DELETE SET NULL, \
-         books (c) REFERENCES shelves ON UPDATE CASCADE, books (d) REFERENCES shelves ON DELETE {last}"
-    )];
+    create(&database.db, "books", &keys).await;
+    [format!(
+        "cascades:books (a) REFERENCES shelves ON DELETE CASCADE, (b) REFERENCES shelves ON DELETE SET NULL, \
+         (c) REFERENCES shelves ON UPDATE CASCADE, (d) REFERENCES shelves ON DELETE {last}"
+    )]
+}
+
+async fn a_start_fails_with_the_foreign_keys_that_change_rows(database: &TestDatabase) {
+    let log = Log::of_all_threads();
+    create(&database.db, "shelves", &[]).await;
+    create(&database.db, "bookmarks", &[("accepted", "(id) ON DELETE CASCADE")]).await;
+    create(&database.db, "maps", &[("no_entity", "(id) ON DELETE CASCADE")]).await;
+    assert_eq!(listed(producer(), &database.db).await, [""; 0]);
+    assert!(!log.text().contains("risk"), "{}", log.text());
+    let expected = create_books(database).await;
     let catalogue = match database.backend {
         Backend::Postgres => "confdeltype",
         Backend::MySql => "DELETE_RULE",
         Backend::Sqlite => "foreign_key_list",
     };
-    statements.take();
-    assert_eq!(listed(&log, producer(), &db).await, expected);
-    assert_eq!(statements.take().iter().filter(|sql| sql.contains(catalogue)).count(), 1);
-    let worker = StartOptions::new().router(outbox_seaorm::RouterBuilder::ignore::<CodeRequested>);
-    assert_eq!(listed(&log, worker, &db).await, expected);
-    for remedy in ["`cascade_delete`", "`delete_with_events`", "`accept_cascades`"] {
-        assert!(log.text().contains(remedy), "{}", log.text());
+    let mut db = database.connect().await;
+    let statements = Statements::listen(&mut db);
+    assert_eq!(listed(producer(), &db).await, expected);
+    assert_eq!(
+        statements.take().iter().filter(|sql| sql.contains(catalogue)).count(),
+        2,
+        "one for each schema"
+    );
+    let worker = || StartOptions::new().router(outbox_seaorm::RouterBuilder::ignore::<CodeRequested>);
+    assert_eq!(listed(worker().accept_risk("cascades:maps"), &db).await, expected);
+    assert_eq!(listed(worker().accept_risk("cascades:books"), &db).await, [""; 0]);
+    let error = worker().test_relay(&db).await.map(drop).unwrap_err().to_string();
+    for remedy in ["`cascade_delete`", "`delete_with_events`", "`accept_cascades`", "RISKS=cascades:books"] {
+        assert!(error.contains(remedy), "{error}");
     }
+    assert_eq!(worker().warnings(&db).await.unwrap_err().to_string(), error);
+    assert_eq!(worker().accept_risk("cascades:*").warnings(&db).await.unwrap(), []);
     db.close().await.unwrap();
 }
 
@@ -125,36 +147,55 @@ async fn a_table_is_found_in_the_schema_of_its_entity(database: &TestDatabase) {
     for table in [r#""Attic".maps"#, r#""Attic".books"#] {
         create(&db, table, &[("a", "ON DELETE CASCADE ON UPDATE CASCADE")]).await;
     }
-    let list = listed(&Log::of_all_threads(), producer(), &db).await.concat();
-    assert_eq!(list.trim_start_matches(r#""Attic"."#), "maps (a) REFERENCES shelves ON DELETE CASCADE");
+    let list = listed(producer(), &db).await;
+    assert_eq!(list, ["cascades:Attic.maps (a) REFERENCES shelves ON DELETE CASCADE"]);
     db.close().await.unwrap();
 }
 
-async fn a_login_for_single_tables_gets_the_warning_or_its_reason(database: &TestDatabase) {
+async fn a_login_for_single_tables_finds_the_same_foreign_keys(database: &TestDatabase) {
     create(&database.db, "shelves", &[]).await;
-    create(&database.db, "books", &[("a", "(id) ON DELETE CASCADE")]).await;
+    let expected = create_books(database).await;
     let logins = Logins::create(database).await;
-    let grant = format!("GRANT SELECT, INSERT, UPDATE, DELETE ON books TO {}", logins.login("relay"));
-    database.db.execute_unprepared(&grant).await.unwrap();
-    let db = logins.connect("relay").await;
-    let log = Log::of_all_threads();
-    let actions = "information_schema.referential_constraints WHERE constraint_schema = DATABASE() AND table_name = 'books'";
-    let is_hidden = database.backend == Backend::MySql && count(&db, actions).await.unwrap() == 0;
-    assert_eq!(listed(&log, producer(), &db).await.len(), usize::from(!is_hidden));
-    assert_eq!(log.text().contains("write to the whole database"), is_hidden, "{}", log.text());
-    db.close().await.unwrap();
+    // At first, the login can't see the parent.
+    for table in ["books", "shelves"] {
+        let grant = format!("GRANT SELECT, INSERT, UPDATE, DELETE ON {table} TO {}", logins.login("relay"));
+        database.db.execute_unprepared(&grant).await.unwrap();
+        let db = logins.connect("relay").await;
+        assert_eq!(listed(producer(), &db).await, expected, "{table}");
+        db.close().await.unwrap();
+    }
     logins.drop().await;
 }
 
-async fn a_check_without_an_answer_does_not_fail_the_start(database: &TestDatabase) {
+async fn a_table_outside_the_transaction_of_its_saves_is_a_risk(database: &TestDatabase) {
+    // `notes` is the table of an aggregate.
+    let sql = if database.backend == Backend::MySql {
+        "CREATE TABLE books (id INT PRIMARY KEY) ENGINE = MyISAM; CREATE TABLE others (id INT) ENGINE = MyISAM;
+         DROP TABLE notes; CREATE TABLE notes (id INT NOT NULL) ENGINE = CSV"
+    } else {
+        "CREATE FOREIGN DATA WRAPPER far; CREATE SERVER far FOREIGN DATA WRAPPER far; DROP TABLE notes;
+         CREATE FOREIGN TABLE books () SERVER far; CREATE FOREIGN TABLE notes () SERVER far; CREATE FOREIGN TABLE others () SERVER far"
+    };
+    database.db.execute_unprepared(sql).await.unwrap();
+    assert_eq!(listed(producer(), &database.db).await, ["table-unsafe:books", "table-unsafe:notes"]);
+    assert_eq!(listed(producer().accept_risk("table-unsafe:*"), &database.db).await, [""; 0]);
+}
+
+async fn a_check_without_an_answer_is_repeated_and_shows_in_the_health(database: &TestDatabase) {
+    create(&database.db, "shelves", &[]).await;
+    create_books(database).await;
     let log = Log::of_all_threads();
     let db = connect(&database.url, 1).await;
     let only_connection = db.begin().await.unwrap();
     let release = async {
-        until("the check times out", async || log.text().contains("weren't checked for cascades")).await;
+        until("the check times out", async || log.text().contains("weren't checked for risks")).await;
         only_connection.rollback().await.unwrap();
     };
-    assert_eq!(tokio::join!(listed(&log, producer(), &db), release).0, [""; 0]);
-    assert!(log.text().contains("deadline"), "{}", log.text());
+    let started = tokio::join!(producer().start(&db), release).0.unwrap();
+    let fails_with = |text| matches!(started.health().status(), HealthStatus::Failing { error, .. } if error.contains(text));
+    assert!(fails_with("the tables of entities weren't checked"), "{:?}", started.health().status());
+    until("the risk is found", async || fails_with("cascades:books")).await;
+    assert!(log.text().contains("the next start will fail"), "{}", log.text());
+    started.shutdown().await.unwrap();
     db.close().await.unwrap();
 }

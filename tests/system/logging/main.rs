@@ -6,7 +6,7 @@ mod backfill;
 /// Events that are dropped without a save.
 mod buffer;
 
-/// Foreign keys that change rows without events.
+/// Foreign keys and tables with which rows change without events.
 mod cascades;
 
 /// What consumers log.

@@ -1,11 +1,9 @@
 use outbox_seaorm::{StartOptions, TableNames, prelude::*};
-use outbox_tests::{database::TestDatabase, for_each_database, log::Log};
-
-for_each_database! {
-    two_tables_of_one_outbox_with_the_same_name_are_logged on [sqlite], // The database makes no difference.
-}
+use outbox_tests::database::connect;
+use std::process::Command;
 
 const MUSIC: TableNames = TableNames::new().prefix("music_");
+const FILMS: TableNames = TableNames::new().prefix("films_");
 const RACES: TableNames = TableNames::new().prefix("races_");
 
 macro_rules! entities {
@@ -36,21 +34,48 @@ entities! {
     track "tracks" "track" super::MUSIC;
     same_table "tracks" "track" super::MUSIC;
     other_outbox "race_tracks" "track" super::RACES;
+    film "films" "note" super::FILMS;
 }
 
-async fn two_tables_of_one_outbox_with_the_same_name_are_logged(database: &TestDatabase) {
-    let log = Log::of_all_threads();
-    let options = || StartOptions::new().without_relay();
-    options().start(&database.db).await.unwrap().shutdown().await.unwrap();
-    assert!(!log.text().contains("album"), "{}", log.text());
+#[derive(Debug, Aggregate)]
+#[aggregate(name = "note", tables = FILMS)]
+struct FilmNote {
+    #[aggregate(root)]
+    root: outbox_tests::entities::notes::ActiveModel,
+    #[aggregate(events)]
+    events: EventBuffer<outbox_tests::entities::notes::Model>,
+}
 
-    options().tables(MUSIC).start(&database.db).await.unwrap().shutdown().await.unwrap();
-    let text = log.text();
-    let [line] = text.lines().filter(|line| line.contains("same `name`")).collect::<Vec<_>>()[..] else {
-        panic!("{text}")
-    };
-    for part in ["WARN", "\"album\"", "albums, singles", "finish", "`erase`"] {
-        assert!(line.contains(part), "{line}");
+/// Starts a process that only saves, and returns its error.
+async fn refusal(options: StartOptions) -> Option<String> {
+    match options.without_relay().start(&connect("sqlite::memory:", 1).await).await {
+        Ok(started) => started.shutdown().await.map(|()| None).unwrap(),
+        Err(error) => Some(error.to_string()),
     }
-    assert_eq!(options().tables(MUSIC).warnings(&database.db).await.unwrap(), []);
+}
+
+#[outbox_tests::test]
+async fn two_tables_of_one_outbox_with_the_same_name_are_a_risk() {
+    let on = |tables| StartOptions::new().tables(tables);
+    assert_eq!(refusal(on(RACES)).await, None);
+    let error = refusal(on(MUSIC)).await.unwrap();
+    for part in ["- duplicate-name:album: the tables albums, singles have", "finish", "`erase`"] {
+        assert!(error.contains(part) && !error.contains("track"), "{error}");
+    }
+    assert_eq!(refusal(on(MUSIC).accept_risk("duplicate-name:album")).await, None);
+    assert!(refusal(on(MUSIC).accept_risk("album")).await.unwrap().contains("the code and the subject"));
+    assert!(refusal(on(FILMS)).await.unwrap().contains("duplicate-name:note: the tables films, notes have"));
+}
+
+/// It runs itself again, with the line that the error has printed.
+#[outbox_tests::test]
+async fn the_printed_variable_accepts_a_risk() {
+    let refusal = refusal(StartOptions::new().tables(MUSIC)).await;
+    assert_eq!(refusal.is_none(), std::env::var_os("OUTBOX_ACCEPT_RISKS").is_some(), "{refusal:?}");
+    if let Some(error) = refusal {
+        let (name, value) = error.lines().last().unwrap().split_once('=').unwrap();
+        let mut again = Command::new(std::env::current_exe().unwrap());
+        let output = again.arg("the_printed_variable_accepts_a_risk").env(name, value).output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
+    }
 }

@@ -75,6 +75,18 @@ async fn only_on_mysql_a_request_outlives_its_client() {
 }
 
 #[tokio::test]
+async fn a_risk_fails_the_boot_and_the_doctor_until_it_is_accepted() {
+    let ctx = boot_test::<App>().await.unwrap().app_context;
+    let cascade = "ALTER TABLE users ADD COLUMN inviter INT REFERENCES users ON DELETE CASCADE";
+    ctx.db.execute_unprepared(cascade).await.unwrap();
+    let error = OutboxInitializer::new().before_run(&ctx).await.unwrap_err().to_string();
+    assert!(error.ends_with("OUTBOX_ACCEPT_RISKS=cascades:users"), "{error}");
+    assert!(!OutboxInitializer::new().check(&ctx).await.unwrap().unwrap().valid());
+    let accepting = OutboxInitializer::new().options(|options, _| options.accept_risk("cascades:users"));
+    accepting.before_run(&ctx).await.unwrap();
+}
+
+#[tokio::test]
 async fn the_mail_survives_on_sqlite() {
     the_mail_survives_a_kill_and_a_mail_server_that_is_down(Site::sqlite("survives")).await;
 }

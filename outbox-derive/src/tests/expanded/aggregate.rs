@@ -63,6 +63,7 @@ const _: () = {
         __o::Settings:: < Order > ::AGREE,
         "the aggregate and the `OutboxEntity` of its root differ in name, tables, version column or numbering, so their events would lose their order; make them equal"
     );
+    __o::inventory::submit!(__o::on_save::RegisteredAggregate::of:: < Order > ());
     #[allow(dead_code)]
     impl Order {
         /// Creates an aggregate with this root and no events. All other fields have their default values.

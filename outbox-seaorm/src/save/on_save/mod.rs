@@ -35,5 +35,5 @@ pub(crate) mod watch;
 
 pub use bulk::{DeleteWithEvents, InsertWithEvents, UpdateWithEvents, WithEvents};
 pub use change::{Change, OnSaveEntity, OwnHooks};
-pub use registered::Registered;
-pub(crate) use registered::{cascade_warning, log_shared_names};
+pub use registered::{Registered, RegisteredAggregate};
+pub(crate) use registered::{duplicate_names, table_risks};

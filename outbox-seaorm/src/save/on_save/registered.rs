@@ -1,21 +1,20 @@
-//! The `#[on_save]` entities of the process, and the checks of their names and foreign keys.
+//! The `#[on_save]` entities and the aggregates of the process, and the risks of their names and tables.
 
 use super::change::{Change, OnSaveEntity, events_of};
 use crate::{
-    connection::cancel_safe,
-    save::SaveError,
-    sql::{cascades, entity_table::EntityTable, names::TableNames},
+    save::{Aggregate, SaveError},
+    sql::{
+        cascades,
+        entity_table::{EntityTable, without_transactions},
+        names::TableNames,
+    },
 };
-use outbox_core::{__private::inventory, Envelope};
-use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr};
+use outbox_core::{__private::inventory, Envelope, SetupRisk};
+use sea_orm::{ConnectionTrait, DbErr, ModelTrait};
 use std::{
     any::{Any, TypeId},
     collections::{BTreeMap, BTreeSet},
-    time::Duration,
 };
-
-/// How long a start waits for the foreign keys, including the wait for a connection.
-const CASCADES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The type-erased registration of an `#[on_save]` entity, for lookup by code that has only an `EntityTrait`
 /// bound.
@@ -60,46 +59,81 @@ impl Registered {
     }
 }
 
-/// Logs each name that the entities of different tables have in this outbox. It is no `SetupWarning`, which would fail the tests of
-/// a service that has to keep the name for now.
-pub(crate) fn log_shared_names(outbox: TableNames) {
-    let mut by_name = BTreeMap::<_, BTreeSet<_>>::new();
-    for entity in inventory::iter::<Registered>().filter(|entity| entity.tables == outbox) {
-        by_name.entry(entity.name).or_default().insert((entity.table)().to_string());
-    }
-    for (name, tables) in by_name.into_iter().filter(|(_, tables)| tables.len() > 1) {
-        tracing::warn!(
-            entity = name,
-            tables = Vec::from_iter(tables).join(", "),
-            "these tables have the same `name` in `#[on_save]`, so their rows with equal keys block each other, and `erase` \
-             deletes the events of both. Give each table its own name, but let its events finish before that deploy, because \
-             the name is part of their ordering key. Old events keep the old name, so use both names for `erase`"
-        );
+/// The registration of a struct with `#[derive(Aggregate)]`.
+#[derive(Debug)]
+pub struct RegisteredAggregate(fn() -> SavedTable);
+
+inventory::collect!(RegisteredAggregate);
+
+impl RegisteredAggregate {
+    /// Creates the registration of the aggregate `A`.
+    pub const fn of<A: Aggregate>() -> Self {
+        Self(|| SavedTable {
+            table: EntityTable::of::<<A::Model as ModelTrait>::Entity>(),
+            name: A::AGGREGATE_TYPE,
+            outbox: A::TABLES,
+        })
     }
 }
 
-/// Returns a warning that lists the foreign keys with which the database changes rows of `#[on_save]` entities.
-///
-/// It reads them with one statement, because entities often declare only some. A failure is only logged.
-pub(crate) async fn cascade_warning(db: &DatabaseConnection) -> Option<String> {
-    let checked = inventory::iter::<Registered>().filter(|entity| !entity.accepts_cascades);
-    let tables: Vec<_> = checked.map(|entity| (entity.table)()).collect();
-    if tables.is_empty() || db.is_mock_connection() {
-        return None;
+/// A table whose rows are saved with events.
+#[derive(Debug)]
+struct SavedTable {
+    table: EntityTable,
+    /// The `name` of its entity or aggregate.
+    name: &'static str,
+    outbox: TableNames,
+}
+
+fn saved_tables() -> impl Iterator<Item = SavedTable> {
+    let of_entity = |entity: &Registered| SavedTable {
+        table: (entity.table)(),
+        name: entity.name,
+        outbox: entity.tables,
+    };
+    let aggregates = inventory::iter::<RegisteredAggregate>().map(|aggregate| (aggregate.0)());
+    inventory::iter::<Registered>().map(of_entity).chain(aggregates)
+}
+
+/// Returns a risk for each name that the entities or aggregates of different tables have in this outbox.
+pub(crate) fn duplicate_names(outbox: TableNames) -> Vec<SetupRisk> {
+    let mut by_name = BTreeMap::<_, BTreeSet<_>>::new();
+    for saved in saved_tables().filter(|saved| saved.outbox == outbox) {
+        by_name.entry(saved.name).or_default().insert(saved.table.to_string());
     }
-    let read = cancel_safe(db.get_database_backend(), cascades::read(db, &tables));
-    let cascades = tokio::time::timeout(CASCADES_TIMEOUT, read)
-        .await
-        .unwrap_or_else(|elapsed| Err(DbErr::Custom(elapsed.to_string())))
-        .inspect_err(|error| tracing::info!(%error, "the foreign keys of `#[on_save]` entities weren't checked for cascades"))
-        .ok()?;
-    (!cascades.is_empty()).then(|| {
-        format!(
-            "these foreign keys change rows of `#[on_save]` entities without an event: {}. Before you delete a parent, \
+    let risk = |(name, tables): (&str, BTreeSet<String>)| {
+        let text = format!(
+            "the tables {} have the same `name` {name:?} in `#[on_save]` or `#[aggregate]`, so their rows with equal keys block \
+             each other, and `erase` deletes the events of both. Give each table its own name, but let its events finish before \
+             that deploy, because the name is part of their ordering key. Old events keep the old name, so use both names for \
+             `erase`",
+            Vec::from_iter(tables).join(", ")
+        );
+        SetupRisk::new("duplicate-name", name, text)
+    };
+    by_name.into_iter().filter(|(_, tables)| tables.len() > 1).map(risk).collect()
+}
+
+/// Finds the tables whose rows can change without their events: through a foreign key, or outside the save's transaction.
+///
+/// The foreign keys come from the database, because entities often declare only some.
+pub(crate) async fn table_risks(db: &impl ConnectionTrait) -> Result<Vec<SetupRisk>, DbErr> {
+    let mut risks = Vec::new();
+    let checked = inventory::iter::<Registered>().filter(|entity| !entity.accepts_cascades);
+    let checked: BTreeSet<_> = checked.map(|entity| (entity.table)()).collect();
+    for (table, keys) in cascades::read(db, &checked).await? {
+        let text = format!(
+            "these foreign keys change rows of the `#[on_save]` entity {table} without an event: {}. Before you delete a parent, \
              write its children with `delete_with_events` or `update_with_events`. `cascade_delete` does that only for \
              the relations that the parent's model declares, and clears a nullable key instead of deleting its row. After \
              that, or if you need no such events, add `accept_cascades` to the child's `#[on_save]`",
-            cascades.join(", ")
-        )
-    })
+            Vec::from_iter(keys).join(", ")
+        );
+        risks.push(SetupRisk::new("cascades", &table.to_string(), text));
+    }
+    let saved: BTreeSet<_> = saved_tables().map(|saved| saved.table).collect();
+    for (table, problem) in without_transactions(db, &saved).await? {
+        risks.push(SetupRisk::new("table-unsafe", &table.to_string(), problem));
+    }
+    Ok(risks)
 }

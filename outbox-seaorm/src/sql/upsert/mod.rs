@@ -3,7 +3,7 @@
 //! No supported database reports whether an upsert has inserted or updated, or returns the old row.
 
 mod catalogue;
-mod formula;
+pub(super) mod formula;
 mod reach;
 
 pub(crate) use catalogue::{Catalogue, TableColumn, UniqueIndex};

@@ -6,33 +6,45 @@ use crate::{
     store::{
         SeaOrmStore,
         convert::{add_claimed, claimed_row, store_error},
+        id_order,
     },
 };
 use outbox_core::{
     StoreError,
-    spi::{ClaimRequest, Claimed, JUST_CLAIMED, MAX_RUN, log},
+    spi::{ClaimRequest, Claimed, JUST_CLAIMED, MAX_RUN, Recovery, log},
 };
 use sea_orm::{ConnectionTrait, DbErr};
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Claims ordered rows with the PostgreSQL function `outbox_claim`, which scans the oldest `window` due rows. Returns
-/// `None` if the function is unavailable or doesn't handle this case; the caller then claims with separate statements.
+/// The result of trying to claim with the function.
+pub(in crate::store) enum FunctionOutcome {
+    Claimed(Claimed),
+    /// The function is unavailable or doesn't handle this case, so the caller claims with separate statements.
+    Declined,
+    /// As `Declined`, but a connection was lost, so the caller has to check the sequence of ids first.
+    Unchecked,
+}
+
+/// Claims ordered rows with the PostgreSQL function `outbox_claim`, which scans the oldest `window` due rows.
 pub(in crate::store) async fn claim(
     store: &SeaOrmStore,
     request: &ClaimRequest<'_>,
+    recovery: Recovery,
     window: usize,
-) -> Result<Option<Claimed>, StoreError> {
+) -> Result<FunctionOutcome, StoreError> {
     // Each statement of the function has to see what was committed before it.
-    let may_call = store.is_read_committed.load(Relaxed) && !store.claims().lacks_function.load(Relaxed);
-    if !may_call {
-        return Ok(None);
-    }
-    let Some(sql) = store.dialect.claim_function else { return Ok(None) };
+    let may_call = recovery != Recovery::Alone
+        && store.is_read_committed.load(Relaxed)
+        && !store.claims().lacks_function.load(Relaxed);
+    let Some(sql) = store.dialect.claim_function.filter(|_| may_call) else {
+        return without_function(store).await;
+    };
 
     let number = |number: usize| i32::try_from(number).unwrap_or(i32::MAX);
     let params = store
         .claim_params(request)
         .with("recent", recent_lease_cutoff(store, request))
+        .with("is_checked", store.ids.still_checked().unwrap_or(Param::Sql("TRUE")))
         .with("window", number(window))
         .with("run", number(MAX_RUN));
     let mut rows = match store.db.query_all_raw(store.statement(sql, &params)).await {
@@ -45,24 +57,33 @@ pub(in crate::store) async fn claim(
                  `outbox migrate sql postgres` and grants.sql, and restart the relay"
             );
             store.claims().lacks_function.store(true, Relaxed);
-            return Ok(None);
+            return without_function(store).await;
         }
         rows => rows.map_err(failed)?,
     };
 
     // Only the last row shows the outcome: after an error, rolled-back rows can precede the final row without an id.
-    let Some(last) = rows.last() else { return Ok(Some(Claimed::default())) };
+    // If the function returns nothing, that row has only `is_checked`.
+    let Some(last) = rows.last() else { return Ok(FunctionOutcome::Declined) };
+    if !last.try_get::<bool>("", "is_checked").map_err(failed)? {
+        return Ok(FunctionOutcome::Unchecked);
+    }
     let mut claimed = Claimed { oldest: last.try_get("", "oldest").map_err(failed)?, ..Claimed::default() };
     if last.try_get::<Option<i64>>("", "id").map_err(failed)?.is_none() {
-        let is_declined: bool = last.try_get("", "is_declined").map_err(failed)?;
-        return Ok((!is_declined).then_some(claimed));
+        let is_declined = last.try_get::<Option<bool>>("", "is_declined").map_err(failed)? == Some(true);
+        return Ok(if is_declined { FunctionOutcome::Declined } else { FunctionOutcome::Claimed(claimed) });
     }
 
     rows.sort_by_cached_key(|row| row.try_get_by_index::<i64>(0).ok());
     for row in &rows {
         add_claimed(&mut claimed, row, claimed_row(row))?;
     }
-    Ok(Some(claimed))
+    Ok(FunctionOutcome::Claimed(claimed))
+}
+
+async fn without_function(store: &SeaOrmStore) -> Result<FunctionOutcome, StoreError> {
+    let is_checked = id_order::is_still_checked(store).await.map_err(failed)?;
+    Ok(if is_checked { FunctionOutcome::Declined } else { FunctionOutcome::Unchecked })
 }
 
 pub(in crate::store) fn failed(error: DbErr) -> StoreError {

@@ -21,7 +21,7 @@
 
 use super::{
     blocked::walk_keys,
-    claim_function::{self, failed, recent_lease_cutoff},
+    claim_function::{self, FunctionOutcome, failed, recent_lease_cutoff},
     claim_unordered::{bytes, claim_locked, due_events, event_params},
     recover::record_crashes,
     turns::{first_rows_of, ids_by_key_index, keys_params, pass_turns},
@@ -35,6 +35,7 @@ use crate::{
     store::{
         SeaOrmStore,
         convert::{add_claimed, claimed_row, event_name},
+        id_order,
     },
 };
 use outbox_core::{
@@ -117,7 +118,7 @@ pub(in crate::store) async fn claim(
 ) -> Result<Claimed, StoreError> {
     let mut claimed = Claimed::default();
     let mut window = (request.limit as usize * 2).min(MAX_WINDOW);
-    if is_paused(store) {
+    if is_paused(store) || !id_order::may_claim(store).await.map_err(failed)? {
         return Ok(claimed);
     }
 
@@ -125,10 +126,12 @@ pub(in crate::store) async fn claim(
     let limit = request.limit as usize;
     let first_window =
         if limit > LARGE_CLAIM_ROWS { (limit / 2).clamp(LARGE_CLAIM_ROWS, MAX_WINDOW) } else { window };
-    if recovery != Recovery::Alone
-        && let Some(claimed) = claim_function::claim(store, request, first_window).await?
-    {
-        return Ok(claimed);
+    match claim_function::claim(store, request, recovery, first_window).await? {
+        FunctionOutcome::Claimed(claimed) => return Ok(claimed),
+        FunctionOutcome::Unchecked if !id_order::may_claim_after_check(store).await.map_err(failed)? => {
+            return Ok(claimed);
+        }
+        FunctionOutcome::Unchecked | FunctionOutcome::Declined => {}
     }
 
     // Otherwise scan the queue, and widen the window until a scan yields rows. On PostgreSQL, the function has tried the

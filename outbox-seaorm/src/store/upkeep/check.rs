@@ -2,9 +2,9 @@
 
 use crate::{
     migration::{repair, required_columns},
-    setup::{self, Impact, SequenceReport, SetupProblem, SetupResult},
+    setup::{self, Impact, SetupProblem, SetupResult},
     sql::{Fault, fault},
-    store::{SeaOrmStore, convert::store_error},
+    store::{SeaOrmStore, convert::store_error, id_order::check_ids},
 };
 use outbox_core::{OutboxTools, StoreError, StoreErrorKind, spi::log};
 use sea_orm::{ConnectionTrait, DbErr, Statement};
@@ -58,16 +58,10 @@ async fn probe_each_table(store: &SeaOrmStore) -> Result<(), StoreError> {
 pub(in crate::store) struct SetupState {
     /// Whether a check has allowed a relay to start. Later checks then skip the slow queries.
     has_passed: AtomicBool,
-    are_risks_logged: AtomicBool,
-    has_wrong_ids: AtomicBool,
-}
-
-impl SetupState {
-    /// Whether an id sequence is behind its table. Ids then don't follow commit order, so ordered events aren't
-    /// claimed.
-    pub(in crate::store) fn has_wrong_ids(&self) -> bool {
-        self.has_wrong_ids.load(Ordering::Relaxed)
-    }
+    are_warnings_logged: AtomicBool,
+    /// Whether a start checks this store for risks, so that its relays needn't log them.
+    pub(super) is_checked_for_risks: AtomicBool,
+    pub(super) is_skipped_check_logged: AtomicBool,
 }
 
 pub(in crate::store) async fn check_setup(store: &SeaOrmStore) -> Result<(), StoreError> {
@@ -84,7 +78,7 @@ pub(in crate::store) async fn check_setup(store: &SeaOrmStore) -> Result<(), Sto
         return error(StoreErrorKind::Setup, problem);
     }
     if is_first {
-        log_risks(&problems);
+        log_problems(store, &problems);
         crate::store::control::archive::require(store).await?;
     }
     store.setup.has_passed.store(true, Ordering::Relaxed);
@@ -93,51 +87,45 @@ pub(in crate::store) async fn check_setup(store: &SeaOrmStore) -> Result<(), Sto
         .map_or(Ok(()), |problem| error(StoreErrorKind::Denied, problem))
 }
 
-/// Runs the setup checks that only produce warnings, and logs those once for each store.
+/// Runs the setup checks that can't stop a relay, and logs their problems once for each store.
 pub(in crate::store) async fn warn_of_setup(store: &SeaOrmStore) {
-    if store.setup.are_risks_logged.load(Ordering::Relaxed) {
+    if store.setup.are_warnings_logged.load(Ordering::Relaxed) {
         return;
     }
     let target = store.check_target();
-    let results = vec![
-        setup::unlogged_tables(&target).await,
-        setup::server_kind(&target).await,
-        setup::encoding(&target).await,
-        setup::search_path(&target).await,
-    ];
+    let mut results = vec![setup::encoding(&target).await, setup::search_path(&target).await];
+    if !store.setup.is_checked_for_risks.load(Ordering::Relaxed) {
+        results.extend([setup::unlogged_tables(&target).await, setup::server_kind(&target).await]);
+    }
     // Claims report a database that can't be reached.
     if let Ok(problems) = collect_problems(results)
-        && !store.setup.are_risks_logged.swap(true, Ordering::Relaxed)
+        && !store.setup.are_warnings_logged.swap(true, Ordering::Relaxed)
     {
-        log_risks(&problems);
+        log_problems(store, &problems);
     }
 }
 
-fn log_risks(problems: &[SetupProblem]) {
-    for problem in problems.iter().filter(|problem| problem.impact == Impact::Warning) {
+/// Logs the warnings, and the risks of a relay that was assembled without a start.
+fn log_problems(store: &SeaOrmStore, problems: &[SetupProblem]) {
+    let worst =
+        if store.setup.is_checked_for_risks.load(Ordering::Relaxed) { Impact::Warning } else { Impact::Risk };
+    for problem in problems.iter().filter(|problem| problem.impact >= worst) {
         log!(warn, code = problem.code, "{problem}");
     }
 }
 
-async fn check_ids(store: &SeaOrmStore) -> Result<SequenceReport, DbErr> {
-    let ids = setup::ids(&store.check_target()).await?;
-    let has_wrong_ids = ids.problems.iter().any(|problem| problem.impact == Impact::Fatal);
-    store.setup.has_wrong_ids.store(has_wrong_ids, Ordering::Relaxed);
-    Ok(ids)
-}
-
 async fn problems(store: &SeaOrmStore, is_first: bool) -> SetupResult {
     let target = store.check_target();
-    let had_wrong_ids = store.setup.has_wrong_ids();
+    let had_wrong_ids = store.ids.are_wrong();
     let mut ids = check_ids(store).await;
     // The repair can wait for a lock. So a running relay first reports wrong ids, and repairs them the next time.
-    let is_new_problem = store.setup.has_wrong_ids() && !had_wrong_ids;
+    let is_new_problem = store.ids.are_wrong() && !had_wrong_ids;
     let has_all_rows = matches!(setup::lacks_rows(&target).await, Ok(false));
-    let is_intact = has_all_rows && ids.as_ref().is_ok_and(|ids| !ids.is_any_behind);
+    let is_intact = has_all_rows && ids.as_ref().is_ok_and(|ids| !ids.needs_repair);
     let mut repaired = Ok(());
     if !is_intact && (is_first || !is_new_problem) {
         repaired = Box::pin(repair(store.connection(), &store.db, target.tables)).await;
-        if store.setup.has_wrong_ids() {
+        if store.ids.are_wrong() || ids.as_ref().is_ok_and(|ids| ids.needs_repair) {
             ids = check_ids(store).await;
         }
     }

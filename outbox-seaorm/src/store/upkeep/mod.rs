@@ -4,3 +4,4 @@ pub(crate) mod ahead;
 pub(crate) mod check;
 pub(super) mod pool_check;
 pub(super) mod purge;
+pub(crate) mod risks;

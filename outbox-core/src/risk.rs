@@ -1,0 +1,177 @@
+//! Set-ups that can lose, repeat or reorder events, and how users accept them.
+
+use crate::event::matches;
+use std::{collections::BTreeSet, error::Error, fmt};
+
+/// The environment variable that lists accepted risks. It isn't a key of the settings, because a build that doesn't know a key
+/// rejects it, which would prevent a rollback.
+const VARIABLE: &str = "OUTBOX_ACCEPT_RISKS";
+
+/// A set-up that can lose, repeat or reorder events. A start fails until it is fixed or accepted.
+///
+/// Its text begins with `code:subject`, which `StartOptions::accept_risk` takes, and names the fix.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SetupRisk {
+    code: &'static str,
+    subject: String,
+    text: String,
+    can_be_accepted: bool,
+}
+
+impl SetupRisk {
+    /// Creates a risk. For stores.
+    #[doc(hidden)]
+    pub fn new(code: &'static str, subject: &str, text: String) -> Self {
+        // The subject has to survive a list and a shell.
+        let subject = subject.replace(|c: char| !c.is_alphanumeric() && !"_-./".contains(c), "_");
+        Self { code, subject, text, can_be_accepted: true }
+    }
+
+    /// Marks a risk with which no relay runs, so that accepting it wouldn't help. For stores.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fatal(self) -> Self {
+        Self { can_be_accepted: false, ..self }
+    }
+
+    /// The stable name of this kind of risk, as listed in `docs/production.md`.
+    pub fn code(&self) -> &'static str {
+        self.code
+    }
+
+    /// What has the risk, such as a table. Characters other than letters, digits and `_-./` are replaced by `_`.
+    pub fn subject(&self) -> &str {
+        &self.subject
+    }
+
+    pub(crate) fn id(&self) -> String {
+        format!("{}:{}", self.code, self.subject)
+    }
+}
+
+impl fmt::Display for SetupRisk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let note = if self.can_be_accepted { "" } else { " (can't be accepted)" };
+        write!(f, "{}{note}: {}", self.id(), self.text)
+    }
+}
+
+/// All risks of a set-up that weren't accepted. Its text ends with the line that accepts them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SetupRisks {
+    risks: Vec<SetupRisk>,
+    /// The present entries of the environment variable, which its new value has to keep.
+    in_environment: Vec<String>,
+}
+
+impl SetupRisks {
+    /// The risks, sorted by code and subject.
+    pub fn risks(&self) -> &[SetupRisk] {
+        &self.risks
+    }
+}
+
+impl fmt::Display for SetupRisks {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the set-up can lose, repeat or reorder events:")?;
+        self.risks.iter().try_for_each(|risk| write!(f, "\n  - {risk}"))?;
+        let mut ids: Vec<_> =
+            self.risks.iter().filter(|risk| risk.can_be_accepted).map(SetupRisk::id).collect();
+        ids.dedup();
+        let Some(first) = ids.first() else { return Ok(()) };
+        write!(
+            f,
+            "\nFix each risk, or accept it: in your `StartOptions`, as with `.accept_risk({first:?})`, or with this \
+             environment variable:\n{VARIABLE}={}",
+            [&self.in_environment[..], &ids].concat().join(",")
+        )
+    }
+}
+
+impl Error for SetupRisks {}
+
+/// The risks that the code and the environment accept, as `code:subject`.
+///
+/// An entry that matches no risk is no error: processes share their environment, and an older build lacks newer codes.
+#[derive(Clone, Debug)]
+pub(crate) struct AcceptedRisks {
+    in_code: Vec<String>,
+    in_environment: Vec<String>,
+}
+
+impl AcceptedRisks {
+    /// Adds the entries of the environment variable to those of the code.
+    pub(crate) fn with_environment(in_code: &[String]) -> Self {
+        Self::new(in_code, &std::env::var_os(VARIABLE).unwrap_or_default().to_string_lossy())
+    }
+
+    fn new(in_code: &[String], variable: &str) -> Self {
+        Self { in_code: entries(&in_code.join(",")), in_environment: entries(variable) }
+    }
+
+    /// Describes the first entry that isn't a code with a subject.
+    pub(crate) fn mistake(&self) -> Option<String> {
+        let is_code =
+            |code: &str| !code.is_empty() && code.chars().all(|c| c.is_ascii_lowercase() || c == '-');
+        let is_valid = |entry: &str| {
+            entry.split_once(':').is_some_and(|(code, subject)| is_code(code) && !subject.is_empty())
+        };
+        [("`accept_risk`", &self.in_code), (VARIABLE, &self.in_environment)].into_iter().find_map(|(place, entries)| {
+            let entry = entries.iter().find(|entry| !is_valid(entry))?;
+            Some(format!("{place} has {entry:?}, but needs the code and the subject of a risk, such as \"cascades:books\""))
+        })
+    }
+
+    pub(crate) fn contains(&self, risk: &SetupRisk) -> bool {
+        let id = risk.id();
+        risk.can_be_accepted
+            && self.in_code.iter().chain(&self.in_environment).any(|entry| matches(entry, &id))
+    }
+
+    /// Fails if any of the risks isn't accepted.
+    pub(crate) fn judge<'a>(&self, risks: impl Iterator<Item = &'a SetupRisk>) -> Result<(), SetupRisks> {
+        let risks: BTreeSet<_> = risks.filter(|risk| !self.contains(risk)).cloned().collect();
+        if risks.is_empty() {
+            return Ok(());
+        }
+        Err(SetupRisks { risks: Vec::from_iter(risks), in_environment: self.in_environment.clone() })
+    }
+}
+
+/// Splits a list at commas and white space. Quotes are ignored, because some readers of `.env` files keep them.
+fn entries(list: &str) -> Vec<String> {
+    let entries = list.split(|c: char| c.is_whitespace() || matches!(c, ',' | '"' | '\''));
+    entries.filter(|entry| !entry.is_empty()).map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn risk(code: &'static str, subject: &str) -> SetupRisk {
+        SetupRisk::new(code, subject, "text".to_owned())
+    }
+
+    #[test]
+    fn a_list_is_read_as_people_write_it() {
+        for list in ["a:b,c:d", " a:b , c:d,\r\n", "\"a:b,c:d\"", "'a:b c:d'", "a:*\nc:d,unknown:e"] {
+            let accepted = AcceptedRisks::new(&[], list);
+            assert_eq!(accepted.mistake(), None);
+            assert_eq!(accepted.judge([risk("a", "b"), risk("c", "d")].iter()), Ok(()), "{list}");
+            assert!(!accepted.contains(&risk("c", "dd")) && !accepted.contains(&risk("a", "b").fatal()));
+        }
+        for list in ["cascades", "cascades:", ":books", "*", "*:*", "true", "a:b,c"] {
+            assert!(AcceptedRisks::new(&[], list).mistake().unwrap().starts_with(VARIABLE), "{list}");
+        }
+    }
+
+    #[test]
+    fn the_printed_line_accepts_all_risks_and_keeps_earlier_entries() {
+        let risks = [risk("c", "My \"odd\", table*"), risk("a", "b"), risk("a", "code"), risk("a", "old")];
+        let in_code = ["a:code".to_owned()];
+        let text = AcceptedRisks::new(&in_code, "a:old").judge(risks.iter()).unwrap_err().to_string();
+        let value = text.lines().last().unwrap().strip_prefix("OUTBOX_ACCEPT_RISKS=").unwrap();
+        assert_eq!(value, "a:old,a:b,c:My__odd___table_");
+        assert_eq!(AcceptedRisks::new(&in_code, value).judge(risks.iter()), Ok(()));
+    }
+}

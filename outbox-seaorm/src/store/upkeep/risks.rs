@@ -1,0 +1,76 @@
+//! The checks of the outbox's tables and their server that make a start fail.
+
+use super::pool_check::check_own_pools;
+use crate::{
+    migration::repair,
+    setup::{self, Impact, Sequence, SetupProblem, SetupResult},
+    sql::{Fault, fault},
+    store::{SeaOrmStore, convert::store_error},
+};
+use outbox_core::{SetupRisk, StoreError, spi::log};
+use sea_orm::DbErr;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// What a check for risks covers. The risks that concern saves are always included.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RiskScope {
+    /// Whether it may turn off the cache of a sequence.
+    pub(crate) repairs: bool,
+    /// Whether this process delivers from the tables, so that its login has to see all rows.
+    pub(crate) delivers: bool,
+}
+
+/// Returns the risks of a store's tables. All checks only read the catalogue or rows that `outbox_viewer` may read, and none
+/// keeps state in its session.
+pub(crate) async fn find(store: SeaOrmStore, scope: RiskScope) -> Result<Vec<SetupRisk>, StoreError> {
+    store.setup.is_checked_for_risks.store(true, Relaxed);
+    check_own_pools(&store).await;
+    let target = store.check_target();
+    let mut problems = unless_skipped(&store, setup::server_kind(&target).await)?;
+    problems.extend(unless_skipped(&store, setup::citus(&target).await)?);
+    problems.extend(unless_skipped(&store, setup::storage(&target).await)?);
+    problems.extend(unless_skipped(&store, setup::search_path(&target).await)?);
+    problems.extend(unless_skipped(&store, caches(&store, scope.repairs).await)?);
+    if scope.delivers {
+        problems.extend(unless_skipped(&store, setup::row_security(&target, false).await)?);
+    }
+    Ok(problems.iter().filter_map(as_risk).collect())
+}
+
+fn as_risk(problem: &SetupProblem) -> Option<SetupRisk> {
+    let risk = SetupRisk::new(problem.code, &problem.subject, problem.to_string());
+    match problem.impact {
+        Impact::Fatal => Some(risk.fatal()),
+        Impact::Unhealthy | Impact::Risk => Some(risk),
+        Impact::Warning => None,
+    }
+}
+
+async fn caches(store: &SeaOrmStore, repairs: bool) -> SetupResult {
+    let target = store.check_target();
+    let mut cached = setup::cached_sequences(&target).await?;
+    if repairs && cached.iter().any(Sequence::has_repairable_cache) {
+        Box::pin(repair(store.connection(), &store.db, target.tables)).await?;
+        cached = setup::cached_sequences(&target).await?;
+    }
+    Ok(cached.iter().filter_map(|sequence| sequence.cache_problem(&target)).collect())
+}
+
+/// Passes on what a check has found, or an error after which it is repeated. A check that can never work is logged once, and finds
+/// nothing: the server lacks a catalogue, or an administrator has revoked what every login may read.
+pub(crate) fn unless_skipped<T>(
+    store: &SeaOrmStore,
+    result: Result<Vec<T>, DbErr>,
+) -> Result<Vec<T>, StoreError> {
+    let error = match result {
+        Ok(found) => return Ok(found),
+        Err(error) => error,
+    };
+    if matches!(fault(&error), Fault::Unavailable | Fault::Conflict | Fault::Pooler) {
+        return Err(store_error("read the catalogue", error));
+    }
+    if !store.setup.is_skipped_check_logged.swap(true, Relaxed) {
+        log!(warn, %error, "a check for risks doesn't work with this server or login, so the set-up may have a risk");
+    }
+    Ok(Vec::new())
+}

@@ -1,0 +1,153 @@
+use super::{execute, keyed, texts};
+use outbox_core::{HandlerError, testing::MemoryBroker};
+use outbox_seaorm::{StartError, StartOptions, TableNames};
+use outbox_tests::{
+    database::{Backend, TestDatabase, behind_pooler, connect},
+    events::OrderPlaced,
+    for_each_database,
+    log::Log,
+    logins::Logins,
+    subject::append,
+};
+use sea_orm::{ConnectOptions, Database, DatabaseConnection, TransactionTrait};
+
+for_each_database! {
+    each_role_can_run_all_checks on [postgres, mysql], // SQLite has no logins.
+    each_table_needs_transactions_and_a_log on [postgres, mysql], // SQLite has one kind of table.
+    all_risks_are_listed_together on [postgres], // The others are PostgreSQL's own.
+    risks_are_found_behind_a_pooler on [postgres],
+    the_tables_of_a_consumer_are_checked on [postgres],
+    a_cached_sequence_is_repaired_for_open_sessions_too on [postgres],
+    an_outbox_is_shared_only_if_there_can_be_tenants on [postgres],
+}
+
+fn worker() -> StartOptions {
+    let accept = |_: OrderPlaced| async { Ok::<(), HandlerError>(()) };
+    StartOptions::new().router(|router| router.discover_only([]).on("tests.accept", accept))
+}
+
+/// Starts a process, and returns the codes and subjects of the risks that prevent that.
+pub(super) async fn risks(options: StartOptions, db: &DatabaseConnection) -> Vec<String> {
+    match options.start(db).await {
+        Ok(started) => started.shutdown().await.map(|()| Vec::new()).unwrap(),
+        Err(StartError::Risks(risks)) => {
+            risks.risks().iter().map(|risk| format!("{}:{}", risk.code(), risk.subject())).collect()
+        }
+        Err(error) => panic!("{error}"),
+    }
+}
+
+pub(super) fn producer() -> StartOptions {
+    StartOptions::new().without_relay().without_migration()
+}
+
+async fn each_role_can_run_all_checks(database: &TestDatabase) {
+    let (logins, log) = (Logins::create(database).await, Log::of_all_threads());
+    for (role, options) in [("relay", worker()), ("viewer", producer())] {
+        let db = logins.connect(role).await;
+        assert_eq!(risks(options, &db).await, [""; 0]);
+        db.close().await.unwrap();
+    }
+    assert!(!log.text().contains("for risks"), "{}", log.text());
+    logins.drop().await;
+}
+
+async fn each_table_needs_transactions_and_a_log(database: &TestDatabase) {
+    let is_mysql = database.backend == Backend::MySql;
+    for table in ["outbox_effects", "outbox_numbers"] {
+        let sql = if is_mysql {
+            format!("DROP TABLE {table}; CREATE TABLE {table} (n INT) ENGINE = MyISAM")
+        } else {
+            format!("ALTER TABLE {table} SET UNLOGGED")
+        };
+        execute(&database.db, &sql).await;
+    }
+    let logins = Logins::create(database).await;
+    let db = logins.connect("viewer").await;
+    let expected = ["table-unsafe:outbox_effects", "table-unsafe:outbox_numbers"];
+    assert_eq!(risks(producer(), &db).await, expected);
+    // No relay runs on MyISAM, so accepting that wouldn't help.
+    assert_eq!(
+        risks(producer().accept_risk("table-unsafe:*"), &db).await.len(),
+        if is_mysql { 2 } else { 0 }
+    );
+    db.close().await.unwrap();
+    logins.drop().await;
+}
+
+async fn all_risks_are_listed_together(database: &TestDatabase) {
+    let logins = Logins::create(database).await;
+    let sql = "ALTER TABLE outbox_keys SET UNLOGGED; ALTER SEQUENCE outbox_id_seq CACHE 20;
+        ALTER TABLE outbox ENABLE ROW LEVEL SECURITY; CREATE POLICY tenant ON outbox USING (headers ->> 'tenant' = 'a')";
+    execute(&database.db, sql).await;
+    let db = logins.connect("relay").await;
+    let all = ["row-security:outbox", "sequence-cached:outbox", "table-unsafe:outbox_keys"];
+    assert_eq!(risks(worker(), &db).await, all);
+    assert_eq!(risks(producer(), &db).await, all[1..], "a policy hides nothing from a save");
+    let error = worker().test_relay(&db).await.map(drop).unwrap_err().to_string();
+    assert!(error.ends_with(&format!("\nOUTBOX_ACCEPT_RISKS={}", all.join(","))), "{error}");
+    let log = Log::of_all_threads();
+    assert_eq!(risks(all.into_iter().fold(worker(), StartOptions::accept_risk), &db).await, [""; 0]);
+    assert!(!log.text().contains("ALTER SEQUENCE"), "{}", log.text());
+    db.close().await.unwrap();
+    logins.drop().await;
+}
+
+async fn risks_are_found_behind_a_pooler(database: &TestDatabase) {
+    execute(&database.db, "ALTER TABLE outbox_keys SET UNLOGGED; ALTER SEQUENCE outbox_id_seq CACHE 20")
+        .await;
+    // Without the cache of statements, an older PgBouncer works too.
+    let db = connect(&format!("{}?statement-cache-capacity=0", behind_pooler(database)), 1).await;
+    assert_eq!(risks(producer(), &db).await, ["table-unsafe:outbox_keys"]);
+    db.close().await.unwrap();
+}
+
+async fn the_tables_of_a_consumer_are_checked(database: &TestDatabase) {
+    let db = &database.db;
+    TableNames::new().prefix("in_").migrate(db).await.unwrap();
+    execute(db, "ALTER TABLE in_outbox_inbox SET UNLOGGED").await;
+    let consuming =
+        || worker().consume(MemoryBroker::default().subscribe("shop", "orders"), ["tests.accept"]);
+    assert_eq!(risks(consuming(), db).await, ["table-unsafe:in_outbox_inbox"]);
+    assert_eq!(risks(consuming().without_relay(), db).await, [""; 0]);
+}
+
+async fn a_cached_sequence_is_repaired_for_open_sessions_too(database: &TestDatabase) {
+    let db = &database.db;
+    execute(db, "ALTER SEQUENCE outbox_id_seq CACHE 20").await;
+    let sessions = [connect(&database.url, 1).await, connect(&database.url, 1).await];
+    for session in &sessions {
+        append(session, &[keyed(0, "before")]).await;
+    }
+    assert!(producer().warnings(db).await.is_err(), "it repairs nothing");
+    let long = db.begin().await.unwrap();
+    execute(&long, "SELECT nextval('outbox_id_seq')").await;
+    assert_eq!(risks(producer(), db).await, ["sequence-cached:outbox"], "the repair doesn't hold up saves");
+    long.rollback().await.unwrap();
+    assert_eq!(risks(producer(), db).await, [""; 0]);
+    for (order, session) in (0..4).zip(sessions.iter().cycle()) {
+        append(session, &[keyed(order, "after")]).await;
+    }
+    let stored =
+        texts(db, "payload ->> 'order_id'", "FROM outbox WHERE ordering_key = '=after' ORDER BY id").await;
+    assert_eq!(stored, ["0", "1", "2", "3"]);
+    for session in sessions {
+        session.close().await.unwrap();
+    }
+}
+
+async fn an_outbox_is_shared_only_if_there_can_be_tenants(database: &TestDatabase) {
+    let db = &database.db;
+    execute(db, "CREATE SCHEMA tenant; CREATE SCHEMA AUTHORIZATION CURRENT_USER").await;
+    let mut options = ConnectOptions::new(&database.url);
+    options.set_schema_search_path("tenant,public").sqlx_logging(false);
+    let tenant = Database::connect(options).await.unwrap();
+    assert_eq!(risks(producer(), &tenant).await, ["outbox-shared:public"]);
+    assert_eq!(risks(producer().tables(TableNames::new().schema("public")), &tenant).await, [""; 0]);
+    assert_eq!(risks(producer(), db).await, [""; 0], "only one login has a schema");
+    let logins = Logins::create(database).await;
+    execute(db, &format!("CREATE SCHEMA AUTHORIZATION {}", logins.login("relay"))).await;
+    assert_eq!(risks(producer(), db).await, ["outbox-shared:public"]);
+    tenant.close().await.unwrap();
+    logins.drop().await;
+}
