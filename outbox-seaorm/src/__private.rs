@@ -4,7 +4,7 @@ pub use crate::{
     save::{
         Aggregate, Change, CloneableAggregate, IsActiveModel, Operation, OutboxConnection, OutboxEntity,
         SaveError, Settings, WithoutEntity,
-        on_save::{self, OwnHooks},
+        on_save::{self, OwnHooks, refused},
         require_deleted, save, version_number,
     },
     sql::names::TableNames,

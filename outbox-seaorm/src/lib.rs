@@ -130,7 +130,7 @@ pub mod __private;
 pub mod backfill;
 /// The builders of [`WithEvents`].
 pub mod bulk {
-    pub use crate::save::on_save::{DeleteWithEvents, InsertWithEvents, UpdateWithEvents};
+    pub use crate::save::on_save::{DeleteWithEvents, InsertWithEvents, UpdateWithEvents, WithoutEvents};
 }
 mod connection;
 pub mod doctor;
@@ -397,6 +397,6 @@ pub use outbox_derive::SeaOrmEventSet as EventSet;
 /// Generic code that calls SeaORM's
 /// traits needs a transaction; on a pool, it gets an error before anything is written.
 ///
-/// **`Entity::insert`, `update_many`, `delete_by_id` and the like run no hook, so they raise nothing.** The
-/// compiler warns of them; use [`WithEvents`]. Follow SQL with [`append_for`].
+/// **`Entity::insert`, `update_many`, `delete_by_id` and the like run no hook, so they don't compile.** Use
+/// [`WithEvents`], which also has the way to write without events. Follow SQL with [`append_for`](saving::append_for).
 pub use outbox_derive::on_save;

@@ -6,7 +6,7 @@ use quote::quote;
 use super::check::OnSave;
 
 pub(super) fn expand(on_save: &OnSave) -> TokenStream {
-    let impls = [save_methods(on_save), link_methods(on_save), deprecated_wrappers(on_save)];
+    let impls = [save_methods(on_save), link_methods(on_save), refused_writes(on_save)];
     quote! {
         #[allow(dead_code, unreachable_pub, unused_imports, clippy::missing_errors_doc, clippy::same_name_method, clippy::wildcard_imports)]
         const _: () = { #(#impls)* };
@@ -96,74 +96,40 @@ fn link_methods(on_save: &OnSave) -> TokenStream {
     }
 }
 
-const UPSERT: &str = "for an upsert, add `.on_conflict(unique_columns, updated_columns)` or \
-    `.on_conflict_do_nothing_on(unique_columns)`, or pass your `OnConflict` to `.on_conflict_with(…)`";
-const COUNT: &str = "and `.len()` for `.rows_affected`";
-
-/// Generates deprecated wrappers of the SeaORM functions that bypass hooks, so that calling them causes a warning.
-fn deprecated_wrappers(on_save: &OnSave) -> TokenStream {
+/// Generates functions that hide SeaORM's writes that bypass hooks. Each has a bound that nothing implements, so a call
+/// doesn't compile. `for<'a>` defers the check of that bound from the definition to the call.
+fn refused_writes(on_save: &OnSave) -> TokenStream {
     let entity = on_save.path("Entity");
-    let warning = |instead: &str| {
-        let note = format!(
-            "it stores no event. Write {instead}. If it should have none, add `#[allow(deprecated)]`"
-        );
-        quote! {
-            /// SeaORM's function of this name.
-            #[deprecated(note = #note)]
-        }
-    };
-    let insert =
-        warning(&format!("`model.insert(db)`, or `Entity::insert_with_events([model]).exec(db)`; {UPSERT}"));
-    let insert_many =
-        warning(&format!("`Entity::insert_with_events(models).exec(db)`, which returns the rows; {UPSERT}"));
-    let update = warning("`model.update(db)`");
-    let update_many = warning(&format!("`Entity::update_with_events()`, {COUNT}"));
-    let delete = warning("`model.delete(db)`");
-    let delete_many = warning(&format!("`Entity::delete_with_events()`, {COUNT}"));
-    let delete_by_id = warning(&format!("`Entity::delete_by_id_with_events(key)`, {COUNT}"));
-    let delete_by_id = (!on_save.has_unique_id).then(|| {
-        quote! {
-            #delete_by_id
-            pub fn delete_by_id<T>(key: T) -> __o::ValidatedDeleteOne<Self>
-            where
-                T: __o::Into<<<Self as __o::EntityTrait>::PrimaryKey as __o::PrimaryKeyTrait>::ValueType>,
-            {
-                <Self as __o::EntityTrait>::delete_by_id(key)
+    let refused =
+        |name: TokenStream, generics: TokenStream, argument: Option<TokenStream>, output: TokenStream| {
+            let (value, parameter) = argument.map(|ty| (quote!(value), quote!(value: #ty))).unzip();
+            quote! {
+                /// Doesn't compile, because SeaORM's function of this name stores no event.
+                pub fn #name<#generics>(#parameter) -> __o::#output
+                where
+                    for<'a> Self: __o::refused::#name,
+                {
+                    <Self as __o::EntityTrait>::#name(#value)
+                }
             }
-        }
-    });
+        };
+    let model = quote!(A: __o::ActiveModelTrait<Entity = Self>);
+    let models = quote!(#model, I: __o::IntoIterator<Item = A>);
+    let key =
+        quote!(T: __o::Into<<<Self as __o::EntityTrait>::PrimaryKey as __o::PrimaryKeyTrait>::ValueType>);
+    let functions = [
+        refused(quote!(insert), model.clone(), Some(quote!(A)), quote!(Insert<A>)),
+        refused(quote!(insert_many), models, Some(quote!(I)), quote!(InsertMany<A>)),
+        refused(quote!(update), model.clone(), Some(quote!(A)), quote!(UpdateOne<A>)),
+        refused(quote!(update_many), quote!(), None, quote!(UpdateMany<Self>)),
+        refused(quote!(delete), model, Some(quote!(A)), quote!(DeleteOne<Self>)),
+        refused(quote!(delete_many), quote!(), None, quote!(DeleteMany<Self>)),
+    ];
+    let delete_by_id = (!on_save.has_unique_id)
+        .then(|| refused(quote!(delete_by_id), key, Some(quote!(T)), quote!(ValidatedDeleteOne<Self>)));
     quote! {
         impl #entity {
-            #insert
-            pub fn insert<A: __o::ActiveModelTrait<Entity = Self>>(model: A) -> __o::Insert<A> {
-                <Self as __o::EntityTrait>::insert(model)
-            }
-
-            #insert_many
-            pub fn insert_many<A: __o::ActiveModelTrait<Entity = Self>, I: __o::IntoIterator<Item = A>>(models: I) -> __o::InsertMany<A> {
-                <Self as __o::EntityTrait>::insert_many(models)
-            }
-
-            #update
-            pub fn update<A: __o::ActiveModelTrait<Entity = Self>>(model: A) -> __o::UpdateOne<A> {
-                <Self as __o::EntityTrait>::update(model)
-            }
-
-            #update_many
-            pub fn update_many() -> __o::UpdateMany<Self> {
-                <Self as __o::EntityTrait>::update_many()
-            }
-
-            #delete
-            pub fn delete<A: __o::ActiveModelTrait<Entity = Self>>(model: A) -> __o::DeleteOne<Self> {
-                <Self as __o::EntityTrait>::delete(model)
-            }
-
-            #delete_many
-            pub fn delete_many() -> __o::DeleteMany<Self> {
-                <Self as __o::EntityTrait>::delete_many()
-            }
-
+            #(#functions)*
             #delete_by_id
         }
     }

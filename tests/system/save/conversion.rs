@@ -13,8 +13,26 @@ use sea_orm::{
 for_each_database! {
     a_delete_by_a_composite_key_returns_its_row_or_none,
     an_optional_filter_applies_only_with_a_value on [sqlite],
+    each_write_without_events_changes_its_rows_and_stores_no_event on [sqlite],
     doing_nothing_returns_only_the_inserted_rows,
     doing_nothing_locks_no_existing_row on [postgres], // MySQL locks it, also for SeaORM.
+}
+
+#[allow(unreachable_pub)]
+mod plain {
+    use sea_orm::entity::prelude::*;
+
+    #[derive(Clone, Debug, PartialEq, DeriveEntityModel)]
+    #[sea_orm(table_name = "plain")]
+    pub struct Model {
+        #[sea_orm(primary_key)]
+        pub id: i32,
+    }
+
+    #[derive(Clone, Copy, Debug, EnumIter, DeriveRelation)]
+    pub enum Relation {}
+
+    impl ActiveModelBehavior for ActiveModel {}
 }
 
 /// Compiles both calls of each row in a generic function, and ours also on a borrowed connection. Their futures must be
@@ -22,14 +40,19 @@ for_each_database! {
 macro_rules! compiled {
     ($arguments:tt $($theirs:expr => $ours:expr => $output:ty;)*) => {
         [$({
-            compiled!(@function theirs, $arguments, impl OutboxConnection, $theirs, impl Sized);
+            {
+                // The left column is written for an entity without `#[on_save]`, which would refuse it.
+                #[allow(unused_imports)]
+                use plain::{ActiveModel, Column, Entity, Model};
+                compiled!(@function theirs, $arguments, impl OutboxConnection, $theirs, impl Sized);
+            }
             compiled!(@function ours, $arguments, impl OutboxConnection, $ours, $output);
             compiled!(@function borrowed, $arguments, DatabaseExecutor<'_>, $ours, $output);
             concat!("`", stringify!($theirs), "``", stringify!($ours), "`")
         }),*]
     };
     (@function $name:ident, ($db:ident, $($rest:tt)*), $connection:ty, $call:expr, $output:ty) => {
-        #[allow(deprecated, unused, clippy::too_many_arguments, clippy::needless_pass_by_value, clippy::manual_async_fn)]
+        #[allow(unused, clippy::too_many_arguments, clippy::needless_pass_by_value, clippy::manual_async_fn)]
         fn $name($db: &$connection, $($rest)*) -> impl Future<Output = Result<$output, DbErr>> + Send {
             async move { $call.await }
         }
@@ -63,6 +86,23 @@ fn both_columns_of_the_manuals_table_compile() {
     let documented: Vec<_> =
         rows.map(|row| row.split('|').take(3).map(str::trim).collect::<String>()).collect();
     assert_eq!(documented, compiled.map(|row| row.replace(char::is_whitespace, "")));
+}
+
+async fn each_write_without_events_changes_its_rows_and_stores_no_event(database: &TestDatabase) {
+    let db = &database.db;
+    db.get_schema_builder().register(bin::Entity).apply(db).await.unwrap();
+    let bin = |aisle, stock| bin::Model { aisle, number: 1, stock };
+    let active = |aisle, stock| bin(aisle, stock).into_active_model().reset_all();
+    let silent = bin::Entity::without_events();
+    silent.insert(active(1, 0)).exec(db).await.unwrap();
+    silent.insert_many([2, 3, 4, 5].map(|aisle| active(aisle, 0))).exec(db).await.unwrap();
+    silent.update_many().col_expr(bin::Column::Stock, Expr::value(7)).exec(db).await.unwrap();
+    silent.update(active(1, 8)).exec(db).await.unwrap();
+    silent.delete(active(3, 0)).exec(db).await.unwrap();
+    silent.delete_by_id((4, 1)).exec(db).await.unwrap();
+    silent.delete_many().filter(bin::Column::Aisle.eq(5)).exec(db).await.unwrap();
+    assert_eq!(bin::Entity::find().all(db).await.unwrap(), [bin(1, 8), bin(2, 7)]);
+    assert_eq!(take_events(database).await, [""; 0]);
 }
 
 async fn a_delete_by_a_composite_key_returns_its_row_or_none(database: &TestDatabase) {

@@ -1,5 +1,5 @@
 #![allow(unused)]
-#![deny(deprecated)]
+#![allow(deprecated)]
 
 use outbox_seaorm::prelude::*;
 use sea_orm::EntityTrait;

@@ -1,5 +1,4 @@
 #![allow(unused)]
-#![deny(deprecated)]
 
 use outbox_seaorm::{OutboxEntity, prelude::*};
 use sea_orm::entity::prelude::*;

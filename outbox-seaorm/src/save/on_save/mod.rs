@@ -28,12 +28,13 @@ pub mod links;
 pub mod methods;
 pub mod mock;
 mod notes;
+pub mod refused;
 mod registered;
 mod row;
 #[cfg(feature = "testing")]
 pub(crate) mod watch;
 
-pub use bulk::{DeleteWithEvents, InsertWithEvents, UpdateWithEvents, WithEvents};
+pub use bulk::{DeleteWithEvents, InsertWithEvents, UpdateWithEvents, WithEvents, WithoutEvents};
 pub use change::{Change, OnSaveEntity, OwnHooks};
 pub use registered::{Registered, RegisteredAggregate};
 pub(crate) use registered::{duplicate_names, table_risks};

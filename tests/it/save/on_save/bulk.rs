@@ -259,7 +259,6 @@ async fn a_locking_subquery_of_a_filter_sees_the_latest_rows_on_mysql() {
 }
 
 /// Another transaction deletes the paid invoice after the snapshot. Only a write that selects it has a conflict.
-#[allow(deprecated)]
 async fn a_bulk_write_has_the_snapshot_conflicts_of_seaorm(database: &TestDatabase) {
     use invoice::{Column::Status, Entity};
     create_tables(&database.db).await;
@@ -277,8 +276,14 @@ async fn a_bulk_write_has_the_snapshot_conflicts_of_seaorm(database: &TestDataba
             let filter = if status == "new" { Status.eq(status) } else { invoice::Column::Id.eq(2) };
             let sent = Expr::value("sent");
             succeeded.push(match call {
-                0 => Entity::update_many().col_expr(Status, sent).filter(filter).exec(&tx).await.is_ok(),
-                1 => Entity::delete_many().filter(filter).exec(&tx).await.is_ok(),
+                0 => Entity::without_events()
+                    .update_many()
+                    .col_expr(Status, sent)
+                    .filter(filter)
+                    .exec(&tx)
+                    .await
+                    .is_ok(),
+                1 => Entity::without_events().delete_many().filter(filter).exec(&tx).await.is_ok(),
                 2 => {
                     Entity::update_with_events().col_expr(Status, sent).filter(filter).exec(&tx).await.is_ok()
                 }

@@ -6,10 +6,12 @@ mod new_rows;
 mod rows;
 mod update;
 mod upsert;
+mod without_events;
 
 pub use delete::DeleteWithEvents;
 pub use insert::InsertWithEvents;
 pub use update::UpdateWithEvents;
+pub use without_events::WithoutEvents;
 
 use super::change::OnSaveEntity;
 use sea_orm::{EntityTrait, PrimaryKeyTrait, sea_query::IntoValueTuple};
@@ -76,6 +78,12 @@ pub trait WithEvents: EntityTrait {
         T: Into<<Self::PrimaryKey as PrimaryKeyTrait>::ValueType>,
     {
         DeleteWithEvents::new().filter(rows::has_key::<Self>(key.into().into_value_tuple()))
+    }
+
+    /// Returns SeaORM's own writes, for a change that should have no event:
+    /// `Entity::without_events().update_many().col_expr(…).exec(db)`.
+    fn without_events() -> WithoutEvents<Self> {
+        WithoutEvents(std::marker::PhantomData)
     }
 }
 
