@@ -22,6 +22,7 @@ macro_rules! __outbox_event_attributes {
 | `upcast_json(1 = function, …)` | The same for versions whose types no longer exist. Each `fn(serde_json::Value) -> Result<serde_json::Value, E>` converts a payload to the next version in the list, the last one to this version. | |
 | `alias = "context.former-name"` | Stored events with a former name are read as well. Can be repeated. | |
 | `draft` | The version isn't released yet, so the contract check lets it change. | |
+| `accept_lost_fields` | A save succeeds although a field is missing when the payload is read back, as with an `untagged` enum whose earlier variant matches. | |
 | `crate = ::path` | The path of the crate that exports this macro, if you renamed or re-export it. | |
 
 `#[outbox(sensitive)]` on a field makes it a compile error to store its value in plaintext; see [`sensitive`].

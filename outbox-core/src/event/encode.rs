@@ -6,21 +6,26 @@ use super::{
 };
 use serde_json::error::Category;
 
+/// It doesn't name the field, because the key of a map is part of the payload.
+const LOST_FIELD: &str = "a field that has a value is missing when the JSON is read back, so handlers would get another value. Usually \
+    an earlier variant of an `untagged` enum matches too: give the enum a `tag`, or put the variant with more fields first. If \
+    handlers don't need the field, add `accept_lost_fields` to `#[outbox(…)]`";
+
 /// Writes the payload of an event.
 ///
 /// # Errors
 ///
-/// If it can't be written, is too large, or can't be read back. Such a message could only become a dead letter.
+/// If it can't be written, is too large, or can't be read back whole. Such a message could only become a dead letter, or
+/// give handlers another value.
 pub(crate) fn encode<E: OutboxEvent>(event: &E, message_id: MessageId) -> Result<String, EventError> {
     // This function is compiled for each event type, so everything else is in `Codec::encode`.
     let codec = Codec {
+        accepts_lost_fields: E::ACCEPTS_LOST_FIELDS,
         write: &|| serde_json::to_string(event),
         is_finite: &|| is_finite(event),
         read: &|payload| {
             let read = E::decode(E::EVENT_VERSION, payload)?;
-            if round_trip::IS_ENABLED {
-                round_trip::check(&E::NAME, payload, &|| serde_json::to_string(&read));
-            }
+            round_trip::check(&E::NAME, payload, &|| serde_json::to_string(&read));
             Ok(())
         },
     };
@@ -29,6 +34,7 @@ pub(crate) fn encode<E: OutboxEvent>(event: &E, message_id: MessageId) -> Result
 
 /// Type-erased operations on one event, so that the encoding logic is compiled only once.
 struct Codec<'a> {
+    accepts_lost_fields: bool,
     write: &'a dyn Fn() -> serde_json::Result<String>,
     is_finite: &'a dyn Fn() -> bool,
     read: &'a dyn Fn(&str) -> Result<(), DecodeError>,
@@ -38,6 +44,7 @@ impl Codec<'_> {
     fn encode(&self, event: EventName, message_id: MessageId) -> Result<String, EventError> {
         #[cfg(feature = "seal")]
         drop(super::sensitive::take_seal_error());
+        let watch = round_trip::Watch::begin(self.accepts_lost_fields);
         let payload = match (self.write)() {
             Ok(payload) => payload,
             Err(error) => {
@@ -64,6 +71,9 @@ impl Codec<'_> {
             return Err(EventError::Encode { event, message_id, reason });
         }
         match (self.read)(&payload) {
+            Ok(()) if watch.has_lost_member() => {
+                Err(EventError::Encode { event, message_id, reason: LOST_FIELD.to_owned() })
+            }
             Ok(()) => Ok(payload),
             Err(error) => {
                 Err(EventError::Encode { event, message_id, reason: why_unreadable(&payload, &error) })

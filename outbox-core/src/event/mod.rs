@@ -90,6 +90,8 @@ pub trait OutboxEvent: Payload {
     const ALIASES: &'static [&'static str] = &[];
     /// Whether the version is unreleased, so its payload may still change.
     const IS_DRAFT: bool = false;
+    /// Whether the event may be stored although a field is missing when its payload is read back (`accept_lost_fields`).
+    const ACCEPTS_LOST_FIELDS: bool = false;
 
     /// The key of an event declared with `ordering = key(field)`, otherwise `None`.
     fn ordering_key(&self) -> Option<String> {

@@ -15,12 +15,25 @@ use crate::internals::duration::parse_duration;
 use crate::internals::names::EVENT_NAME;
 use crate::internals::setting::{Setting, Single, skip_to_comma};
 use crate::internals::symbol::{
-    ALIAS, CRATE, DRAFT, GIVE_UP_AFTER, NAME, ON_DEAD, ORDERING, OUTBOX, UPCAST_FROM, UPCAST_JSON, VERSION,
+    ACCEPT_LOST_FIELDS, ALIAS, CRATE, DRAFT, GIVE_UP_AFTER, NAME, ON_DEAD, ORDERING, OUTBOX, UPCAST_FROM,
+    UPCAST_JSON, VERSION,
 };
 
 const ATTRIBUTE: AttributeSpec = AttributeSpec {
     name: OUTBOX,
-    keys: &[NAME, VERSION, ORDERING, ON_DEAD, GIVE_UP_AFTER, UPCAST_FROM, UPCAST_JSON, ALIAS, DRAFT, CRATE],
+    keys: &[
+        NAME,
+        VERSION,
+        ORDERING,
+        ON_DEAD,
+        GIVE_UP_AFTER,
+        UPCAST_FROM,
+        UPCAST_JSON,
+        ALIAS,
+        DRAFT,
+        ACCEPT_LOST_FIELDS,
+        CRATE,
+    ],
 };
 
 /// The parsed settings of an event's `#[outbox(…)]` attributes. An invalid or missing setting has no value.
@@ -39,6 +52,7 @@ pub(super) struct Attrs<'a> {
     pub(super) upcast_json: Single<Vec<Step>>,
     pub(super) aliases: Vec<LitStr>,
     pub(super) draft: Single<()>,
+    pub(super) accept_lost_fields: Single<()>,
     krate: Single<Path>,
 }
 
@@ -62,6 +76,7 @@ impl<'a> Attrs<'a> {
             upcast_json: Single::new(),
             aliases: Vec::new(),
             draft: Single::new(),
+            accept_lost_fields: Single::new(),
             krate: Single::new(),
         };
         attrs.outbox = ATTRIBUTE.read(cx, &input.attrs, |setting| match setting.key {
@@ -80,6 +95,7 @@ impl<'a> Attrs<'a> {
                 }
             },
             DRAFT => attrs.draft.set(cx, setting, setting.flag()),
+            ACCEPT_LOST_FIELDS => attrs.accept_lost_fields.set(cx, setting, setting.flag()),
             _ => attrs.krate.set(cx, setting, setting.krate()),
         });
         attrs

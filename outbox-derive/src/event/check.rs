@@ -23,6 +23,7 @@ pub(super) struct Event<'a> {
     pub(super) upcast: Upcast,
     pub(super) aliases: Vec<LitStr>,
     pub(super) is_draft: bool,
+    pub(super) accepts_lost_fields: bool,
     /// The types of the fields that are marked as sensitive.
     pub(super) sensitive: Vec<&'a Type>,
     /// The `skip_deserializing` settings of fields that are stored but never read back. Each causes a warning.
@@ -61,6 +62,7 @@ pub(super) fn check<'a>(
         upcast,
         aliases: attrs.aliases,
         is_draft: attrs.draft.is_given(),
+        accepts_lost_fields: attrs.accept_lost_fields.is_given(),
         sensitive,
         unread: fields::unread(&input.data),
         krate: krate.clone(),

@@ -109,6 +109,11 @@ fn optional_constants(event: &Event<'_>) -> TokenStream {
             const IS_DRAFT: bool = true;
         )
     });
+    let lost_fields = event.accepts_lost_fields.then(|| {
+        quote!(
+            const ACCEPTS_LOST_FIELDS: bool = true;
+        )
+    });
     let proceeds = event.proceeds.then(|| {
         quote!(
             const PROCEEDS: bool = true;
@@ -120,7 +125,7 @@ fn optional_constants(event: &Event<'_>) -> TokenStream {
                 __o::Some(::core::time::Duration::from_secs(#seconds));
         }
     });
-    quote!(#aliases #draft #proceeds #give_up_after)
+    quote!(#aliases #draft #lost_fields #proceeds #give_up_after)
 }
 
 fn ordering(ordering: &OrderingPolicy) -> (TokenStream, Option<TokenStream>) {

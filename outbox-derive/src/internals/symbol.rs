@@ -20,6 +20,7 @@ pub(crate) const SERDE: Symbol = Symbol("serde");
 
 // Settings and their values.
 pub(crate) const ACCEPT_CASCADES: Symbol = Symbol("accept_cascades");
+pub(crate) const ACCEPT_LOST_FIELDS: Symbol = Symbol("accept_lost_fields");
 pub(crate) const ALIAS: Symbol = Symbol("alias");
 pub(crate) const BATCH: Symbol = Symbol("batch");
 pub(crate) const CRATE: Symbol = Symbol("crate");

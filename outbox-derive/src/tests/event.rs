@@ -84,10 +84,10 @@ fn all_mistakes_are_reported_in_the_order_of_the_source() {
             "invalid value for `version`; write `version = 1`",
             "invalid value for `ordering`; write `ordering = aggregate`, `ordering = none` or `ordering = key(field)`",
             "unknown outbox attribute `topic`; expected `name`, `version`, `ordering`, `on_dead`, \
-             `give_up_after`, `upcast_from`, `upcast_json`, `alias`, `draft` or `crate`",
+             `give_up_after`, `upcast_from`, `upcast_json`, `alias`, `draft`, `accept_lost_fields` or `crate`",
             "`name` needs a value; write `name = \"orders.order-placed\"`",
             "expected `name`, `version`, `ordering`, `on_dead`, `give_up_after`, `upcast_from`, `upcast_json`, `alias`, \
-             `draft` or `crate`",
+             `draft`, `accept_lost_fields` or `crate`",
             "`version` is given twice; remove one",
             "expected `,`",
             "invalid value for `crate`; write `crate = ::path::to::the::crate`",

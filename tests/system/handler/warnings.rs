@@ -1,6 +1,7 @@
 use outbox_core::{
-    Batch, EventSet, HandlerError, OutboxEvent, Router, RouterBuilder,
+    Batch, Envelope, EventSet, HandlerError, OutboxEvent, Router, RouterBuilder,
     publish::Publication,
+    sensitive::{KeyRing, Sealed, SealingKey, with_keys},
     testing::{MemoryBroker, MemoryStore, TestRelay},
 };
 use outbox_tests::events::{CustomerMoved, OrderPlaced};
@@ -133,16 +134,59 @@ struct Billed {
     items: HashSet<u32>,
 }
 
+#[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
+#[outbox(name = "warnings.party-sealed", version = 1)]
+struct SealedParty(Sealed<Vec<Party>>);
+
+#[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
+#[outbox(name = "warnings.party-listed", version = 1, accept_lost_fields)]
+struct Listed(Party, Sealed<Party>);
+
+fn person() -> Party {
+    Party::Person { name: "secret".into() }
+}
+
+fn company() -> Party {
+    Party::Company { name: "secret".into(), tax_id: "secret".into() }
+}
+
+#[test]
+fn an_event_that_loses_a_field_when_it_is_read_back_is_refused_unless_it_accepts_that() {
+    with_keys(KeyRing::new(SealingKey::new("2027", &[7; 32])), || {
+        let billed = |party| Envelope::new(&Billed { party, items: (0..50).collect() });
+        let sealed = |parties| Envelope::new(&SealedParty(Sealed::new(parties)));
+        for refused in [billed(company()), sealed(vec![person(), company()])] {
+            let error = refused.unwrap_err().to_string();
+            assert!(error.contains("`accept_lost_fields`") && !error.contains("secret"), "{error}");
+        }
+        billed(person()).unwrap();
+        sealed(vec![person()]).unwrap();
+        Envelope::new(&Listed(company(), Sealed::new(company()))).unwrap();
+    });
+}
+
+#[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
+#[outbox(name = "warnings.tag-added", version = 1, ordering = none)]
+struct Tagged {
+    #[serde(deserialize_with = "lowercase")]
+    #[schemars(with = "String")]
+    tag: String,
+    items: HashSet<u32>,
+}
+
+fn lowercase<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    Ok(String::deserialize(deserializer)?.to_lowercase())
+}
+
 #[outbox_tests::test]
-async fn a_payload_that_is_read_back_differently_is_stored_and_reported() {
-    let router = Router::builder().on("bills.send", accept::<Billed>).build().unwrap();
+async fn a_payload_that_is_read_back_with_another_value_is_stored_and_reported() {
+    let router = Router::builder().on("tags.index", accept::<Tagged>).build().unwrap();
     let mut relay = TestRelay::new(MemoryStore::default(), router);
-    relay.store().append(Billed { party: Party::Person { name: "secret".into() }, items: (0..50).collect() });
+    relay.store().append(Tagged { tag: "secret".into(), items: (0..50).collect() });
     relay.drain().await.assert_no_warnings();
-    let party = Party::Company { name: "secret".into(), tax_id: "secret".into() };
-    relay.store().append(Billed { party, items: HashSet::new() });
+    relay.store().append(Tagged { tag: "Secret".into(), items: HashSet::new() });
     let drained = relay.drain().await;
     assert_eq!((drained.report.dispatched, drained.warnings.len()), (1, 1));
     let warning = &drained.warnings[0];
-    assert!(warning.contains("warnings.party-billed.v1") && !warning.contains("secret"), "{warning}");
+    assert!(warning.contains("warnings.tag-added.v1") && !warning.contains("ecret"), "{warning}");
 }

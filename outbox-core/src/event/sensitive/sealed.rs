@@ -190,9 +190,7 @@ impl Ciphertext {
             return Err(SealError::Unwritable);
         }
         let read: T = serde_json::from_str(&json).map_err(|_| SealError::Unwritable)?;
-        if round_trip::IS_ENABLED {
-            round_trip::check(&std::any::type_name::<T>(), &json, &|| serde_json::to_string(&read));
-        }
+        round_trip::check(&std::any::type_name::<T>(), &json, &|| serde_json::to_string(&read));
         let nonce = XNonce::generate();
         let associated = associated_data(key.id());
         let payload = Payload { msg: json.as_bytes(), aad: associated.as_bytes() };
