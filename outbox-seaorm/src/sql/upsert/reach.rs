@@ -17,6 +17,26 @@ pub(crate) enum Reach {
 /// The words before a parenthesis that call no function.
 const KEYWORDS: [&str; 10] = ["AND", "CASE", "CAST", "ELSE", "IN", "NOT", "OR", "THEN", "WHEN", "WHERE"];
 
+/// Built-in functions whose result depends only on their arguments. Those of the clock are missing, because they give each
+/// statement another result.
+const PURE_FUNCTIONS: [&str; 15] = [
+    "ABS",
+    "COALESCE",
+    "CONCAT",
+    "GREATEST",
+    "IF",
+    "IFNULL",
+    "LEAST",
+    "LENGTH",
+    "LOWER",
+    "NULLIF",
+    "REPLACE",
+    "ROUND",
+    "SUBSTRING",
+    "TRIM",
+    "UPPER",
+];
+
 impl Reach {
     pub(crate) fn of(write: &Statement, table: &str) -> Self {
         let mut tokens = tokens(write.db_backend, &write.sql);
@@ -35,9 +55,27 @@ impl Reach {
                 Self::Unknown
             };
         }
-        let has_call = tokens
-            .windows(2)
-            .any(|pair| pair[1] == "(" && name(pair[0]).is_some() && !is_one_of(pair[0], &KEYWORDS));
+        let is_harmless = |word| is_one_of(word, &KEYWORDS) || is_one_of(word, &PURE_FUNCTIONS);
+        let has_call =
+            tokens.windows(2).any(|pair| pair[1] == "(" && name(pair[0]).is_some() && !is_harmless(pair[0]));
         if has_call { Self::Unknown } else { Self::Row }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Reach;
+    use sea_orm::{DbBackend, Statement};
+
+    #[test]
+    fn only_a_function_that_can_read_more_than_its_arguments_reaches_beyond_the_row() {
+        for (value, reach) in [
+            ("lower(COALESCE(v, ''))", Reach::Row),
+            ("LOWER(lowest())", Reach::Unknown),
+            ("NOW()", Reach::Unknown),
+        ] {
+            let write = Statement::from_string(DbBackend::MySql, format!("UPDATE t SET v = {value}"));
+            assert_eq!(Reach::of(&write, "t"), reach, "{value}");
+        }
     }
 }
