@@ -92,23 +92,25 @@ fn warn(name: &dyn Display) {
     }
 }
 
-/// Whether a member that has a value in `written` is missing or `null` in `read`.
+/// Whether a member that has a value in `written` is missing in `read`.
 ///
 /// It counts the members at each path without the indexes of arrays, because sets serialise in arbitrary order.
 fn lacks_member(written: &Value, read: &Value) -> bool {
-    let kept = member_counts(read);
-    member_counts(written).iter().any(|(path, count)| kept.get(path).unwrap_or(&0) < count)
+    let kept = member_counts(read, |_| true);
+    member_counts(written, |member| !member.is_null())
+        .iter()
+        .any(|(path, count)| kept.get(path).unwrap_or(&0) < count)
 }
 
-/// Counts the members that aren't `null`, by the names on their path.
-fn member_counts(value: &Value) -> BTreeMap<Vec<&str>, usize> {
+/// Counts the members that meet a condition, by the names on their path.
+fn member_counts(value: &Value, is_counted: fn(&Value) -> bool) -> BTreeMap<Vec<&str>, usize> {
     let mut counts = BTreeMap::new();
     let mut open = vec![(Vec::new(), value)];
     while let Some((path, value)) = open.pop() {
         match value {
             Value::Array(elements) => open.extend(elements.iter().map(|element| (path.clone(), element))),
             Value::Object(members) => {
-                for (name, member) in members.iter().filter(|(_, member)| !member.is_null()) {
+                for (name, member) in members.iter().filter(|(_, member)| is_counted(member)) {
                     let path = [&path[..], &[name.as_str()]].concat();
                     *counts.entry(path.clone()).or_default() += 1;
                     open.push((path, member));
@@ -146,9 +148,10 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_lost_only_if_it_had_a_value_and_has_none() {
+    fn a_member_is_lost_only_if_it_had_a_value_and_is_missing() {
         let written = json!({ "a": [{ "b": 0 }, { "c": "" }, { "b": 1 }], "d": null });
         for kept in [
+            json!({ "a": [{ "b": 0 }, { "c": null }, { "b": 1 }] }),
             json!({ "a": [{ "b": 1 }, { "b": 0 }, { "c": "" }] }),
             json!({ "a": [{ "b": 5, "new": 1 }, { "c": "x" }, { "b": 1 }], "d": 1 }),
         ] {
@@ -156,7 +159,6 @@ mod tests {
         }
         for lost in [
             json!({ "a": [{ "b": 0 }, { "c": "" }, {}] }),
-            json!({ "a": [{ "b": 0 }, { "c": null }, { "b": 1 }] }),
             json!({ "a": [{ "b": 0 }, { "b": 1 }], "c": "" }),
             json!("a"),
         ] {
