@@ -398,5 +398,5 @@ pub use outbox_derive::SeaOrmEventSet as EventSet;
 /// traits needs a transaction; on a pool, it gets an error before anything is written.
 ///
 /// **`Entity::insert`, `update_many`, `delete_by_id` and the like run no hook, so they don't compile.** Use
-/// [`WithEvents`], which also has the way to write without events. Follow SQL with [`append_for`](saving::append_for).
+/// [`WithEvents`], which also has the way to write without events. Follow SQL with [`append_for`].
 pub use outbox_derive::on_save;
